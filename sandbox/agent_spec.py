@@ -1,6 +1,7 @@
-"""The configuration of agents and their MCP servers, as validated values.
+"""Validated configuration of agents and their MCP servers.
 
-Only the reader of the configuration creates them.
+Only the configuration loader creates these objects. Do not rename their classes or fields:
+`fingerprint` hashes the names into approvals.
 """
 
 import re
@@ -25,8 +26,8 @@ from sandbox.rules.sql import DATABASE_MB_DEFAULT, DATABASE_MB_MAX
 
 # The same rule as for agents: the name appears in log lines and in `AGENT/SERVER`.
 SERVER_NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,63}")
-# The rule for tool names of the MCP specification (2025-11-25, server/tools), without a leading
-# dot. With ASCII only, no letter of another alphabet can imitate a name.
+# The MCP specification's rule for tool names (2025-11-25, server/tools), except that a leading dot
+# is rejected. Allowing only ASCII prevents homoglyph attacks.
 TOOL_NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_./-]{0,127}")
 _TOOL_PATTERN = re.compile(r"[A-Za-z0-9_*][A-Za-z0-9_./*-]{0,127}")
 _ENV_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,127}")
@@ -43,7 +44,7 @@ PATHS_MAX = 64
 TIMEOUT_S_MAX = 3_600.0
 SERVER_MEMORY_MB_MAX = 16_384
 PROCESSES_MAX = 1_024
-# Variables with secrets of the node, and variables that make a loader run other code.
+# Environment variables that hold the node's secrets, or that make a loader run other code.
 _ENV_NEVER = re.compile(r"AKSHI_.*|LD_.*|PYTHON.*|CREDENTIALS_DIRECTORY", re.DOTALL)
 # Commands that download a package and run it, with the registry of the package.
 PACKAGE_RUNNERS: Final[Mapping[tuple[str, ...], Literal["npm", "pypi"]]] = {
@@ -57,20 +58,20 @@ PACKAGE_RUNNERS: Final[Mapping[tuple[str, ...], Literal["npm", "pypi"]]] = {
     ("uv", "tool", "run"): "pypi",
     ("pipx", "run"): "pypi",
 }
-_NOT_HASHED: Final = {"hashed": False}  # so that open questions outlast an upgrade
+_NOT_HASHED: Final = {"hashed": False}  # so that pending approvals survive an upgrade
 Ask = Literal["risk", "writes", "always"]
 World = Literal["own", "web", "both"]
 
 
 def why_no_variable(name: str, value: str) -> str | None:
-    """Return the reason why the owner cannot give a program this variable, or None."""
+    """Return why this environment variable cannot be passed to a program, or None if it can."""
     if not _ENV_NAME.fullmatch(name):
-        return f"{name[:80]!r} is not the name of a variable"
-    # READMEs often set variables of Python, and a value in the file reveals nothing of the node.
+        return f"{name[:80]!r} is not a valid environment variable name"
+    # READMEs often set PYTHON* variables, and a literal value leaks nothing about the node.
     if _ENV_NEVER.fullmatch(name) and not name.startswith("PYTHON"):
-        return f"{name} is never handed to a program"
+        return f"{name} is reserved and cannot be passed to a program"
     if "\0" in value or len(value) > ARGUMENT_CHARS_MAX:
-        return f"the value of {name} is too long or holds a NUL"
+        return f"the value of {name} is too long or contains a NUL"
     return None
 
 
@@ -81,28 +82,28 @@ class McpServerSpec:
     Every list is an allowlist: if empty, nothing is allowed.
 
     Attributes:
-        argv: the program, by its name or absolute path, and its arguments. Empty with a `url`.
-        url: the URL of a remote server (streamable HTTP). None if there is an `argv`.
-        tools: names of tools, `*` stands for any run of characters.
-        env: names of the node's environment variables that the program gets.
-        read: absolute paths it may read, besides the system's libraries and its program.
-        write: absolute paths it may change, too.
-        network: whether it may make TCP and UDP connections.
-        timeout_s: the time limit of one call.
-        renews_timeout: the limit is the default, and begins anew with each report of progress.
-        memory_mb: private memory of each of its processes.
-        processes: number of processes and threads at the same time.
-        oauth_issuer: the issuer for `mcp login`, which may have a private address.
-        env_values: variables that the program gets, with their values.
-        env_secrets: variables that it gets from the vault, with the names of their secrets.
-        ask: the calls that wait for a person: those of the agent's rule for their "risk", all
-            "writes" (every tool that the owner has not confirmed as reading), or "always".
-        world: what it reaches, for labels: the owner's "own" data, the public "web", or "both".
+        argv: The program (a name or absolute path) and its arguments. Empty if `url` is set.
+        url: The URL of a remote server (streamable HTTP). None if `argv` is set.
+        tools: Allowed tool names, in which `*` is a wildcard.
+        env: Names of environment variables to inherit from the node.
+        read: Absolute paths that it may read, besides system libraries and its own program.
+        write: Absolute paths that it may read and write.
+        network: Whether it may make TCP and UDP connections.
+        timeout_s: The time limit for one call.
+        renews_timeout: The timeout is the default, so each progress report restarts it.
+        memory_mb: The private memory limit per process.
+        processes: The limit on concurrent processes and threads.
+        oauth_issuer: The issuer for `mcp login`, which may have a private address.
+        env_values: Environment variables with literal values.
+        env_secrets: Environment variables filled from the vault, with their secret names.
+        ask: Which calls need approval: decided by "risk", all "writes" (every tool that the owner
+            has not confirmed as read-only), or "always".
+        world: What it can access, for labels: the owner's "own" data, the public "web", or "both".
     """
 
     GONE: ClassVar[Mapping[str, str]] = {
-        **dict.fromkeys(("command", "args"), "write argv = [PROGRAM, WORD, …]"),
-        "headers": "write a header with a credential as [[secrets]] for this url",
+        **dict.fromkeys(("command", "args"), "use argv = [PROGRAM, ARGUMENT, …]"),
+        "headers": "configure a credential header under [[secrets]] for this url",
     }
 
     name: str
@@ -132,7 +133,7 @@ class McpServerSpec:
             raise self._malformed("argv", "expected either an argv or a url")
         self._check_program()
         if self.url is not None and not _URL.fullmatch(self.url):
-            raise self._malformed("url", "expected https://host/path in plain characters")
+            raise self._malformed("url", "expected https://host/path in ASCII, without spaces")
         if self.oauth_issuer is not None and not (self.url and _URL.fullmatch(self.oauth_issuer)):
             raise self._malformed(
                 "oauth_issuer", "expected https://host/path, for a server with a url"
@@ -143,10 +144,12 @@ class McpServerSpec:
         self._check_list("env", self.env, ENV_MAX, _ENV_NAME)
         for name in self.env:
             if _ENV_NEVER.fullmatch(name):
-                raise self._malformed("env", f"{name} is never handed to a program")
+                raise self._malformed(
+                    "env", f"{name} is reserved and cannot be passed to a program"
+                )
         for key, paths in (("read", self.read), ("write", self.write)):
             self._check_paths(key, paths)
-        # Written so that NaN fails the check, too.
+        # Negated, so that NaN also fails the check.
         if not 0.1 <= self.timeout_s <= TIMEOUT_S_MAX:
             raise self._malformed("timeout_s", f"expected 0.1 to {TIMEOUT_S_MAX:g} seconds")
         if not 16 <= self.memory_mb <= SERVER_MEMORY_MB_MAX:
@@ -170,9 +173,9 @@ class McpServerSpec:
         return tool in self.tools
 
     def secret_place(self, variable: str) -> str:
-        """Return the endpoint to which the vault binds the secret in one of `env_secrets`.
+        """Return the placeholder URL to which the vault binds the secret for `variable`.
 
-        No server can have this name or a certificate for it (RFC 6761 §6.4).
+        No real server can have a `.invalid` name or a certificate for one (RFC 6761 §6.4).
         """
         return f"https://mcp.invalid/{self.name}/{variable}"
 
@@ -181,7 +184,7 @@ class McpServerSpec:
             raise self._malformed("argv", f"more than {ARGUMENTS_MAX} arguments")
         for word in self.argv:
             if "\0" in word or len(word) > ARGUMENT_CHARS_MAX:
-                raise self._malformed("argv", "a word is too long or holds a NUL")
+                raise self._malformed("argv", "an argument is too long or contains a NUL")
         if self.argv and not (_is_absolute(self.argv[0]) or _PROGRAM.fullmatch(self.argv[0])):
             why = f"expected the name or path of a program, not {self.argv[0][:80]!r}"
             raise self._malformed("argv", why)
@@ -196,7 +199,7 @@ class McpServerSpec:
             raise self._malformed(key, f"more than {limit} entries")
         for entry in entries:
             if not form.fullmatch(entry):
-                raise self._malformed(key, f"{entry[:80]!r} is no such name")
+                raise self._malformed(key, f"{entry[:80]!r} is not a valid name")
 
     def _check_paths(self, key: str, paths: tuple[str, ...]) -> None:
         if len(paths) > PATHS_MAX:
@@ -205,16 +208,18 @@ class McpServerSpec:
             if not _is_absolute(path):
                 raise self._malformed(key, f"expected an absolute path, not {path[:80]!r}")
             if len(PurePosixPath(path).parts) == 1:
-                raise self._malformed(key, "/ is everything")
+                raise self._malformed(key, "/ would expose the entire file system")
 
     def _malformed(self, key: str, why: str) -> MalformedInput:
         return MalformedInput(why, what="mcp server", text=self.name, key=key)
 
 
 def why_downloads(spec: McpServerSpec) -> str | None:
-    """Return the explanation for a program that would download the server, and cannot; or None."""
+    """Return an error message if the command must download its package but has no network."""
     argv = [PurePosixPath(word).name for word in spec.argv[:1]] + list(spec.argv[1:3])
-    runner = next((one for one in PACKAGE_RUNNERS if tuple(argv[: len(one)]) == one), None)
+    runner = next(
+        (prefix for prefix in PACKAGE_RUNNERS if tuple(argv[: len(prefix)]) == prefix), None
+    )
     if runner is None or spec.network or {"--offline", "--no-install"} & set(spec.argv):
         return None
     shown = " ".join(runner)
@@ -231,54 +236,55 @@ def _is_absolute(path: str) -> bool:
 VERSION_PATTERN: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.+!-]{0,39}")
 
 MEMORY_MB_MAX = 64  # Python guests need 64, others less
-PYTHON_MEMORY_MB = 64  # the default for a `source`; only what is used counts
+PYTHON_MEMORY_MB = 64  # the default for a `source`; only memory in use counts
 NATIVE_MEMORY_MB = 512  # the default for a `command`; common Python frameworks use 90 to 120
 NATIVE_MEMORY_MB_MAX = 65_536
 NATIVE_WALL_CLOCK_S = 300.0  # the default for a `command`; imports alone take 3 to 5 s
 WORKSPACE_MEMORY_MB: Final = 4_096  # the default with a `workspace`; agents use 300 to 900 alone
-WORKSPACE_WALL_CLOCK_S: Final = 3_600.0  # likewise; a build may be silent for long
-DISK_MB: Final = 4_096  # of one conversation
+WORKSPACE_WALL_CLOCK_S: Final = 3_600.0  # the default with a `workspace`; builds can be slow
+DISK_MB: Final = 4_096  # per conversation
 DISK_MB_MAX: Final = 1 << 20
-KEEP_DAYS: Final = 14.0  # of a workspace, after its last task
+KEEP_DAYS: Final = 14.0  # how long a workspace is kept after its last task
 KEEP_DAYS_MAX: Final = 3_650.0
 WORKERS_MAX = 8
 QUEUE_MAX = 4_096
-INSTRUCTIONS_CHARS_MAX: Final = 16_000  # each prompt has them
+INSTRUCTIONS_CHARS_MAX: Final = 16_000  # instructions are sent with every prompt
 # Measured: 3.8 to 4.9 million units a millisecond, so about 2.5 s of one core.
 FUEL_DEFAULT = 10_000_000_000
 FUEL_MAX = 2**63 - 1  # the largest number in a signed 64-bit field of a frame
 WALL_CLOCK_S_MAX = 24 * 3600.0
 RESTARTS_MAX = 1_000
 RESTART_BACKOFF_S_MAX = 3_600.0
-ALLOWED_MAX = 256  # lines in one allowlist; each call checks all of them
-# Names that secrets use for other users than agents: a route of [router], a rail of [spend].
+ALLOWED_MAX = 256  # entries per allowlist; each call checks all of them
+# Name prefixes reserved for the secrets of [router] routes and [spend] rails.
 _NOT_AGENTS = frozenset({"rail", "route"})
 # The names under which services of the node get their secrets.
 SERVICES: Final = frozenset({"notify", "telemetry"})
 _NOT_FILES = frozenset({"dev", "proc", "sys"})  # kernel interfaces that look like files
-WasmFeature = Literal["gc", "exceptions", "function-references"]  # off, unless an agent has them
+# Disabled unless an agent needs them.
+WasmFeature = Literal["gc", "exceptions", "function-references"]
 Need = Literal["model", "secret", "folder", "server"]
-# The source of agents with a `url`.
+# The proxy agent that is used as the `source` of agents with a `url`.
 A2A_SERVER = str(PurePosixPath(__file__).parent / "runtimes/python/guest/a2a_server.py")
 
 
 @dataclass(frozen=True, slots=True)
 class AgentSpec:
-    """The configuration of one agent: its component, its permissions and its limits.
+    """The configuration of one agent: its code, its permissions and its limits.
 
-    `peers_allowed` and `filesystem_allowed` are allowlists: if empty, nothing is allowed.
-    `wasm_cid`, if given, is the only component that may run. `filesystem_allowed` holds absolute
-    paths of directories. A capability that is not in `approval` has `RULE_DEFAULT`; one that is not
-    in `rates` has no rate limit.
+    `peers_allowed` and `filesystem_allowed` (absolute directory paths) are allowlists: if empty,
+    nothing is allowed. `wasm_cid`, if set, pins the component. A capability missing from `approval`
+    uses `RULE_DEFAULT`; one missing from `rates` has no rate limit.
 
-    `tier` is 1 for a component or Python file, which runs in WebAssembly, and 2 for a native
-    program: then `command` runs in the folder `source`. With 3, it runs in a microVM.
+    `tier` is 1 for a component or Python file, which runs in WebAssembly. It is 2 for a native
+    program, where `command` runs in the directory `source`, and 3 for a native program in a
+    microVM.
 
-    With a `workspace`, the path of a git repository, each conversation has a clone of its own.
-    `read` are further paths whose files the program may read and execute.
+    `workspace` is the path of a git repository, which is cloned for each conversation. `read` lists
+    additional paths that the program may read and execute.
     """
 
-    # Keys of [[agents]] in other releases, and what to write instead.
+    # Unsupported [[agents]] keys, with a hint about what to use instead.
     GONE: ClassVar[Mapping[str, str]] = {
         "wasm": "write wasm_path",
         "tick_interval_secs": 'write every = "15m" under [agents.schedule]',
@@ -316,27 +322,28 @@ class AgentSpec:
     source: str = ""  # a Python file, or a folder with agent.py and its libraries
     tier: Literal[1, 2, 3] = 1
     command: tuple[str, ...] = ()  # a program and its arguments
-    a2a_port: int = 0  # if the program is an A2A server, the port on its own loopback
+    a2a_port: int = 0  # if the program is an A2A server, its port inside the jail
     protocol: Literal["acp"] | None = field(default=None, metadata=HASHED_IF_SET)
     workspace: str = field(default="", metadata=HASHED_IF_SET)
     environment: tuple[tuple[str, str], ...] = field(default=(), metadata=HASHED_IF_SET)
     read: tuple[str, ...] = field(default=(), metadata=HASHED_IF_SET)
     disk_mb: int = field(default=DISK_MB, metadata=HASHED_IF_SET)
     keep_days: float = field(default=KEEP_DAYS, metadata=_NOT_HASHED)
-    resume: bool = field(default=False, metadata=_NOT_HASHED)  # its tasks, after an interruption
-    url: str = ""  # of the A2A server that does the work; then the `source` is A2A_SERVER
+    resume: bool = field(default=False, metadata=_NOT_HASHED)  # resume interrupted tasks
+    url: str = ""  # a remote A2A server to proxy to; `source` is then A2A_SERVER
     builtin: str = field(default="", metadata=HASHED_IF_SET)  # then `source` is in sandbox/builtin
-    instructions: str = field(default="", metadata=HASHED_IF_SET)  # of the built-in assistant
-    model: str = field(default="", metadata=HASHED_IF_SET)  # likewise: the name of a route
+    instructions: str = field(default="", metadata=HASHED_IF_SET)  # for the built-in assistant
+    model: str = field(default="", metadata=HASHED_IF_SET)  # the built-in assistant's route
     description: str = field(default="", metadata=HASHED_IF_SET)
-    skills: tuple[str | Skill, ...] = field(default=(), metadata=HASHED_IF_SET)  # a text is a name
+    skills: tuple[str | Skill, ...] = field(default=(), metadata=HASHED_IF_SET)  # a str is a name
     labels: LabelRules | None = field(default=None, metadata=HASHED_IF_SET)
-    version: str = field(default="", metadata=_NOT_HASHED)  # for people; the CID decides what runs
-    has_workers: bool = field(default=False, metadata=_NOT_HASHED)  # its owner has written them
+    # informational; the CID decides what runs
+    version: str = field(default="", metadata=_NOT_HASHED)
+    has_workers: bool = field(default=False, metadata=_NOT_HASHED)  # `workers` was set explicitly
     defaults: Defaults | None = field(default=None, metadata=_NOT_HASHED)
     optional: tuple[Need, ...] | None = field(default=None, metadata=_NOT_HASHED)
     wasm_features: tuple[WasmFeature, ...] = field(default=(), metadata=HASHED_IF_SET)
-    # These limits are the defaults, so they may begin anew whenever a task makes progress.
+    # True if the limit was left at its default. Such a limit resets whenever a task makes progress.
     renews_fuel: bool = field(default=False, metadata=_NOT_HASHED)
     renews_clock: bool = field(default=False, metadata=_NOT_HASHED)
     database_mb: int = field(default=DATABASE_MB_DEFAULT, metadata=_NOT_HASHED)
@@ -357,15 +364,17 @@ class AgentSpec:
             "restart_backoff_s", self.restart_backoff_s, 0.001, RESTART_BACKOFF_S_MAX
         )
         if self.wasi != "none":
-            # The WASI of wasmtime starts two threads at the first write (measured), and the jail
-            # kills the process for that.
-            raise self._malformed("wasi", 'expected "none": WASI cannot be given inside the jail')
+            # Wasmtime's WASI starts two threads on the first write, and the jail kills a process
+            # that does so.
+            raise self._malformed(
+                "wasi", 'expected "none": host WASI is not supported inside the jail'
+            )
         if self.wasm_cid is not None and not is_wasm_cid(self.wasm_cid):
-            raise self._malformed("wasm_cid", "expected a CID, such as `agents inspect` prints")
+            raise self._malformed("wasm_cid", "expected a CID, as printed by `agents inspect`")
         if self.wasm_features and self.source:
-            raise self._malformed("wasm_features", "only an agent with a wasm_path has them")
+            raise self._malformed("wasm_features", "only applies to an agent with a wasm_path")
         if self.url and not _URL.fullmatch(self.url):
-            raise self._malformed("url", "expected https://host/path in plain characters")
+            raise self._malformed("url", "expected https://host/path in ASCII, without spaces")
         if self.version and not VERSION_PATTERN.fullmatch(self.version):
             raise self._malformed("version", 'expected one word, such as "1.2.0"')
         self._check_filesystem()
@@ -375,8 +384,10 @@ class AgentSpec:
 
     @property
     def profile(self) -> Profile:
-        """The description and the skills that the configuration gives the agent."""
-        skills = [{"name": one} if isinstance(one, str) else one.as_json() for one in self.skills]
+        """The agent's configured description and skills."""
+        skills = [
+            {"name": skill} if isinstance(skill, str) else skill.as_json() for skill in self.skills
+        ]
         return Profile.read({"description": self.description, "skills": skills})
 
     @property
@@ -391,23 +402,24 @@ class AgentSpec:
 
     @property
     def comes_with_node(self) -> bool:
-        """Return whether the agent's code is the node's own, and changes with its upgrades."""
+        """Whether the agent's code ships with the node, and so changes on upgrade."""
         return bool(self.url or self.builtin)
 
     @property
     def repository_name(self) -> str:
-        """The name of its `workspace` in rights and labels; other characters are written as _."""
+        """The workspace name used in permissions and labels, with unsafe characters as `_`."""
         return re.sub(r"[^A-Za-z0-9._-]", "_", mount_name(self.workspace))
 
     @property
     def keeps_slots(self) -> bool:
-        """Return whether `workers` counts the tasks that wait, too."""
+        """Whether waiting tasks also count against the `workers` limit."""
         return self.has_workers or self.workers > 1 or not self.release_defaults.overlaps
 
     @property
     def takes_turns(self) -> bool:
         """Return whether only one task at a time uses the agent's database and journal."""
-        return not self.keeps_slots and self.builtin != "documents"  # its questions only read
+        # The documents agent's queries are read-only.
+        return not self.keeps_slots and self.builtin != "documents"
 
     @property
     def release_defaults(self) -> ReleaseDefaults:
@@ -422,20 +434,20 @@ class AgentSpec:
         return self.renews_clock and self.release_defaults.renews_limits
 
     def needs(self, need: Need) -> bool:
-        """Return whether the agent is unable to work while it lacks such a thing."""
+        """Return whether the agent cannot run while a dependency of the kind `need` is missing."""
         if self.optional is None:
             return self.release_defaults.needs_all
         return need not in self.optional
 
     @property
     def allowed_features(self) -> frozenset[str]:
-        """The features of WebAssembly that are switched on if its component needs them."""
+        """The optional WebAssembly features that are enabled if the component needs them."""
         allows_all = self.release_defaults.allows_wasm_features
         return frozenset(get_args(WasmFeature) if allows_all else self.wasm_features)
 
     @property
     def is_pinned(self) -> bool:
-        """Return whether the configuration names the only component that may run."""
+        """Whether the configuration pins the component by its CID."""
         return self.wasm_cid is not None
 
     def _check_name(self) -> None:
@@ -445,33 +457,34 @@ class AgentSpec:
             )
         if self.name.partition(".")[0].lower() in _NOT_AGENTS and "." in self.name:
             raise self._malformed(
-                "name", "names with route. and rail. are reserved for secrets of the node"
+                "name",
+                "names that start with route. or rail. are reserved for the node's own secrets",
             )
         if self.name.lower() in SERVICES:
-            raise self._malformed("name", "this name is reserved for secrets of the node")
+            raise self._malformed("name", "this name is reserved for the node's own secrets")
 
     def _check_command(self) -> None:
         if self.tier > 1 and not self.command:
-            why = f'tier {self.tier} expects a command, such as ["python", "agent.py"]'
+            why = f'tier {self.tier} requires a command, such as ["python", "agent.py"]'
             raise self._malformed("tier", why)
         if self.command and self.tier == 1:
-            raise self._malformed("command", "a native program expects tier = 2 or 3")
+            raise self._malformed("command", "a native program requires tier = 2 or 3")
         if self.a2a_port:
             self._check_number("a2a_port", self.a2a_port, 1, 65_535)
             if not self.command:
-                raise self._malformed("a2a_port", "only a program with a command has one")
+                raise self._malformed("a2a_port", "only applies to an agent with a command")
         if len(self.command) > ARGUMENTS_MAX:
             raise self._malformed("command", f"more than {ARGUMENTS_MAX} arguments")
         if self.command and not self.command[0]:
             raise self._malformed("command", "the name of the program is empty")
         if any("\0" in word or len(word) > ARGUMENT_CHARS_MAX for word in self.command):
-            raise self._malformed("command", "a word is too long or holds a NUL")
+            raise self._malformed("command", "an argument is too long or contains a NUL")
 
     def _check_workspace(self) -> None:
         if self.environment and not self.command:
-            raise self._malformed("environment", "only a program with a command has one")
+            raise self._malformed("environment", "only applies to an agent with a command")
         if self.protocol and not self.workspace:
-            raise self._malformed("protocol", "expects a workspace: the path of a git repository")
+            raise self._malformed("protocol", "requires a workspace: the path of a git repository")
         if not self.workspace:
             given = {
                 "read": self.read,
@@ -480,13 +493,13 @@ class AgentSpec:
                 "keep_days": self.keep_days != KEEP_DAYS,
             }
             for key in filter(given.get, given):
-                raise self._malformed(key, "only an agent with a workspace has this")
+                raise self._malformed(key, "only applies to an agent with a workspace")
             return
         if not self.protocol or self.tier != 2:
-            raise self._malformed("workspace", 'expects protocol = "acp", tier = 2 and a command')
+            raise self._malformed("workspace", 'requires protocol = "acp", tier = 2 and a command')
         for key in ("a2a_port", "share_originators"):
             if getattr(self, key):
-                raise self._malformed(key, "an agent with a workspace cannot have this")
+                raise self._malformed(key, "cannot be combined with a workspace")
         if not _is_absolute(self.workspace):
             raise self._malformed("workspace", f"expected an absolute path, not {self.workspace!r}")
         if len(self.read) > PATHS_MAX:
@@ -495,7 +508,7 @@ class AgentSpec:
         self._check_number("keep_days", self.keep_days, 0.01, KEEP_DAYS_MAX)
 
     def _check_number(self, key: str, value: float, low: float, high: float) -> None:
-        # Written so that NaN fails the check, too.
+        # Negated, so that NaN also fails the check.
         if not low <= value <= high:
             raise self._malformed(key, f"expected {low} to {high}, not {value}")
 
@@ -510,12 +523,14 @@ class AgentSpec:
                     "filesystem.allowed", f"expected an absolute path, not {path!r}"
                 )
             if parts[1:2] and parts[1] in _NOT_FILES:
-                raise self._malformed("filesystem.allowed", f"{path!r} holds no files")
+                raise self._malformed(
+                    "filesystem.allowed", f"{path!r} is a kernel interface, not a regular directory"
+                )
             mount = mount_name(path)
             if mount in names:
                 raise self._malformed(
                     "filesystem.allowed",
-                    f"two paths end in {mount!r}, which is how agents see them",
+                    f"two paths end in {mount!r}, so the agent would see both under the same name",
                 )
             names.add(mount)
 
@@ -523,16 +538,19 @@ class AgentSpec:
         if len(self.skills) > SKILLS_MAX:
             raise self._malformed("skills", f"more than {SKILLS_MAX} skills")
         if any(isinstance(skill, str) and not skill.strip() for skill in self.skills):
-            raise self._malformed("skills", "a skill expects a name")
+            raise self._malformed("skills", "a skill needs a name")
 
     def _check_builtin(self) -> None:
         for key, value in (("instructions", self.instructions), ("model", self.model)):
             if value and self.builtin != ASSISTANT:
-                raise self._malformed(key, f'only an agent with builtin = "{ASSISTANT}" has this')
+                raise self._malformed(key, f'only applies to an agent with builtin = "{ASSISTANT}"')
         if len(self.instructions) > INSTRUCTIONS_CHARS_MAX:
             raise self._malformed("instructions", f"more than {INSTRUCTIONS_CHARS_MAX} characters")
         if self.builtin == PYTHON and (self.capabilities or self.mcp_servers):
-            raise self._malformed("builtin", "it runs the code of a model, so it can have no right")
+            raise self._malformed(
+                "builtin",
+                "this agent runs model-written code, so it cannot have capabilities or MCP servers",
+            )
 
     def _check_peers(self) -> None:
         if len(self.peers_allowed) > ALLOWED_MAX:
@@ -554,7 +572,7 @@ def mount_name(path: str) -> str:
 
 
 def fingerprint(spec: AgentSpec) -> bytes:
-    """Return the configuration as bytes, which are the same in every run and on every node."""
+    """Serialize the configuration deterministically, so that it can be hashed."""
     return _plain(spec).encode()
 
 
@@ -562,10 +580,11 @@ def _plain(value: object) -> str:
     match value:
         case _ if is_dataclass(value) and not isinstance(value, type):
             names = (
-                f"{one.name}={_plain(getattr(value, one.name))}"
-                for one in fields(value)
-                if one.metadata != _NOT_HASHED
-                if one.metadata != HASHED_IF_SET or getattr(value, one.name) != one.default
+                f"{member.name}={_plain(getattr(value, member.name))}"
+                for member in fields(value)
+                if member.metadata != _NOT_HASHED
+                # Omitting newer fields at their defaults keeps older fingerprints valid.
+                if member.metadata != HASHED_IF_SET or getattr(value, member.name) != member.default
             )
             return f"{type(value).__name__}({','.join(names)})"
         case Mapping():

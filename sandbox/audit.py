@@ -1,10 +1,10 @@
-"""Audit records about the acts of agents, and the merging of repeated ones.
+"""Audit records of agent actions, and coalescing of repeated events.
 
-A record says that an act is about to happen, has happened, or was refused. It contains the hash of
-a body, never the body. Equal events within a second are merged into one record with a count: a
-guest that is refused ten thousand times costs one line a second, and the count is still exact.
+A record states that an action is about to happen, happened, or was refused. It contains a body's
+hash, never the body. Identical events within a second are merged into one record with a count, so a
+guest that is refused ten thousand times costs one record per second and the count stays exact.
 
-    docs/spec/audit.md, "A record", has the CBOR map, the events and their facts.
+The CBOR map, the events and their fields are specified in docs/spec/audit.md, "A record".
 """
 
 from collections.abc import Callable
@@ -22,39 +22,38 @@ from sandbox.pacing.rate import TokenBucket
 if TYPE_CHECKING:
     from sandbox.ports import AuditPort
 
-# Secrets are searched in the whole text before it is cut, because a part of a secret cannot be
-# recognised.
+# Redaction runs before the final truncation, because a partial secret would not be recognized.
 WHOLE_CHARS_MAX = 4_096
-DETAIL_CHARS_MAX = 256  # a target or a path; longer ones are cut, and the hash covers the whole
-FACTS_MAX = 40  # 24 fields of a risk, and other facts of a call
+DETAIL_CHARS_MAX = 256  # a target or path; the request hash covers any truncated part
+FACTS_MAX = 40  # 24 risk fields, plus other call metadata
 FACT_NAME_CHARS_MAX = 112  # `risk.http_fetch.headers.` and the longest header a guest may write
-FACT_CHARS_MAX = 256  # of one value; longer ones are cut
-RECORD_BYTES_MAX = 65_536  # 41 texts of 256 characters of 4 bytes, their names, and some reserve
+FACT_CHARS_MAX = 256  # per value; longer values are truncated
+RECORD_BYTES_MAX = 65_536  # 41 strings of 256 four-byte characters, their names, and a margin
 FOLD_MS = 1_000
-# Kinds of event merged at the same time per agent; beyond this, the oldest is written early.
+# Distinct events being coalesced per agent. Over this limit, the oldest is written early.
 FOLDS_MAX = 256
 
 
 class AuditEvent(StrEnum):
-    """The kinds of records. docs/spec/audit.md lists the facts of each."""
+    """The type of an audit record. docs/spec/audit.md lists the fields of each type."""
 
-    # Host calls, and the workers of guests.
-    ALLOWED = "allowed"  # written before the act
-    DONE = "done"  # after an act that could not be committed together with its record
-    FAILED = "failed"  # the act was allowed but did not happen, or it ended with a fault
-    UNKNOWN = "unknown"  # an external act began and its outcome is lost; it is never repeated
+    # Host calls and worker processes.
+    ALLOWED = "allowed"  # written before the action
+    DONE = "done"  # after an action that could not be committed together with its record
+    FAILED = "failed"  # the action was allowed, but did not happen or returned an error
+    UNKNOWN = "unknown"  # the outcome of an external action was lost; it is never retried
     REFUSED = "refused"
     VIOLATION = "violation"  # the worker violated its jail
-    KILLED = "killed"  # the node ended the worker
+    KILLED = "killed"  # the node killed the worker
     ADMITTED = "admitted"  # an agent was started with these capabilities
-    # A person is asked. `facts` name the approval and the hash of its subject.
+    # Approvals. `facts` contain the approval ID and the hash of its subject.
     ASKED = "asked"
     APPROVED = "approved"
     DENIED = "denied"
     EXPIRED = "expired"
     WITHDRAWN = "withdrawn"
     CONSUMED = "consumed"  # an approval was used, once
-    # Money.
+    # Spending.
     RESERVED = "reserved"
     SPENT = "spent"
     RELEASED = "released"  # the reserved money was certainly not spent
@@ -62,8 +61,8 @@ class AuditEvent(StrEnum):
     KILL_SWITCH = "kill-switch"  # code: `on` or `off`
     # Changes by the owner. `code` is the kind: added, changed, removed, revoked, …
     TRUST = "trust"
-    SECRET = "secret"  # noqa: S105 - a kind of event; also `redacted`: an answer echoed one
-    AGENT = "agent"  # started, stopped, restarted, reloaded, quarantined by a person
+    SECRET = "secret"  # noqa: S105  # an event type; `redacted` means a response echoed a secret
+    AGENT = "agent"  # started, stopped, restarted, reloaded or quarantined by the operator
     CONFIG = "config"  # a changed runtime.toml was applied; a record for each change
     NODE = "node"  # code: `started`, `stopped` or `restored`
     PRUNED = "pruned"  # payloads of old records were deleted; their hashes stay in the tree
@@ -73,7 +72,7 @@ class AuditEvent(StrEnum):
     CONTRADICTED = "contradicted"  # the other node signed two contradictory statements
 
 
-# Kinds that are synced to disk at once, because they must survive a power cut.
+# Events that are fsynced immediately, because they must survive a power loss.
 DURABLE: Final = {
     AuditEvent.VIOLATION,
     AuditEvent.ADMITTED,
@@ -86,7 +85,7 @@ DURABLE: Final = {
     AuditEvent.SECRET,
     AuditEvent.CONTRADICTED,
 }
-# Kinds that take rights away: they may use the reserved space of a full disk.
+# Events that can revoke permissions. These may use the reserved space when the disk is full.
 URGENT: Final = {
     AuditEvent.KILL_SWITCH,
     AuditEvent.TRUST,
@@ -99,11 +98,11 @@ URGENT: Final = {
 
 @dataclass(frozen=True, slots=True)
 class AuditRecord:
-    """One line of the audit log.
+    """One entry in the audit log.
 
-    `number` is the number of the host call, or -1. `task_id` and `request_hash` are 32 bytes, or
-    empty. The record stands for `count` events between `at_ms` and `until_ms`. `facts` are further
-    names and values; they are accepted in any order and stored in that of the CBOR map.
+    `number` is the host call's index, or -1. `task_id` and `request_hash` are 32 bytes or empty.
+    The record represents `count` events between `at_ms` and `until_ms`. `facts` are extra
+    name-value pairs, which are sorted into canonical CBOR order.
     """
 
     at_ms: int
@@ -156,7 +155,7 @@ class AuditRecord:
         )
 
     def without_secrets(self, cleaned: Callable[[str], str]) -> Self:
-        """Return the record with all texts passed through `cleaned`, which removes secrets."""
+        """Return a copy with its free-text fields passed through the redactor `cleaned`."""
         texts = (
             self.agent,
             self.originator,
@@ -176,7 +175,7 @@ class AuditRecord:
         )
 
     def to_cbor(self) -> bytes:
-        """Return the canonical bytes, with long texts cut."""
+        """Encode the record as canonical CBOR, truncating long strings."""
         fields: dict[int, cbor.Value] = {
             1: self.at_ms,
             2: self.event.value,
@@ -196,22 +195,20 @@ class AuditRecord:
         return cbor.dumps(fields)
 
     def fact(self, name: str) -> str:
-        """Return the value of the fact `name`, or an empty string."""
+        """Return the value stored under `name` in `facts`, or an empty string."""
         return dict(self.facts).get(name, "")
 
     @classmethod
     def from_cbor(cls, data: bytes) -> Self:
-        """Return the record in `data`.
-
-        Raises:
-            MalformedInput: not a result of `to_cbor`.
-        """
+        """Decode a record written by `to_cbor`. Raises `MalformedInput`."""
         try:
             fields: Any = cbor.loads(data, size_max=RECORD_BYTES_MAX)
         except IdentityError as malformed:
             raise MalformedInput(str(malformed), what="audit record") from malformed
         if type(fields) is not dict or list(fields) not in (_KEYS, [*_KEYS, 13]):
-            raise MalformedInput("expected the keys 1 to 12, and perhaps 13", what="audit record")
+            raise MalformedInput(
+                "expected the keys 1 to 12, and optionally 13", what="audit record"
+            )
         facts: Any = _read_facts(fields.pop(13)) if 13 in fields else ()
         if any(type(v) is not kind for v, kind in zip(fields.values(), _TYPES, strict=True)):
             raise MalformedInput("a field has the wrong type", what="audit record")
@@ -228,15 +225,17 @@ _TYPES = (int, str, str, str, bytes, int, str, str, str, bytes, int, int)
 
 
 def _ordered(facts: tuple[tuple[str, str], ...]) -> tuple[tuple[str, str], ...]:
-    """Return the facts in the order of the CBOR map: by length of the name, then by its bytes.
+    """Sort name-value pairs into canonical CBOR order: by name length, then by name bytes.
 
     Raises:
-        MalformedInput: a duplicate name, or one that is empty or too long.
+        MalformedInput: A name is duplicated, empty or too long.
     """
     found = dict(facts)
     lengths = list(map(len, found))
     if len(found) < len(facts) or not min(lengths) or max(lengths) > FACT_NAME_CHARS_MAX:
-        raise MalformedInput("a fact is given twice, or its name is too long", what="audit record")
+        raise MalformedInput(
+            "a name in 'facts' is duplicated, empty or too long", what="audit record"
+        )
     if len(facts) > FACTS_MAX:
         left_out = len(facts) - FACTS_MAX + 1
         facts = (*facts[: FACTS_MAX - 1], ("more", f"{left_out} facts left out"))
@@ -246,17 +245,17 @@ def _ordered(facts: tuple[tuple[str, str], ...]) -> tuple[tuple[str, str], ...]:
 
 def _read_facts(value: object) -> tuple[tuple[str, str], ...]:
     if type(value) is not dict or not 0 < len(value) <= FACTS_MAX:
-        raise MalformedInput("the facts are not a map of 1 to 40", what="audit record")
+        raise MalformedInput("'facts' must be a map with 1 to 40 entries", what="audit record")
     if any(type(name) is not str or type(fact) is not str for name, fact in value.items()):
-        raise MalformedInput("a fact is not text", what="audit record")
+        raise MalformedInput("an entry in 'facts' is not a string", what="audit record")
     if any(len(fact) > FACT_CHARS_MAX for fact in value.values()):
-        raise MalformedInput("a fact is too long", what="audit record")
+        raise MalformedInput("a value in 'facts' is too long", what="audit record")
     return _ordered(tuple(value.items()))
 
 
 @dataclass(slots=True)
 class _Fold:
-    """Repeated events since `opened_ms`; `count` is 0 if there were none."""
+    """Counts the repeats of one event in the window that opened at `opened_ms`."""
 
     opened_ms: int
     record: AuditRecord
@@ -264,7 +263,7 @@ class _Fold:
     until_ms: int = 0
 
     def is_over(self, now_ms: int) -> bool:
-        """Return whether the second has passed, or the clock was set back."""
+        """Return whether the one-second window has closed, or the clock was set back."""
         return not 0 <= now_ms - self.opened_ms < FOLD_MS
 
     def add(self, record: AuditRecord) -> None:
@@ -283,10 +282,10 @@ _Kind = tuple[str, str, str, str, str, tuple[tuple[str, str], ...]]
 
 
 class AuditCoalescer:
-    """Merges equal events of one agent within a second into one record with a count.
+    """Merges an agent's identical events within one second into a record with a count.
 
-    The first event of a kind is recorded immediately. Its repeats are counted and recorded together
-    when the second is over. Call `due` about once a second; it removes the records that it returns.
+    The first occurrence is recorded immediately. Repeats are counted, and recorded together when
+    the window closes. Call `due` about once a second to collect them.
     """
 
     def __init__(self) -> None:
@@ -307,19 +306,19 @@ class AuditCoalescer:
             return []
         written = self._close(kind) if fold is not None else []
         if len(self._open) >= FOLDS_MAX:
-            # An agent that varies its refused calls only loses the merging: each call is then
-            # recorded, and paid from the agent's audit budget.
+            # Varying its refused calls only defeats coalescing for this agent. Each call is still
+            # recorded, and charged to the agent's audit budget.
             written += self._close(next(iter(self._open)))
         self._open[kind] = _Fold(record.at_ms, record)
         return [*written, record]
 
     def due(self, now_ms: int) -> list[AuditRecord]:
-        """Return the merged records whose second is over at `now_ms`."""
+        """Remove and return the merged records whose window has closed by `now_ms`."""
         over = [kind for kind, fold in self._open.items() if fold.is_over(now_ms)]
         return [record for kind in over for record in self._close(kind)]
 
     def drain(self) -> list[AuditRecord]:
-        """Return all merged records, because the agent ends."""
+        """Remove and return all merged records. Call this when the agent stops."""
         return [record for kind in list(self._open) for record in self._close(kind)]
 
     def _close(self, kind: _Kind) -> list[AuditRecord]:
@@ -332,7 +331,7 @@ RECORDS_PER_S = 1_000.0
 
 
 class AuditWriter:
-    """Writes the records of one agent to `audit`, with repeated ones merged."""
+    """Writes one agent's audit records, with coalescing and a rate limit."""
 
     def __init__(self, audit: "AuditPort", *, now_s: float) -> None:
         self._audit = audit
@@ -340,13 +339,13 @@ class AuditWriter:
         self._budget = TokenBucket(burst=RECORDS_BURST, per_s=RECORDS_PER_S, now_s=now_s)
 
     def record(self, record: AuditRecord, *, now_s: float) -> bool:
-        """Write `record`; return False if the budget is used up: then the act must not happen.
+        """Write `record`. Return False if rate-limited, in which case the action must not run.
 
-        Refusals are always recorded. When the budget is used up, they lose their detail, so that
-        all of one kind are merged into one line a second.
+        Refusals are always recorded. Over the limit they lose their details, so that all refusals
+        of one kind merge into one record per second.
 
         Raises:
-            AuditUnavailable: the log cannot be written.
+            AuditUnavailable: The log cannot be written.
         """
         if not _folds(record):
             if not self._budget.take(now_s):
@@ -359,11 +358,11 @@ class AuditWriter:
         return True
 
     def flush(self, now_ms: int) -> None:
-        """Write the merged records whose second is over. Raises as `record`."""
+        """Write the merged records whose window has closed. Raises `AuditUnavailable`."""
         self._write(self._folding.due(now_ms))
 
     def close(self) -> None:
-        """Write all merged records. Raises as `record`."""
+        """Write all pending merged records. Raises `AuditUnavailable`."""
         self._write(self._folding.drain())
 
     def _write(self, records: list[AuditRecord]) -> None:
@@ -373,7 +372,7 @@ class AuditWriter:
 
 
 def _folds(record: AuditRecord) -> bool:
-    """Return whether equal records may be merged: refusals, and calls without external effects."""
+    """Return whether repeats of `record` may be merged: refusals and `task.*` calls."""
     if record.event is AuditEvent.REFUSED:
         return True
     return record.event is not AuditEvent.VIOLATION and record.function.startswith("task.")

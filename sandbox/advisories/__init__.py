@@ -1,6 +1,6 @@
-"""The security advisories of wasmtime, and which of them reach this node. Begin with `status.py`.
+"""Wasmtime security advisories, and which ones affect this node. Start with `status.py`.
 
-`wasmtime.json` is the list that comes with the package; a home may have a newer one. `osv.py` reads
-a record, `catalog.py` a list, and `engine.py` the version to which both apply. Nothing here uses
-the network: only the command `advisories refresh` does.
+`wasmtime.json` is the bundled catalog; a node's home may contain a newer one. `osv.py` parses one
+advisory, `catalog.py` parses a catalog, and `engine.py` detects the installed engine version.
+Nothing here uses the network; only the `advisories refresh` command does.
 """

@@ -1,7 +1,7 @@
-"""A list of advisories, with its date and with what people have found out about them.
+"""A dated catalog of security advisories, with assessments of their impact on a node.
 
-As a file it is an answer of OSV's API, `{"vulns": [...]}`, with three more keys. Assessments stand
-beside the records, so nothing that a refresh fetches can call itself harmless.
+The file format is an OSV API response, `{"vulns": [...]}`, with three extra keys. Assessments are
+stored apart from the records, so a downloaded record cannot declare itself harmless.
 """
 
 import json
@@ -16,9 +16,9 @@ from sandbox.errors import MalformedInput
 
 @dataclass(frozen=True, slots=True)
 class Assessment:
-    """Whether an advisory reaches a node, and why.
+    """Whether an advisory affects a node, and why.
 
-    It holds only while each of wasmtime's settings in `while_off` is switched off.
+    The assessment is only valid while every wasmtime setting in `while_off` is disabled.
     """
 
     reaches: bool
@@ -27,7 +27,7 @@ class Assessment:
 
     @classmethod
     def parse(cls, value: Any) -> Self:
-        """Return the assessment of a JSON value. Raises `MalformedInput`."""
+        """Parse an assessment from a JSON value. Raises `MalformedInput`."""
         match value:
             case {"reaches": bool(reaches), "why": str(why)} if why.strip():
                 settings = value.get("while_off", [])
@@ -38,16 +38,16 @@ class Assessment:
 
 @dataclass(frozen=True, slots=True)
 class Catalog:
-    """The advisories that were known on the day `as_of`; `source` says from where."""
+    """The advisories known on the date `as_of`, as obtained from `source`."""
 
     as_of: date
     source: str
     advisories: tuple[Advisory, ...]
-    assessments: Mapping[str, Assessment]  # by an id or alias
+    assessments: Mapping[str, Assessment]  # keyed by advisory ID or alias
 
     @classmethod
     def parse(cls, data: bytes) -> Self:
-        """Return the catalog of a file. Raises `MalformedInput`."""
+        """Parse the contents of a catalog file. Raises `MalformedInput`."""
         match read_json(data):
             case {
                 "as_of": str(day),
@@ -59,40 +59,47 @@ class Catalog:
                     as_of = date.fromisoformat(day)
                 except ValueError as wrong:
                     raise MalformedInput("'as_of' is not a date") from wrong
-                assessed = {name: Assessment.parse(one) for name, one in assessments.items()}
+                assessed = {name: Assessment.parse(entry) for name, entry in assessments.items()}
                 return cls(as_of, source, tuple(read_advisories(records)), assessed)
-        raise MalformedInput("it needs 'as_of', 'source', 'assessments' and 'vulns'")
+        raise MalformedInput(
+            "an advisory catalog needs 'as_of', 'source', 'assessments' and 'vulns'"
+        )
 
     def encode(self) -> bytes:
-        """Return the content of the file, which `parse` reads."""
+        """Serialize the catalog in the format that `parse` reads."""
         value = {
             "as_of": self.as_of.isoformat(),
             "source": self.source,
-            "assessments": {name: asdict(one) for name, one in sorted(self.assessments.items())},
-            "vulns": [one.record for one in self.advisories],
+            "assessments": {
+                name: asdict(entry) for name, entry in sorted(self.assessments.items())
+            },
+            "vulns": [advisory.record for advisory in self.advisories],
         }
         return json.dumps(value, indent=1).encode() + b"\n"
 
     def updated(self, advisories: Iterable[Advisory], *, as_of: date, source: str) -> Self:
-        """Return the catalog with these advisories, too. Of two with one id, the newer stays."""
-        known = {one.id: one for one in self.advisories}
-        for one in advisories:
-            if one.id not in known or one.modified >= known[one.id].modified:
-                known[one.id] = one
+        """Return a catalog with `advisories` added.
+
+        If an ID occurs twice, the newer record wins.
+        """
+        known = {advisory.id: advisory for advisory in self.advisories}
+        for advisory in advisories:
+            if advisory.id not in known or advisory.modified >= known[advisory.id].modified:
+                known[advisory.id] = advisory
         dated = replace(self, as_of=as_of, source=source) if as_of >= self.as_of else self
         return replace(dated, advisories=tuple(known[name] for name in sorted(known)))
 
     def joined(self, other: "Catalog") -> Self:
-        """Return both catalogs as one. Where both have an assessment, that of this one stays."""
+        """Merge two catalogs. This catalog's assessments take precedence."""
         both = self.updated(other.advisories, as_of=other.as_of, source=other.source)
         return replace(both, assessments={**other.assessments, **self.assessments})
 
     def faults(self) -> list[list[Advisory]]:
-        """Return the advisories in groups, one for each fault: databases name it differently."""
+        """Group the advisories by vulnerability, since each database assigns its own ID."""
         groups: list[tuple[frozenset[str], list[Advisory]]] = []
-        for one in self.advisories:
-            same = [group for group in groups if group[0] & one.names]
-            groups = [group for group in groups if not group[0] & one.names]
-            names = one.names.union(*(names for names, _ in same))
-            groups.append((names, [*(old for _, members in same for old in members), one]))
+        for advisory in self.advisories:
+            same = [group for group in groups if group[0] & advisory.names]
+            groups = [group for group in groups if not group[0] & advisory.names]
+            names = advisory.names.union(*(names for names, _ in same))
+            groups.append((names, [*(old for _, members in same for old in members), advisory]))
         return [members for _, members in groups]

@@ -1,7 +1,7 @@
-"""Read the version of the engine from wasmtime's library, without loading the library.
+"""Detect the wasmtime engine version without loading its shared library.
 
-Advisories name the engine, whose version differs from that of the Python package: the wheel 50.0.1
-has the engine 50.0.0. The C API has no function for it, but the library has it as a text.
+Advisories refer to the engine version, which differs from the Python package's: wheel 50.0.1
+contains engine 50.0.0. The C API does not expose it, so we search the library for the string.
 """
 
 import re
@@ -11,14 +11,14 @@ from importlib import metadata
 from pathlib import Path
 from typing import Final
 
-PIECE_BYTES: Final = 256 << 10  # the library has 30 MB, which a node must not hold
+PIECE_BYTES: Final = 256 << 10  # the library is 30 MB, too large to read into memory
 _VERSION_BYTES_MAX: Final = 16
 _PATCH: Final = re.compile(rb"0|[1-9][0-9]?")
 
 
 @dataclass(frozen=True, slots=True)
 class EngineVersion:
-    """The version of an engine. Unless `is_read`, it is the first one of the wheel's series."""
+    """A wasmtime engine version. If `is_read` is false, detection failed and X.0.0 is assumed."""
 
     number: str
     is_read: bool
@@ -36,7 +36,7 @@ def installed_engine() -> EngineVersion:
 
 
 def read_engine(libraries: list[Path], *, wheel: str) -> EngineVersion:
-    """Return the oldest version that `libraries` name, in the series of the version `wheel`."""
+    """Return the oldest version found in `libraries` with the same major version as `wheel`."""
     series = wheel.partition(".")[0] + ".0."
     try:
         patches = [patch for library in libraries for patch in _patches(library, series)]
@@ -51,6 +51,7 @@ def _patches(library: Path, series: str) -> list[int]:
         data = file.read(PIECE_BYTES)
         while data:
             following = file.read(PIECE_BYTES)
+            # Overlap the chunks, in case a version string spans the boundary.
             joined = data + following[:_VERSION_BYTES_MAX]
             at = joined.find(series.encode())
             while 0 <= at < len(data):

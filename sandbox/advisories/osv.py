@@ -1,7 +1,7 @@
-"""Read advisories in the form of OSV, and decide whether one applies to a version of the engine.
+"""Parse OSV advisories, and decide whether they apply to an engine version.
 
-Source: the OSV schema, https://ossf.github.io/osv-schema/, "Evaluation". A range that cannot be
-understood applies to every version.
+This follows "Evaluation" in the OSV schema, https://ossf.github.io/osv-schema/. To fail safe, a
+range that cannot be parsed matches every version.
 """
 
 import json
@@ -18,7 +18,7 @@ BYTES_MAX: Final = 16 << 20  # a record has a few KB, and wasmtime has about a h
 
 _ID: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._:-]{0,99}")
 _VERSION: Final = re.compile(r"(\d{1,9})(?:\.(\d{1,9}))?(?:\.(\d{1,9}))?(-[^+]+)?(?:\+.+)?")
-# Of two events at one version, the later one in this order decides.
+# If two events have the same version, the one listed later here wins.
 _EVENTS: Final = ("fixed", "introduced", "last_affected")
 
 _Version = tuple[int, int, int, bool]  # False sorts a pre-release before its release
@@ -26,7 +26,7 @@ _Version = tuple[int, int, int, bool]  # False sorts a pre-release before its re
 
 @dataclass(frozen=True, slots=True)
 class Advisory:
-    """One record of OSV; `record` is all of it, as it came."""
+    """One OSV advisory. `record` is the complete, unmodified JSON record."""
 
     id: str
     names: frozenset[str]  # `id` and its aliases
@@ -37,7 +37,7 @@ class Advisory:
 
     @classmethod
     def parse(cls, record: object) -> Self:
-        """Return the advisory of a JSON value. Raises `MalformedInput`."""
+        """Parse an advisory from a JSON value. Raises `MalformedInput`."""
         if not isinstance(record, dict) or not _is_id(record.get("id")):
             raise MalformedInput("an advisory has no valid 'id'")
         name = record["id"]
@@ -55,7 +55,7 @@ class Advisory:
         return bool(self._entries())
 
     def affects(self, engine: str) -> bool:
-        """Return whether this version of the engine has the fault."""
+        """Return whether the engine version `engine` is vulnerable."""
         if self.record.get("withdrawn"):
             return False
         return any(_entry_has(entry, engine) for entry in self._entries())
@@ -83,7 +83,7 @@ class Advisory:
 
 
 def read_json(data: bytes) -> Any:
-    """Return the value of JSON in UTF-8, -16 or -32. Raises `MalformedInput`."""
+    """Parse JSON encoded as UTF-8, UTF-16 or UTF-32. Raises `MalformedInput`."""
     if len(data) > BYTES_MAX:
         raise MalformedInput(f"larger than {BYTES_MAX >> 20} MiB")
     try:
@@ -93,16 +93,16 @@ def read_json(data: bytes) -> Any:
 
 
 def read_advisories(value: object) -> list[Advisory]:
-    """Return those about wasmtime in an answer of OSV's API, a list of records, or one record.
+    """Return the wasmtime advisories in an OSV API response, a list of records, or one record.
 
     Raises:
-        MalformedInput: `value` is none of them, or one record is damaged.
+        MalformedInput: `value` has none of these forms, or a record is invalid.
     """
     if isinstance(value, dict):
         value = [value] if "id" in value else value.get("vulns", [])
     if not isinstance(value, list):
-        raise MalformedInput("not in the form of OSV")
-    return [one for one in map(Advisory.parse, value) if one.is_about_wasmtime]
+        raise MalformedInput("not in OSV format")
+    return [advisory for advisory in map(Advisory.parse, value) if advisory.is_about_wasmtime]
 
 
 def _entry_has(entry: dict[str, Any], engine: str) -> bool:
@@ -114,9 +114,9 @@ def _entry_has(entry: dict[str, Any], engine: str) -> bool:
 
 
 def _ranges(entry: dict[str, Any]) -> list[list[Any]]:
-    """Return the events of each range of versions. A range of commits says nothing about them."""
-    ranges = [one if isinstance(one, dict) else {} for one in _list(entry.get("ranges"))]
-    return [_list(one.get("events")) for one in ranges if one.get("type") != "GIT"]
+    """Return the events of each version range, skipping git commit ranges."""
+    ranges = [item if isinstance(item, dict) else {} for item in _list(entry.get("ranges"))]
+    return [_list(item.get("events")) for item in ranges if item.get("type") != "GIT"]
 
 
 def _range_has(events: list[Any], engine: str) -> bool:

@@ -16,13 +16,13 @@ SHIPPED: Final = Path(__file__).with_name("wasmtime.json")
 OLD_DAYS: Final = 30  # wasmtime has a release each month, and advisories about as often
 
 State = Literal["reaches", "does not reach", "not affected"]
-FeatureUsers = Mapping[str, Collection[str]]  # the optional features of WebAssembly, by agent
+FeatureUsers = Mapping[str, Collection[str]]  # optional WebAssembly features, by agent
 NO_USERS: Final[FeatureUsers] = {}
 
 
 @dataclass(frozen=True, slots=True)
 class Exposure:
-    """What one fault means for this node. `fixed_in` is the next engine without it, if known."""
+    """How one vulnerability affects this node. `fixed_in` is the next fixed version, if known."""
 
     id: str
     aliases: tuple[str, ...]
@@ -35,7 +35,7 @@ class Exposure:
 
 @dataclass(frozen=True, slots=True)
 class AdvisoryStatus:
-    """All known faults of wasmtime, the newest first, as they apply to `engine`."""
+    """All known wasmtime vulnerabilities, newest first, evaluated against `engine`."""
 
     engine: EngineVersion
     as_of: date
@@ -44,41 +44,41 @@ class AdvisoryStatus:
 
     @property
     def reaching(self) -> tuple[Exposure, ...]:
-        return tuple(one for one in self.exposures if one.state == "reaches")
+        return tuple(exposure for exposure in self.exposures if exposure.state == "reaches")
 
     def age_days(self, today: date) -> int:
         return (today - self.as_of).days
 
 
 def read_catalog(own: Path | None = None) -> Catalog:
-    """Return the list of the package, joined with the one at `own` if that exists.
+    """Return the bundled advisory catalog, merged with the file `own` if that exists.
 
     Raises:
-        MalformedInput: a list is damaged or unreadable, or that of the package is empty.
+        MalformedInput: A catalog is corrupt or unreadable, or the bundled one is empty.
     """
     shipped = _read(SHIPPED)
     if not shipped.advisories:
-        raise MalformedInput(f"{SHIPPED}: it has no advisory")
+        raise MalformedInput(f"{SHIPPED}: the catalog is empty")
     return shipped if own is None else shipped.joined(_read(own, absent=shipped))
 
 
 def compare(
     catalog: Catalog, engine: EngineVersion, users: FeatureUsers = NO_USERS
 ) -> AdvisoryStatus:
-    """Return what the advisories mean for `engine` with the settings of a worker, or of `users`."""
+    """Evaluate the advisories against `engine`, including the features enabled for `users`."""
     exposures = [_exposure(fault, catalog, engine.number, users) for fault in catalog.faults()]
-    exposures.sort(key=lambda one: (one.published, one.id), reverse=True)
+    exposures.sort(key=lambda exposure: (exposure.published, exposure.id), reverse=True)
     return AdvisoryStatus(engine, catalog.as_of, catalog.source, tuple(exposures))
 
 
 def _exposure(
     fault: list[Advisory], catalog: Catalog, engine: str, users: FeatureUsers
 ) -> Exposure:
-    names = {name for one in fault for name in one.names}
-    affecting = [one for one in fault if one.affects(engine)]
-    shown = max(affecting or fault, key=lambda one: one.id)  # RUSTSEC before GHSA and CVE
+    names = {name for advisory in fault for name in advisory.names}
+    affecting = [advisory for advisory in fault if advisory.affects(engine)]
+    shown = max(affecting or fault, key=lambda advisory: advisory.id)  # RUSTSEC before GHSA and CVE
     state: State = "not affected"
-    why = "withdrawn" if shown.record.get("withdrawn") else f"engine {engine} does not have it"
+    why = "withdrawn" if shown.record.get("withdrawn") else f"engine {engine} is not vulnerable"
     if affecting:
         state, why = _assessed(names, catalog, users)
     return Exposure(
@@ -95,15 +95,18 @@ def _exposure(
 def _assessed(names: set[str], catalog: Catalog, users: FeatureUsers) -> tuple[State, str]:
     found = [catalog.assessments[name] for name in sorted(names & catalog.assessments.keys())]
     if not found:
-        return "reaches", "nobody has assessed it"
-    assessment = max(found, key=lambda one: one.reaches)
+        return "reaches", "not assessed yet"
+    assessment = max(found, key=lambda candidate: candidate.reaches)
     engine = dict(settings.ENGINE)
     if on := [name for name in assessment.while_off if engine.get(name) is not False]:
-        return "reaches", f"{', '.join(on)} is not switched off"
+        return "reaches", f"{', '.join(on)} is not disabled"
     for agent, features in sorted(users.items()):
         engine = settings.engine_with(features)
         if any(engine[name] for name in assessment.while_off):
-            return "reaches", f"agent {agent} has WebAssembly's {', '.join(sorted(features))}"
+            return (
+                "reaches",
+                f"agent {agent} uses the WebAssembly features {', '.join(sorted(features))}",
+            )
     return "reaches" if assessment.reaches else "does not reach", assessment.why
 
 

@@ -1,12 +1,12 @@
-"""`a2a`: send tasks to other agents, wait for them, and cancel them.
+"""The `a2a` capability: send tasks to other agents, wait for them, and cancel them.
 
-An agent is addressed as `did:key:…/agent`, `petname/agent`, `self/agent` or `@tag/agent`. A line
-of `[agents.peers] allowed` has one of the same forms and may have `*` in its agent part. Both nodes
-are resolved to DIDs before the comparison. A pool is compared as it is written: a line for `@gpu`
-allows no node by its name, and a line for a node allows no pool.
+An agent is addressed as `did:key:…/agent`, `petname/agent`, `self/agent` or `@tag/agent`. Entries
+in `[agents.peers] allowed` use the same forms, and may have `*` in the agent part. Node names are
+resolved to DIDs before comparing. Pools are compared literally: an entry for `@gpu` does not allow
+addressing a member directly, and an entry for a node does not allow its pools.
 
-An agent can only wait for tasks that it sent in the current task, and never for an agent that is
-waiting for it, because both would wait until the task expires.
+A task can only wait for its own subtasks. It cannot wait for an agent earlier in its delegation
+chain, which would deadlock until the task expires.
 """
 
 import re
@@ -88,9 +88,7 @@ class AgentAddress:
     def __post_init__(self) -> None:
         _check_node(self.node, str(self))
         if not NAME_PATTERN.fullmatch(self.agent):
-            raise MalformedInput(
-                "not a valid name of an agent", what="agent address", text=str(self)
-            )
+            raise MalformedInput("invalid agent name", what="agent address", text=str(self))
 
     @classmethod
     def parse(cls, text: str) -> Self:
@@ -107,7 +105,7 @@ class AgentAddress:
 
 @dataclass(frozen=True, slots=True)
 class AgentPattern:
-    """One line of an allowlist: a node, and a pattern for the names of its agents.
+    """An allowlist entry: a node, and a glob pattern for agent names on that node.
 
     >>> AgentPattern.parse("self/read*").covers_name("reader")
     True
@@ -120,7 +118,7 @@ class AgentPattern:
         _check_node(self.node, str(self))
         if not _GLOB.fullmatch(self.agents):
             raise MalformedInput(
-                "expected an agent's name, * standing for any part",
+                "expected an agent name, optionally with * wildcards",
                 what="agent address",
                 text=str(self),
             )
@@ -155,12 +153,12 @@ class AgentPattern:
         return True
 
 
-# Most calls repeat a few addresses and lines, and checking a DID takes 15 µs.
+# Most calls reuse a few addresses and patterns, and validating a DID takes 15 µs.
 address_of = lru_cache(maxsize=1_024)(AgentAddress.parse)
 pattern_of = lru_cache(maxsize=1_024)(AgentPattern.parse)
 
 
-HOPS_MAX = 4  # agents in the chain of a task, including the sender of the new one
+HOPS_MAX = 4  # agents in a delegation chain, including the sender of the new task
 WAIT_MS_MAX = 30 * 24 * 3_600_000  # the longest lifetime of a task
 
 
@@ -178,16 +176,16 @@ class TaskPort(Protocol):
         parts_json: str,
         expires_ms: int,
     ) -> str:
-        """Store an outgoing task in the open transaction; return its id, 64 hex digits.
+        """Store an outgoing task in the open transaction, and return its ID (64 hex digits).
 
         Args:
-            task_id: the task that sends the new one.
-            number: of the host call; a repeated call returns the same task.
-            from_agent: name of the local agent that sends.
-            chain: hops oldest first, ending with the sending agent itself.
-            target: `did:key:…/agent`; the DID may be our own. Or `@tag/agent`.
-            parts_json: array of A2A parts, checked; they become one message.
-            expires_ms: of the sending task; the new one must not expire later.
+            task_id: The parent task.
+            number: The host call's index. Replaying the call returns the same task.
+            from_agent: The name of the sending agent.
+            chain: The delegation chain, oldest hop first, ending with the sending agent.
+            target: `did:key:…/agent`, possibly with this node's DID, or `@tag/agent`.
+            parts_json: A validated array of A2A parts, which become one message.
+            expires_ms: When the parent expires. The new task must not expire later.
         """
 
     async def wait(
@@ -199,7 +197,7 @@ class TaskPort(Protocol):
         """
 
     def is_at_work(self, id: str) -> bool:
-        """Return True if the agent of an outgoing task has begun it, on a node with a link."""
+        """Return whether an outgoing task has started running on a connected node."""
 
     def cancel(self, *, task_id: bytes, id: str) -> None:
         """Cancel an outgoing task of `task_id`, in the open transaction."""
@@ -243,7 +241,7 @@ class SendTask(HostCall):
 
     def decide(self, agent: AgentSpec, state: NodeState) -> Allow | Deny:
         if sum("/" in hop for hop in state.chain) + 1 > HOPS_MAX:
-            why = f"the task has come through {HOPS_MAX} agents already"
+            why = f"the task has reached the delegation limit of {HOPS_MAX} agents"
             return Deny(FaultCode.NOT_ALLOWED, why)
         did = self.to.did(me=state.me, resolve=state.resolve)
         if did is None:
@@ -251,7 +249,7 @@ class SendTask(HostCall):
         for line in agent.peers_allowed:
             try:
                 pattern = pattern_of(line)
-            except MalformedInput:  # an invalid line allows nothing
+            except MalformedInput:  # an invalid entry allows nothing
                 continue
             if pattern.covers_name(self.to.agent) and (
                 pattern.did(me=state.me, resolve=state.resolve) == did
@@ -264,7 +262,7 @@ class SendTask(HostCall):
         labels = labels_of(context)
         name = self.to.agent
         if node == context.me and labels.has_labels(name):
-            return NO_FLOW  # the label goes along, and holds there
+            return NO_FLOW  # the subtask inherits the label, which is enforced there
         named = f"{labels.name_of(node)}/{name}"
         scopes = (self.scope(f"{node}/{name}"), self.scope(named))
         return Flow(exit=Egress(Reach.SENDS, f"agent:{named}", scopes))
@@ -274,22 +272,22 @@ class SendTask(HostCall):
         blobs = context.ports.blobs if SCHEME in self.parts_json else None
         if blobs is not None:
             blobs.check(task.id, self.parts_json)
-        made = context.ports.tasks.send(
+        subtask_id = context.ports.tasks.send(
             task_id=task.id,
             number=context.number,
             from_agent=task.agent,
-            # The origin of the task stays in the chain: if no agent sent it, the chain begins with
-            # its node.
+            # Keep the task's origin in the chain. If no agent sent the task, start with the sending
+            # node.
             chain=(*(task.chain or (task.sender,)), f"{context.me}/{task.agent}"),
             target=target,
             parts_json=self.parts_json,
             expires_ms=task.expires_ms,
         )
         if blobs is not None:
-            blobs.share(task.id, self.parts_json, task_id=bytes.fromhex(made))
+            blobs.share(task.id, self.parts_json, task_id=bytes.fromhex(subtask_id))
         if target.startswith(f"{context.me}/"):
-            context.pass_label(made)
-        return made
+            context.pass_label(subtask_id)
+        return subtask_id
 
     def answered(self, context: CallContext, answer: str) -> None:
         did = self.to.did(me=context.me, resolve=context.resolve)
@@ -298,7 +296,7 @@ class SendTask(HostCall):
 
 @dataclass(frozen=True, slots=True)
 class ReplyToTask(CallWithoutTarget):
-    """`a2a.send` with the id of a task as its target: reply to its question; return the id."""
+    """Reply to a subtask's question. This is `a2a.send` with a task ID as its target."""
 
     name = SendTask.name
     capability = SendTask.capability
@@ -326,13 +324,13 @@ class ReplyToTask(CallWithoutTarget):
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
         if self.id not in context.sent:
             raise ActFailed(FaultCode.INVALID, f"{self.id} was not sent by this task")
-        # The agent, or those for whom it works, may have lost the right since the task was sent.
+        # The agent or its requesters may have lost the permission since the subtask was sent.
         task = context.task
         send = SendTask(address_of(context.sent[self.id]), self.parts_json)
         state = NodeState(context.me, context.resolve)
         verdict = send.decide(context.agent, state)
         if isinstance(verdict, Deny) or not context.may_use(send.use(verdict.target, state)):
-            raise ActFailed(FaultCode.NOT_ALLOWED, f"{send.to} may not be asked any more")
+            raise ActFailed(FaultCode.NOT_ALLOWED, f"sending to {send.to} is no longer allowed")
         blobs = context.ports.blobs if SCHEME in self.parts_json else None
         if blobs is not None:
             blobs.check(task.id, self.parts_json)
@@ -349,7 +347,7 @@ class ReplyToTask(CallWithoutTarget):
 class WaitForTasks(CallWithoutTarget):
     """Return the A2A Task that first ended or asks, or `null` after the timeout.
 
-    With `{"at_work": ids}`, return at once `true` if one of the tasks is at work, else `null`.
+    With `{"at_work": ids}`, return immediately: `true` if any of the tasks is running, else `null`.
     """
 
     name = "a2a.wait"
@@ -381,20 +379,20 @@ class WaitForTasks(CallWithoutTarget):
 
     @property
     def waiting(self) -> WaitTerms:
-        """The end of a sent task wakes those that wait for its id."""
+        """The wait conditions. Each subtask ID is a key that is woken when the subtask ends."""
         return WaitTerms(
             "a task that it sent", tuple(map(bytes.fromhex, self.ids)), self.timeout_ms
         )
 
     async def first_ended(self, context: CallContext) -> str:
-        """Wait for the first task that ends, while the guest's wall clock runs."""
+        """Wait for the first subtask to finish, without pausing the guest's time limit."""
         task = context.task
         chain = {*task.chain, f"{context.me}/{task.agent}"}
         for id in self.ids:
             if id not in context.sent:
                 raise ActFailed(FaultCode.INVALID, f"{id} was not sent by this task")
             if context.sent[id] in chain:
-                why = f"{context.sent[id]} waits for this task itself"
+                why = f"waiting would deadlock: {context.sent[id]} waits for this task"
                 raise ActFailed(FaultCode.NOT_ALLOWED, why)
         if self.only_looks:
             return "true" if any(map(context.ports.tasks.is_at_work, self.ids)) else "null"

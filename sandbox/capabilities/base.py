@@ -1,9 +1,8 @@
-"""The base classes of host functions, which the files of the capabilities declare.
+"""Base classes for the host functions that the capability modules declare.
 
-Each function is a frozen dataclass of its arguments, which `read` creates from the guest's values.
-The gate, the audit log and the session get all facts about a function from its class; no other code
-refers to it by name. All I/O goes through `CallContext`, so the functions can be tested without a
-node.
+Each function is a frozen dataclass of its arguments, which `read` builds from the guest's values.
+The gate, the audit log and the session learn everything about a function from its class. All I/O
+goes through `CallContext`, so functions can be tested without a node.
 """
 
 import inspect
@@ -40,12 +39,12 @@ class Parameter(StrEnum):
 
 
 class Effect(StrEnum):
-    """The effect of a call, which determines how the call is recorded and stored.
+    """The kind of side effect that a call has, which determines how it is audited and replayed.
 
     NONE only affects the task. READ changes nothing. LOCAL changes the node's database, in the
-    transaction that also stores the answer. STAGED makes changes that only the task sees until it
-    ends; a later attempt repeats them. OUTSIDE leaves the node and cannot be undone, so it happens
-    at most once, unless the function `is_repeatable`.
+    transaction that stores the call's result. STAGED makes changes that only the task sees until it
+    ends; a retry redoes them. OUTSIDE leaves the node and cannot be undone, so it runs at most once
+    unless the function `is_repeatable`.
     """
 
     NONE = "none"
@@ -56,12 +55,12 @@ class Effect(StrEnum):
 
 
 _NOTHING_SPENT = Account()
-_NOTHING_JUDGED = RiskTable({})  # without a risk table, every field is high
+_NOTHING_JUDGED = RiskTable({})  # without a table, every field is high risk
 
 
 @dataclass(frozen=True, slots=True)
 class Allow:
-    """The call may happen at `target`: an agent, an allowed directory, a URL, or nothing.
+    """Verdict: the call is allowed. `target` is an agent, a directory, a URL, or empty.
 
     `risk` is None for calls that only affect the task.
     """
@@ -72,7 +71,7 @@ class Allow:
 
 @dataclass(frozen=True, slots=True)
 class NeedApproval:
-    """The call may happen after the approval that `rule` requires, or that a label asks for."""
+    """Verdict: the call needs approval, because of `rule` or a label violation (`objection`)."""
 
     target: str
     risk: Risk
@@ -82,7 +81,7 @@ class NeedApproval:
 
 @dataclass(frozen=True, slots=True)
 class Deny:
-    """The call must not happen. `reason` is for the guest and for the operator."""
+    """Verdict: the call is refused. Both the guest and the operator see `reason`."""
 
     code: FaultCode
     reason: str
@@ -90,7 +89,7 @@ class Deny:
 
     @classmethod
     def lacking(cls, missing: MissingRight) -> "Deny":
-        """Return the refusal of a call for which the agent lacks a right."""
+        """Build the refusal for a missing permission."""
         code = FaultCode.NOT_ALLOWED if missing.section else FaultCode.CAPABILITY_DENIED
         return cls(code, str(missing), missing)
 
@@ -112,29 +111,28 @@ class Rules:
 
 @dataclass(frozen=True, slots=True)
 class NodeState:
-    """The state of the node that a decision depends on, besides configuration and request.
+    """The node state that the gate needs to decide a call, besides configuration and request.
 
     Attributes:
-        me: the DID of this node.
-        resolve: returns the DID of a petname, from the current trust store.
-        stopped: the reason why no agent may act (the kill switch), or None.
-        chain: hops of the current task, oldest first, without the agent itself.
-        spend_halted: whether the kill switch of spending is on; only asked for what may cost money.
-        cost: the maximum cost of this call, or None if it is free.
-        account: the money spent and reserved so far, if the call has a cost.
-        has_rate: whether the rate limit of this capability allows another call.
-        target: the node's choice for a request without a target: a model's route.
-        fields: further fields for the risk, which only the node knows.
-        permissions: the permissions of the nodes that the work is for; all must allow the call.
-        problem: the reason why the node cannot perform the call, or None.
-        risks: the effective risk table.
-        newer: the current rules, if they have changed since the task began; they must allow the
-            call, too.
-        facts: more for the audit record of the call.
-        label: what the task has read, if its agent has labels.
-        exit: where the call sends, likewise.
-        typed: the text that a person has written to the task, if it may free the call.
-        is_asked: an earlier attempt has asked a person, whose answer counts before a newer rule.
+        me: This node's DID.
+        resolve: Looks up a petname's DID in the current trust store.
+        stopped: Why all agents are stopped (the kill switch), or None.
+        chain: The task's delegation chain, oldest hop first, excluding this agent.
+        spend_halted: Whether the spending kill switch is on. Only set for calls that may cost.
+        cost: The maximum cost of this call, or None if it is free.
+        account: The amounts spent and reserved so far, if the call has a cost.
+        has_rate: Whether the capability's rate limit allows another call.
+        target: The target that the node chose, such as a model route.
+        fields: Additional risk fields that only the node knows.
+        permissions: The permissions of each requesting node. All must allow the call.
+        problem: Why the node cannot perform the call, or None.
+        risks: The effective risk table.
+        newer: The current rules, if they changed after the task started. They must also allow it.
+        facts: Extra fields for the call's audit record.
+        label: What the task has read, if the agent uses labels.
+        exit: Where the call sends data, if the agent uses labels.
+        typed: The text that the user wrote to the task, if it could exempt the call.
+        is_asked: An earlier attempt requested approval. That decision overrides a newer rule.
     """
 
     me: str
@@ -160,9 +158,9 @@ class NodeState:
 
 @dataclass(frozen=True, slots=True)
 class CallPreview:
-    """Facts about a call that only the node knows; see `NodeState`.
+    """Details of a call that only the node knows, such as cost and route; see `NodeState`.
 
-    `within` returns the facts for a smaller budget, if the call can do with one.
+    `within`, if set, returns a cheaper variant of the call for a smaller budget.
     """
 
     cost: Cost | None = None
@@ -181,25 +179,25 @@ _PARAMETERS: Mapping[Any, Parameter] = {
     object: Parameter.JSON,
 }
 ARGUMENTS_BYTES_MAX = 1 << 20  # all arguments of one call
-TEXT_BYTES_MAX = 48 * 1024  # an entry or a progress text; it must fit one envelope
+TEXT_BYTES_MAX = 48 * 1024  # a journal entry or progress message must fit in one envelope
 CURSOR_CHARS_MAX = 4_096
-THREAD_MS = 0.4  # of the loop's time, for work in a thread, which competes with the loop
-LONG_WAIT_MS = 5_000  # from here on, a new process costs less than one that waits
+THREAD_MS = 0.4  # event loop time charged for using a thread, which competes for the GIL
+LONG_WAIT_MS = 5_000  # for longer waits, restarting a process is cheaper than keeping it idle
 
 
 @dataclass(frozen=True, slots=True)
 class WaitTerms:
-    """What a call waits for; see `CallContext.wait_until`.
+    """Describes what a host call is waiting for; see `CallContext.wait_until`.
 
     Attributes:
-        why: completes "it waits for", such as "a reply".
-        keys: wake the call, when they are passed to `ParkedTasks.wake`.
-        timeout_ms: from when the call was first made, in any attempt; None: no limit.
-        is_long: it will probably take long, so the task gives up its process at once.
-        is_open_ended: it may take days. The task is parked at once, and other tasks go ahead even
-            if the agent has `workers`, or the task has read the database or the journal.
-        uses_clock: the time counts against the guest's wall clock.
-        is_for_person: the task does not go on by itself, so `akshi-node stop` need not hold it.
+        why: A noun phrase for status messages, such as "a reply".
+        keys: Passing any of these to `ParkedTasks.wake` wakes the call.
+        timeout_ms: Measured from the call's first attempt. None means no limit.
+        is_long: The wait is probably long, so the task releases its process immediately.
+        is_open_ended: The wait may take days. The task is parked immediately, and other tasks run
+            even if the agent sets `workers` or the task has read the database or journal.
+        uses_clock: The wait counts against the guest's wall-clock limit.
+        is_for_person: Only a user can end the wait, so `akshi-node stop` need not pause the task.
     """
 
     why: str
@@ -212,12 +210,12 @@ class WaitTerms:
 
 
 class CallContext(Protocol):
-    """The parts of the node that one call may use.
+    """The node services that are available to one host call.
 
     Attributes:
-        sent: the tasks that this task has sent, by id, with their targets.
-        spent: the cost of the call; None: the whole reservation.
-        reserved: the money that is reserved for the call, if any.
+        sent: The target address of each subtask, by ID.
+        spent: The actual cost of the call. None means the whole reservation.
+        reserved: The amount reserved for the call, if any.
     """
 
     sent: dict[str, str]
@@ -233,7 +231,7 @@ class CallContext(Protocol):
 
     @property
     def number(self) -> int:
-        """The number of the call in its task."""
+        """The index of this call within its task."""
         ...
 
     @property
@@ -265,51 +263,51 @@ class CallContext(Protocol):
         ...
 
     def extend_deadline(self) -> None:
-        """Give the guest its full wall-clock limit again, at most until the task expires."""
+        """Restart the guest's wall-clock limit, capped at the task's expiry."""
         ...
 
     def mount(self, root: str) -> "ReadableDirectory": ...
 
     def pass_label(self, subtask: str) -> None:
-        """Give a task of this node the label of this one, if any, in the open transaction."""
+        """Propagate this task's label, if any, to a local subtask, in the open transaction."""
         ...
 
     def may_use(self, use: Use) -> bool:
-        """Return whether the nodes that this work is for may do `use`, too."""
+        """Return whether every node that requested this work is also permitted `use`."""
         ...
 
     def grants(self) -> "Grants":
-        """Return the grants whose daily caps apply to the work."""
+        """Return the grants whose daily spending limits apply to this task."""
         ...
 
     def refusal(self, call: "HostCall") -> str | None:
-        """Return the reason to refuse `call`, made in place of the current one, or None."""
+        """Return why `call` would be refused in place of the current call, or None if allowed."""
         ...
 
     def still_allowed(self) -> str | None:
-        """Return the reason why no agent may act any more, or None."""
+        """Return why agents have been stopped, or None if the call may continue."""
         ...
 
     def still_wanted(self) -> str | None:
-        """Return the reason why the answer is not needed any more, or None."""
+        """Return why the call's result is no longer needed, or None if it still is."""
         ...
 
     def still_paying(self) -> str | None:
-        """Return the reason why no money may be spent any more, or None."""
+        """Return why spending has been halted, or None if it may continue."""
         ...
 
     def paying(self) -> AbstractContextManager[None]:
-        """Let the kill switch of spending cancel the block, if money is reserved for the call."""
+        """Let the spending kill switch cancel the block, if the call has a reservation."""
         ...
 
     def charge(self, loop_ms: float) -> None:
-        """Slow the agent down for work that the call causes outside its own turn of the loop."""
+        """Throttle the agent for event loop time that the call uses but that is not measured."""
         ...
 
     async def waited(
         self, answer: Coroutine[Any, Any, ResultT], *, leaves: bool = False
     ) -> ResultT:
-        """Wait for `answer` until the task is being cancelled; `leaves`: it may leave the node."""
+        """Await `answer` unless the task is cancelled. Set `leaves` if data may leave the node."""
         ...
 
     async def wait_with_clock_paused(self, answer: Coroutine[Any, Any, ResultT]) -> ResultT:
@@ -323,37 +321,38 @@ class CallContext(Protocol):
         *,
         begin: Callable[[], None] | None = None,
     ) -> str | None:
-        """Wait durably until `poll` returns an answer; return None after the timeout.
+        """Wait durably until `poll` returns a result. Return None on timeout.
 
-        The task may be parked meanwhile, or the node may crash. Then a later attempt performs the
-        call anew. So its effect is NONE or READ, and `poll` only reads what is stored.
+        If the task is parked or the node crashes during the wait, a later attempt performs the call
+        again. The call's effect must therefore be NONE or READ, and `poll` must only read stored
+        state.
 
         Args:
-            poll: called at once, and whenever a key is woken. Whoever stores the answer calls
-                `TaskStore.parked.wake(key)` in the same transaction.
-            waiting: the keys and the timeout. If the task expires first, it ends as `timeout`.
-            begin: a local effect, such as sending a question. It happens once in all attempts, in
-                the transaction that stores that the call waits.
+            poll: Called immediately, and whenever a key is woken. The code that stores the result
+                must call `TaskStore.parked.wake(key)` in the same transaction.
+            waiting: The keys and the timeout. If the task expires first, it ends as `timeout`.
+            begin: A local side effect, such as sending a question. It runs once across all
+                attempts, in the transaction that records the wait.
 
         Raises:
-            PortRefused: of `begin` or `poll`; or `cancelled`, if the task is to end.
+            PortRefused: From `begin` or `poll`, or with the code `cancelled` if the task must stop.
         """
         ...
 
     def parkable(self, waiting: WaitTerms) -> AbstractContextManager[None]:
-        """Let the task be parked at any `await` of the block, for a port that waits by itself."""
+        """Allow the task to be parked at any `await` in the block."""
         ...
 
     def remaining_s(self, timeout_ms: int) -> float:
-        """Return the rest of a timeout since the call was first made, at most `left_s`."""
+        """Return what is left of a timeout since the call's first attempt, at most `left_s`."""
         ...
 
     def next_ended(self) -> str | None:
-        """Return the number of a started call that has ended and was not named, or None."""
+        """Return the number of a finished background call not yet reported, or None."""
         ...
 
     async def in_thread(self, function: Callable[[], ResultT]) -> ResultT:
-        """Run a blocking function in a thread, until its answer is not needed any more."""
+        """Run a blocking function in a thread. Stop waiting if the result is no longer needed."""
         ...
 
 
@@ -362,19 +361,19 @@ class HostCall:
     """Base class of all host functions.
 
     Attributes:
-        name: in akshi.wit, with its interface.
-        past_tense: tells a person what the agent did, such as "asked a model".
-        capability: that the agent needs; None: the function only affects the task.
-        effect: the kind of effect of a call.
-        is_payment: every call costs money.
-        is_repeatable: its only effect is its cost, so a call whose answer is lost is made again.
-        is_at_once: `perform` never yields to the loop, so its whole time can be measured.
-        is_kept: the guest's text is stored or read by others, so it may contain no secret.
-        has_other_targets: the node chooses the target, and another one if the first is unavailable.
-        is_read_again: only the hash of a long answer is stored, and a later attempt reads it again.
-        json_bytes_max: of one JSON argument; by default what fits into an envelope.
-        parameters: of `read`.
-        example: valid arguments. A function that has some is an MCP tool for native agents.
+        name: The function's name in akshi.wit, prefixed with its interface.
+        past_tense: Describes the call to the user, such as "asked a model".
+        capability: The required capability, or None if the function only affects the task.
+        effect: The kind of side effect.
+        is_payment: Every call costs money.
+        is_repeatable: Its only effect is its cost, so it is retried if the result is lost.
+        is_at_once: `perform` never yields to the event loop, so its time can be measured.
+        is_kept: The guest's text is stored or read by others, so it must not contain secrets.
+        has_other_targets: The node chooses the target, and fails over if it is unavailable.
+        is_read_again: Only the hash of a long result is stored. Replay reads the data again.
+        json_bytes_max: The size limit per JSON argument; by default, what fits in an envelope.
+        parameters: The parameter types, derived from the signature of `read`.
+        example: Valid sample arguments. If set, native agents get the function as an MCP tool.
     """
 
     name: ClassVar[str]
@@ -401,10 +400,10 @@ class HostCall:
 
     @classmethod
     def read(cls, *arguments: Any) -> Self:
-        """Return the call for the guest's arguments.
+        """Validate the guest's arguments and build the call.
 
         Raises:
-            MalformedInput, …: invalid arguments; the guest gets the reason.
+            MalformedInput: The arguments are invalid. The guest receives the reason.
         """
         return cls(*arguments)
 
@@ -415,15 +414,15 @@ class HostCall:
 
     @property
     def is_irreversible(self) -> bool:
-        """Return whether the call may change something outside, so no power cut may repeat it."""
+        """Whether the call may have external effects, and so must not be retried after a crash."""
         return self.effect is Effect.OUTSIDE and not self.is_repeatable
 
     @classmethod
     def listed_in(cls, first: Any) -> str:  # noqa: ARG003 - for functions with an allowlist
-        """Return what an allowlist would have to cover, or nothing. Raises MalformedInput.
+        """Return the allowlist entry that this call would need, or "". Raises `MalformedInput`.
 
-        This is for an agent without the capability, whose arguments are not read. So it may look
-        only at a short text in the `first` of them.
+        This explains a refusal to an agent without the capability. Such an agent's arguments are
+        never parsed, so implementations may only inspect a short string in the `first` argument.
         """
         return ""
 
@@ -444,81 +443,82 @@ class HostCall:
 
     @property
     def shown_arguments(self) -> tuple[str, ...] | None:
-        """Return what a person reads and approves in place of the arguments, if that differs."""
+        """The summary to show in an approval request, or None to show the raw arguments."""
         return None
 
     @property
     def has_unseen_content(self) -> bool:
-        """Return whether the call passes on content that a person cannot be shown."""
+        """Whether the call sends content that an approval request cannot display."""
         return False
 
     @property
     def risk_fields(self) -> tuple[str, ...]:
-        """Return the fields that are judged for risk, for every argument that could matter.
+        """The risk table keys that apply to this call.
 
-        A field names an argument, not its value. Only values from a short list, such as HTTP
-        methods, are part of a field. Names that a guest can choose freely, such as headers and tool
-        arguments, are separate fields, so that unknown names count as high.
+        A key identifies an argument, not its value, except for small fixed sets such as HTTP
+        methods. Each guest-chosen name, such as a header or tool argument, gets its own key, so
+        that unknown names count as high risk.
         """
         if self.capability is None:
             return ()
         return (f"{self.capability}.{self.name.partition('.')[2]}",)
 
     def decide(self, agent: AgentSpec, state: NodeState) -> Allow | Deny:
-        """Return the target that the agent's allowlist allows, or the reason to refuse it."""
+        """Check the call against the agent's allowlist, and return its target or a refusal."""
         raise NotImplementedError  # no function is allowed by default
 
     def flow(self, agent: AgentSpec, context: CallContext) -> Flow:
-        """Return what the call reads and where it sends; asked only if the agent has labels."""
+        """Return what the call reads and where it sends data. Only used for agents with labels."""
         raise NotImplementedError  # no function is harmless by default
 
     def scope(self, target: str) -> str:
-        """Return the narrowest kind of call that an owner can allow for always, such as one tool.
+        """Return the narrowest "always allow" rule that covers this call, such as one tool.
 
-        `target` is the one that `decide` has allowed. Owners keep this text in runtime.toml.
+        `target` comes from `decide`. Owners store the result in runtime.toml, so its format must
+        not change.
         """
         return f"{self.name.partition('.')[2]} {target}".rstrip()
 
     @classmethod
     def scope_of_shown(cls, arguments: Sequence[object], target: str) -> str:
-        """Return the `scope` of the call that a question shows. Raises MalformedInput."""
+        """Return the `scope` for the arguments in an approval request. Raises `MalformedInput`."""
         return cls.read(*arguments).scope(target)
 
     def as_released(self, answer: str) -> str:
-        """Return `answer` as an earlier release gave it, whose unfinished task has its hash."""
+        """Convert a result to an older release's format, to match a hash stored for replay."""
         return answer
 
     def asks(self, agent: AgentSpec, state: NodeState) -> bool | None:  # noqa: ARG002 - the default
-        """Return whether a person must approve the call, or None if its risk decides that."""
+        """Return whether the call needs approval, or None to let its risk level decide."""
         return None
 
     def is_waived_by_labels(self, agent: AgentSpec) -> bool:  # noqa: ARG002 - the default
-        """Return whether a line of [agents.labels] for the call also answers `asks`."""
+        """Return whether a matching [agents.labels] allow rule also waives `asks`."""
         return False
 
     def use(self, target: str, state: NodeState) -> Use:
-        """Return the facts that are compared with the grants of the nodes that the work is for."""
-        assert self.capability is not None, "what reaches nothing uses nothing"
+        """Describe the call for checking against the requesting nodes' permissions."""
+        assert self.capability is not None, "only calls with a capability need a permission"
         return Use(self.capability, target or state.target, is_payment=state.cost is not None)
 
     def preview(self, agent: str, ports: "Ports") -> CallPreview:  # noqa: ARG002 - the default
-        """Return price, route, and other facts of the call that only the node knows."""
+        """Return details of the call that only the node knows, such as its cost and route."""
         return CallPreview()
 
     async def perform(self, context: CallContext, target: str) -> str:
-        """Perform the call at the `target` that `decide` has allowed, and return the answer.
+        """Perform the call on the `target` that `decide` allowed, and return the result.
 
         Raises:
-            ActFailed: it did not happen; with the code `unknown`, it may have happened.
+            ActFailed: The action did not happen or, if the code is `unknown`, may have happened.
         """
         raise NotImplementedError
 
     def answered(self, context: CallContext, answer: str) -> None:
-        """Handle the answer, including one that an earlier attempt got."""
+        """Update the task's state after the call returns. This also runs during replay."""
 
 
 def no_flow(self: HostCall, agent: AgentSpec, context: CallContext) -> Flow:  # noqa: ARG001 - a method
-    """Return the `flow` of a function that reads no source, and sends only to the task's sender."""
+    """Implement `flow` for a function that reads no data and only sends to the task's sender."""
     return NO_FLOW
 
 
@@ -532,7 +532,7 @@ class CallWithoutTarget(HostCall):
 
 @dataclass(frozen=True, slots=True)
 class Unreadable(HostCall):
-    """A call with invalid arguments. It is refused only after the check of the capability."""
+    """A call with invalid arguments, which is refused after the capability check."""
 
     flow = no_flow
 
@@ -544,15 +544,15 @@ class Unreadable(HostCall):
 
 @dataclass(frozen=True, slots=True)
 class Declaration:
-    """The declaration of one capability, in its file.
+    """Describes one capability. Each capability module exports one as `DECLARATION`.
 
     Attributes:
-        title: its name for people.
-        purpose: completes "the agent wants to".
-        functions: the functions that need the capability.
-        risks: the tiers of its fields, as in `[risk]`. Missing fields are high.
-        covers: returns the allowed targets of an agent, as configured.
-        section: the section of the configuration that the capability needs, if any.
+        title: The human-readable name.
+        purpose: A phrase that completes "the agent wants to".
+        functions: The host functions that need the capability.
+        risks: The default risk level per field, as in `[risk]`. Unlisted fields are high risk.
+        covers: Returns an agent's configured targets, for display.
+        section: The configuration section that the capability needs, if any.
     """
 
     title: str
@@ -566,7 +566,7 @@ class Declaration:
 def text_up_to(name: str, text: str, limit: int) -> str:
     """Return `text`, or refuse it if it has more than `limit` characters."""
     if len(text) > limit:
-        raise MalformedInput(f"{name} over {limit} characters")
+        raise MalformedInput(f"{name} exceeds {limit} characters")
     return text
 
 
@@ -580,5 +580,5 @@ def from_one_to(name: str, number: int, limit: int) -> int:
 def entry_text(text: str) -> str:
     """Return `text`, or refuse it if it does not fit an envelope."""
     if len(text) > TEXT_BYTES_MAX or len(text.encode()) > TEXT_BYTES_MAX:
-        raise MalformedInput(f"text over {TEXT_BYTES_MAX} bytes")
+        raise MalformedInput(f"text exceeds {TEXT_BYTES_MAX} bytes")
     return text

@@ -1,7 +1,7 @@
-"""Read and write the blobs of a task; this needs no capability.
+"""Read and write a task's blobs. This needs no capability.
 
-A guest calls `http-fetch.fetch` with a URL below ORIGIN, and the gate takes the call for this
-function (ADR 0028). Spec: docs/spec/blobs.md.
+A guest calls `http-fetch.fetch` with a URL under ORIGIN, and the gate routes the call here (ADR
+0028). See docs/spec/blobs.md.
 """
 
 import base64
@@ -20,30 +20,30 @@ if TYPE_CHECKING:
 
 ORIGIN: Final = b"http://blobs.akshi.internal/"
 CALL_BYTES_MAX: Final = 5 * PIECE_BYTES
-CALL_MS: Final = 3.0  # of the loop's time, to hash, search and store so many bytes
+CALL_MS: Final = 3.0  # event loop time to hash, scan and store CALL_BYTES_MAX
 _REQUEST: Final = re.compile(r"(?:GET /(bafkrei[a-z2-7]{52})|PUT /([0-9]{1,10}))/([0-9]{1,10})")
 
 
 class BlobPort(Protocol):
-    """The blobs of the node. A holder is the id of a task, or the name of an uploader."""
+    """The node's blob store. A `holder` is the task ID or uploader that references a blob."""
 
     def read(self, holder: bytes, cid: str, *, offset: int, count: int) -> bytes:
-        """Return up to `count` bytes of a blob that `holder` holds."""
+        """Return up to `count` bytes of a blob that `holder` has access to."""
 
     async def write(self, task: "TaskRun", data: bytes, *, size: int, offset: int) -> str:
-        """Store the next piece of a blob; return its URL after the last one, else nothing."""
+        """Store the next chunk of a blob. Return its URL after the last chunk, else ""."""
 
     def check(self, holder: bytes, json: str) -> None:
-        """Raise PortRefused unless `holder` can share each blob that `json` names."""
+        """Raise `PortRefused` unless `holder` can share every blob referenced in `json`."""
 
     def share(self, holder: bytes, json: str, *, task_id: bytes) -> None:
-        """Let a task hold those blobs of `holder` that `json` names."""
+        """Give `task_id` access to the blobs of `holder` that are referenced in `json`."""
 
 
 def goes_to(call: Call, origin: bytes) -> bool:
     """Return whether the HTTP request in `call` goes to `origin`, without parsing it.
 
-    In strict CBOR, `url` is the first key of a request, since no other one is as short.
+    Canonical CBOR sorts keys by length, so `url` is always the first key of a request.
     """
     request = call.arguments[0] if call.arguments else None
     return (
@@ -55,12 +55,12 @@ def goes_to(call: Call, origin: bytes) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class UseBlob(CallWithoutTarget):
-    """Read a piece of the blob `cid`; or without one, write a piece of a blob of `size` bytes."""
+    """Read a chunk of the blob `cid` or, if `cid` is empty, write a chunk of a new blob."""
 
     name = "task.blob"
     capability = None
     effect = Effect.STAGED
-    flow = no_flow  # a task holds only the blobs of messages whose label it has
+    flow = no_flow  # the task already has the label of every message whose blobs it can read
     json_bytes_max = 2 * CALL_BYTES_MAX
 
     cid: str

@@ -1,8 +1,8 @@
-"""Talk with the sender of the task: ask back, show text, read earlier turns; no capability.
+"""Host functions to ask the task's sender a question, stream text, and read earlier turns.
 
-The node keeps a question and its reply, so a task waits for days without a process. Text is a
-preview. A later attempt hands over the text of its remembered calls, too, and the port takes the
-text of each call once.
+These need no capability. The node stores each question and its reply, so a task can wait for days
+without a process. Streamed text is only a preview. Replay submits it again, and the port
+deduplicates it by call number.
 """
 
 from dataclasses import dataclass
@@ -27,13 +27,13 @@ from sandbox.rules.labels import Carrier, Flow
 if TYPE_CHECKING:
     from sandbox.ports import TaskRun
 
-HISTORY_MAX: Final = 1_000  # messages that one call asks for
+HISTORY_MAX: Final = 1_000  # messages per call
 TIMEOUT_MS_MAX: Final = (1 << 32) - 1  # 49 days, more than a task lives
 NO_REPLY: Final = "null"
 
 
 class ConversationPort(Protocol):
-    """The conversation of each task with its sender. `number` is that of the host call."""
+    """Each task's conversation with its sender. `number` is always a host call's index."""
 
     def ask(self, task_id: bytes, number: int, parts_json: str) -> None:
         """Send a question, in the open transaction."""
@@ -45,16 +45,16 @@ class ConversationPort(Protocol):
         """Return False if the question of this call was withdrawn."""
 
     def withdraw(self, task_id: bytes, number: int | None) -> None:
-        """Take back the open question, if it is that of this call; with None, of any call."""
+        """Withdraw the open question if call `number` asked it, or regardless if None."""
 
     def reply_key(self, task_id: bytes) -> bytes:
-        """Return the key that a reply wakes."""
+        """Return the wait key that is woken when a reply arrives."""
 
     def write(self, task: "TaskRun", number: int, text: str, *, offset: int = 0) -> None:
-        """Show the sender `text`, behind `offset` characters of the same call. Never raises."""
+        """Stream `text` to the sender, at `offset` within this call's output. Never raises."""
 
     def end_line(self, task: "TaskRun", number: int) -> None:
-        """Show the text that waits for the search for secrets, and end its line. Never raises."""
+        """Flush text that is buffered for secret redaction, and end the line. Never raises."""
 
     def history(self, task_id: bytes, limit: int) -> str:
         """Return a JSON array of the last A2A Messages before the task."""
@@ -63,14 +63,14 @@ class ConversationPort(Protocol):
         """Return the latest earlier task of the same conversation with `text` in a message."""
 
     def keep_history(self, task_id: bytes) -> None:
-        """Count the task as a conversation that goes on, even if it has no context id."""
+        """Treat the task as part of an ongoing conversation, even without a context ID."""
 
     def reply(self, task_id: bytes, number: int, *, to: str, parts_json: str) -> None:
         """Reply to the question of the subtask `to`, in the open transaction."""
 
 
 def conversations_of(context: CallContext) -> ConversationPort:
-    """Return the port, or refuse the call."""
+    """Return the conversation port, or raise `ActFailed` if the node has none."""
     if context.ports.conversations is None:
         raise ActFailed(FaultCode.UNAVAILABLE, "nobody can reply to this task")
     return context.ports.conversations
@@ -78,10 +78,10 @@ def conversations_of(context: CallContext) -> ConversationPort:
 
 @dataclass(frozen=True, slots=True)
 class AskSender(CallWithoutTarget):
-    """Ask the sender of the task, and return its reply as an A2A Message.
+    """Ask the task's sender a question, and return the reply as an A2A Message.
 
-    A question in the form of an object may end without a reply: at its timeout, or because a later
-    call, which has no parts, withdraws it.
+    A question passed as an object, rather than a list of parts, may end without a reply: it can
+    time out, or a later call can withdraw it.
     """
 
     name = "task.ask"
@@ -145,7 +145,7 @@ class AskSender(CallWithoutTarget):
 
 @dataclass(frozen=True, slots=True)
 class WriteText(CallWithoutTarget):
-    """Show the sender of the task the next piece of the answer."""
+    """Stream the next chunk of the result to the task's sender."""
 
     name = "task.write"
     capability = None
@@ -160,7 +160,7 @@ class WriteText(CallWithoutTarget):
         return cls(entry_text(text))
 
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
-        self.answered(context, "")  # here, its time counts for the agent
+        self.answered(context, "")  # called here so that the time is charged to the agent
         return ""
 
     def answered(self, context: CallContext, answer: str) -> None:  # noqa: ARG002 - as its base

@@ -27,10 +27,10 @@ class DatabasePort(Protocol):
     """Databases, one for each agent; other tasks see changes only after their task has ended."""
 
     async def query(self, agent: str, task_id: bytes, statement: Statement) -> str:
-        """Return rows as JSON. Cancelling stops the statement and loses the task's changes."""
+        """Return rows as JSON. Cancellation aborts the statement and discards staged changes."""
 
     async def execute(self, agent: str, task_id: bytes, statement: Statement) -> str:
-        """Stage a change; return the number of changed rows as JSON. Cancelled as `query`."""
+        """Stage a change, and return the row count as JSON. Cancellation works as in `query`."""
 
     def roll_back(self, task_id: bytes) -> None:
         """Drop the staged changes of a task."""
@@ -75,7 +75,7 @@ class ChangeDatabase(_RunSql):
     example = ("INSERT INTO notes (text) VALUES (?)", ["buy milk"])
 
     def flow(self, agent: AgentSpec, context: CallContext) -> Flow:  # noqa: ARG002 - as its base
-        return Flow(reads=DATABASE, writes=DATABASE)  # the number of rows tells of the data
+        return Flow(reads=DATABASE, writes=DATABASE)  # the row count leaks information
 
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
         execute = _databases(context).execute

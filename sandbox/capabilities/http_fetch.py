@@ -41,14 +41,14 @@ if TYPE_CHECKING:
     from sandbox.ports import Ports
 
 
-BODY_BYTES_MAX = 512 * 1024  # fits a host call in base64
+BODY_BYTES_MAX = 512 * 1024  # still fits in a host call after base64 encoding
 HEADERS_MAX = 32
 HEADER_CHARS_MAX = 4_096
 HEADERS_CHARS_MAX = 8_192  # many servers refuse more than 8 KiB of headers
 TIMEOUT_MS_DEFAULT = 30_000
 TIMEOUT_MS_MAX = 300_000
 
-body_sink: ContextVar[BodySink | None] = ContextVar("body_sink", default=None)  # of this call
+body_sink: ContextVar[BodySink | None] = ContextVar("body_sink", default=None)  # set per call
 
 _KEYS = frozenset({"url", "method", "headers", "body", "body_base64", "timeout_ms", "payment"})
 # No underscore: many servers treat X_Api_Key and X-Api-Key as the same header.
@@ -59,39 +59,39 @@ _BODILESS = frozenset({"GET", "HEAD"})
 _ASCII = "".join(map(chr, range(0x20, 0x7F)))
 _CHARSET_CHARS_MAX: Final = 64  # IANA's names have at most 45
 _ALIASES: Final = encodings.aliases.aliases
-_CHARSETS: Final = frozenset((*_ALIASES, *_ALIASES.values(), "cp875"))  # all that need a look
+_CHARSETS: Final = frozenset((*_ALIASES, *_ALIASES.values(), "cp875"))  # the charsets worth testing
 
-# What urllib, requests and httpx add to each request. For an agent with labels, the node writes
-# its own in their place: their spelling, order and version could carry data.
+# Default headers of urllib, requests and httpx. For an agent with labels, the node substitutes its
+# own, because their spelling, order and version could be a covert channel.
 _USUAL_HEADER: Final = re.compile(
     r"accept: \*/\*|user-agent: (?:Python-urllib/3|python-requests/2|python-httpx/0)\.\d\d(?:\.\d)?"
 )
 
 # Headers that a guest may not set, with the reasons.
 _REFUSED: Final = {
-    "frames the message, which the node does": re.compile(
+    "controls message framing, so only the node may set it": re.compile(
         r"accept-encoding|connection|content-(encoding|length)|expect|http2-settings|keep-alive"
         r"|te|trailer|transfer-encoding|upgrade"
     ),
-    "says where the message goes, which the URL does": re.compile(
+    "is not allowed: only the URL may determine the destination": re.compile(
         r"forwarded|host|proxy-.*|via|x-forwarded-.*|x-original-.*|x-real-ip|x-rewrite-.*"
     ),
-    "carries credentials, which only the node puts in": re.compile(
+    "carries credentials, so only the node may set it": re.compile(
         r"authorization|cookie2?|payment-signature|x-payment"
     ),
-    "would be another method than the one that is checked": re.compile(
+    "is not allowed: it would override the HTTP method": re.compile(
         r"x-http-method|x-(http-)?method-override"
     ),
-    "is a browser's word": re.compile(r"sec-.*"),
+    "is reserved for browsers": re.compile(r"sec-.*"),
 }
 
-# Headers that a guest may not use in a request with a credential. The answer is searched for the
-# credential, so it must be complete and in a known character set.
+# Headers that are forbidden in a request with a credential. The response is scanned for the
+# credential, so it must be complete and in a known charset.
 _CUTTING = re.compile(r"range|^(?:a-im|im|accept-charset|want-.*digest)$")
 _CHARSET = re.compile(r"charset *=([^;,]*)")
 _PARTIAL = frozenset({206, 226})  # RFC 9110 §15.3.7, RFC 3229 §10.4.1
 
-# Headers of a single connection, and headers without use for a guest, such as cookies.
+# Hop-by-hop headers, and headers that a guest has no use for, such as cookies.
 _HIDDEN_HEADER = re.compile(
     r"connection|content-(encoding|length)|keep-alive|proxy-(authenticate|connection)"
     r"|set-cookie2?|te|trailer|transfer-encoding|upgrade"
@@ -100,11 +100,11 @@ _HIDDEN_HEADER = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class FetchRequest:
-    """A checked request of a guest.
+    """A guest's validated HTTP request.
 
     Attributes:
-        headers: with names as written, and without duplicates.
-        payment: the id of a payment to prove to the server, or None.
+        headers: Unique headers, with names in their original case.
+        payment: The ID of a payment to prove to the server, or None.
     """
 
     url: Url
@@ -117,18 +117,15 @@ class FetchRequest:
 
 @dataclass(frozen=True, slots=True)
 class OutboundRequest:
-    """An allowed request, with the rules that apply while it is sent.
+    """An allowed HTTP request, with the rules to enforce while sending it.
 
     Attributes:
-        rules: the endpoint rules of the agent; those for the URL say whether private addresses are
-            allowed
-            and whether redirects are followed.
-        still_allowed: returns the reason to stop, or None; called before bytes are sent and while
-            they arrive.
-        hop: returns the reason to refuse a redirect to this URL with this method, or None. Without
-            this function, no redirect is followed.
-        sink: gets the last answer while it arrives, if that has a body. Then `timeout_s` limits
-            each silence, and the result has only the status and the size.
+        rules: The agent's endpoint rules, which control private addresses and redirects.
+        still_allowed: Returns a reason to abort, or None. Called before sending and while reading.
+        hop: Returns why a redirect to a URL and method is refused, or None. If `hop` is not set,
+            redirects are not followed.
+        sink: Receives the final response as a stream, if it has a body. `timeout_s` is then an idle
+            timeout, and the result contains only the status and size.
     """
 
     agent: str
@@ -144,9 +141,9 @@ class OutboundRequest:
     sink: BodySink | None = None
 
     def rule_for(self, url: Url, method: str) -> EndpointRule | None:
-        """Return a rule that combines all rules that allow `url`, or None.
+        """Merge all rules that allow `url` into one. Return None if there are none.
 
-        Each line of an allowlist adds permissions; none removes those of another line.
+        Allowlist entries are additive: no entry removes what another allows.
         """
         covering = [rule for rule in self.rules if rule.covers(url, method)]
         if not covering:
@@ -159,24 +156,20 @@ class OutboundRequest:
 
 
 def read_fetch(table: Any) -> FetchRequest:
-    """Return the request in a guest's JSON value.
-
-    Raises:
-        MalformedInput: the request is invalid.
-    """
+    """Parse an HTTP request from a guest's JSON value. Raises `MalformedInput`."""
     if not isinstance(table, dict):
         raise _wrong("expected an object with a url")
     if unknown := table.keys() - _KEYS:
         raise _wrong(f"unknown key {sorted(unknown)[0][:64]!r}")
     url = table.get("url")
     if not isinstance(url, str):
-        raise _wrong("expected a url, as text")
+        raise _wrong("url must be a string")
     method = table.get("method", "GET")
     if method not in METHODS:
-        raise _wrong(f"expected a method of {', '.join(METHODS)}")
+        raise _wrong(f"method must be one of {', '.join(METHODS)}")
     body = _read_body(table)
     if body and method in _BODILESS:
-        raise _wrong(f"{method} has no body")
+        raise _wrong(f"a {method} request cannot have a body")
     return FetchRequest(
         Url.parse(url),
         method,
@@ -196,13 +189,13 @@ def _read_body(table: dict[str, Any]) -> bytes:
         raise _wrong("expected body or body_base64, not both")
     text = table.get("body", table.get("body_base64", ""))
     if not isinstance(text, str):
-        raise _wrong("a body is text")
+        raise _wrong("the body must be a string")
     try:
         body = base64.b64decode(text, validate=True) if "body_base64" in table else text.encode()
     except (binascii.Error, ValueError) as malformed:
         raise _wrong("body_base64 is not base64") from malformed
     if len(body) > BODY_BYTES_MAX:
-        raise _wrong(f"a body over {BODY_BYTES_MAX} bytes")
+        raise _wrong(f"the body exceeds {BODY_BYTES_MAX} bytes")
     return body
 
 
@@ -211,17 +204,19 @@ def _read_headers(headers: object) -> tuple[tuple[str, str], ...]:
         raise _wrong(f"expected headers as an object with at most {HEADERS_MAX} keys")
     for name, value in headers.items():
         if not _NAME.fullmatch(name):
-            raise _wrong(f"no header is called {name[:64]!r}")
+            raise _wrong(f"invalid header name {name[:64]!r}")
         if why := why_refused(name):
             raise _wrong(f"the header {name} {why}")
         if not isinstance(value, str) or len(value) > HEADER_CHARS_MAX:
-            raise _wrong(f"the header {name} expects text of at most {HEADER_CHARS_MAX} characters")
+            raise _wrong(
+                f"the header {name} must be a string of at most {HEADER_CHARS_MAX} characters"
+            )
         if not _VALUE.fullmatch(value):
-            raise _wrong(f"the header {name} expects printable ASCII without spaces at its ends")
+            raise _wrong(f"the header {name} must be printable ASCII without surrounding spaces")
     if len({name.lower() for name in headers}) != len(headers):
         raise _wrong("a header occurs twice")
     if sum(len(name) + len(value) + 4 for name, value in headers.items()) > HEADERS_CHARS_MAX:
-        raise _wrong(f"headers over {HEADERS_CHARS_MAX} characters")
+        raise _wrong(f"the headers exceed {HEADERS_CHARS_MAX} characters")
     return tuple(headers.items())
 
 
@@ -240,22 +235,22 @@ def _read_payment(value: object) -> str | None:
     if value is None:
         return None
     if not isinstance(value, str) or not _PAYMENT.fullmatch(value):
-        raise _wrong("a payment is the id that spend.charge answered")
+        raise _wrong("payment must be an ID returned by spend.charge")
     return value
 
 
 def cutting_header(headers: Iterable[tuple[str, str]]) -> str | None:
-    """Return the first header that asks for a partial answer, or for an odd character set."""
+    """Return the first header that requests a partial response or an unusual charset."""
     for name, value in headers:
         charsets = map(_charset_name, _CHARSET.findall(value.lower()))
-        is_usual = all(one in _CHARSETS and _is_ascii_based(one) for one in charsets)
+        is_usual = all(charset in _CHARSETS and _is_ascii_based(charset) for charset in charsets)
         if not is_usual or _CUTTING.search(name.lower()):
             return name
     return None
 
 
 def is_searchable(status: int, headers: Iterable[tuple[str, str]]) -> bool:
-    """Return whether an answer is complete and in a character set that can be searched."""
+    """Return whether a response can be scanned for secrets: complete and ASCII-compatible."""
     visible = visible_headers(headers)
     kind = visible.get("content-type", "").lower()
     is_whole = (
@@ -265,15 +260,15 @@ def is_searchable(status: int, headers: Iterable[tuple[str, str]]) -> bool:
 
 
 def _charset_name(charset: str) -> str:
-    """Return the name at the start of `charset`, as Python spells it."""
+    """Return the charset name at the start of `charset`, normalized for Python's codecs."""
     name = charset.partition(";")[0].partition(",")[0].strip(" \"'")[:_CHARSET_CHARS_MAX]
     return encodings.normalize_encoding(name).replace(".", "_")
 
 
 def _is_ascii_based(name: str) -> bool:
     """Return whether a character set encodes ASCII as ASCII; UTF-16, UTF-7 and EBCDIC do not."""
-    # Python remembers every name that it was ever asked for, and a server invents a new one for
-    # each answer. An unknown name is usually invented for a common character set.
+    # Python caches every codec name that it looks up, so a server could leak our memory with
+    # made-up names. An unknown name is usually a misspelling of a common charset.
     if name not in _CHARSETS:
         return True
     try:
@@ -302,7 +297,7 @@ def answer_of(
     *,
     payment_required: object = None,
 ) -> dict[str, object]:
-    """Return the guest's answer for `long_json.write`, which encodes other bytes than UTF-8."""
+    """Build the guest's HTTP response. `long_json.write` later encodes a binary body as base64."""
     answer: dict[str, object] = {"status": status, "headers": dict(headers)}
     try:
         answer["body"] = body.decode()
@@ -318,7 +313,7 @@ class HttpPort(Protocol):
     """The node's HTTP client for agents."""
 
     async def fetch(self, request: OutboundRequest) -> str:
-        """Send the request; return the answer as JSON."""
+        """Send the request, and return the response as JSON."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -349,7 +344,7 @@ class Fetch(HostCall):
 
     @property
     def pays(self) -> bool:
-        """Return whether the request shows a proof of payment, which may cause the payment."""
+        """Whether the request presents a payment proof, which may trigger the payment."""
         return self.request.payment is not None
 
     @property
@@ -383,7 +378,7 @@ class Fetch(HostCall):
         )
 
     def scope(self, target: str) -> str:  # noqa: ARG002 - that is the whole URL
-        """Return method and host. A payment, or a header with another method, is another kind."""
+        """Return the method and origin, qualified by any payment or method override header."""
         request = self.request
         more = sorted(
             f"{name.lower()}: {value}"
@@ -394,7 +389,7 @@ class Fetch(HostCall):
         return " with ".join((f"{request.method} {request.url.origin}", *more))
 
     def flow(self, agent: AgentSpec, context: CallContext) -> Flow:
-        """Return the host as outside; as private, too, if it gets a secret or is not public."""
+        """Label the response untrusted, and also private if the host has a secret or is private."""
         request = self.request
         url = self.request.url
         secrets = context.ports.secrets
@@ -454,7 +449,8 @@ class Fetch(HostCall):
             raise ActFailed(FaultCode.UNAVAILABLE, "this node has no HTTP client")
         may_be_free = context.agent.labels is not None and request.method in _BODILESS
         headers = self._own_headers if may_be_free else request.headers
-        # Other servers need not learn which requests belong together.
+        # Only propagate traces to a proxied A2A server. Other servers should not be able to
+        # correlate requests.
         if context.agent.url and (traceparent := current_traceparent()):
             headers = (*headers, ("traceparent", traceparent))
         return await context.ports.http.fetch(
@@ -497,7 +493,7 @@ DECLARATION: Final = Declaration(
         "body": "medium",
         "payment": "high",
         "secret": "medium",
-        # Methods that contain other methods are not listed, and so are high.
+        # Methods that can tunnel other methods are unlisted, and therefore high risk.
         "method": {
             **dict.fromkeys(("GET", "HEAD", "OPTIONS"), "low"),
             **dict.fromkeys(("POST", "PUT", "PATCH"), "medium"),
