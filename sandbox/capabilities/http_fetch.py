@@ -385,7 +385,8 @@ class Fetch(HostCall):
             for name, value in request.headers
             if "method" in name.lower()
         )
-        more += ["payment"] if self.pays else []
+        if self.pays:
+            more.append("payment")
         return " with ".join((f"{request.method} {request.url.origin}", *more))
 
     def flow(self, agent: AgentSpec, context: CallContext) -> Flow:
