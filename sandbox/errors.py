@@ -1,26 +1,26 @@
-"""The exceptions of `sandbox`, and the faults that guests get.
+"""The sandbox's exceptions, and the faults that guests receive.
 
-A fault is an answer: the guest can handle it and continue. Its codes are those of `enum code` in
-sandbox/wit/akshi.wit, by name and order.
+A fault is an error result of a host call: the guest can handle it and continue. The fault codes
+match `enum code` in sandbox/wit/akshi.wit in name and order.
 
-Choose a class by what the catcher must do, not by the place of the error:
+Choose an exception class by how it must be handled, not by where it is raised:
 
-    PortRefused and below    the act was refused or has failed  -> tell the guest, go on
-    AgentFault and below     the guest or its worker has failed -> end the attempt, keep the node
-    AuditUnavailable         the audit record was not stored    -> do not act
-    MalformedInput           data or an argument is invalid     -> tell whoever gave it
+    PortRefused, subclasses  an action was refused or failed    -> report to the guest, continue
+    AgentFault, subclasses   the guest or its worker failed     -> end the attempt
+    AuditUnavailable         the audit record was not stored    -> do not perform the action
+    MalformedInput           data or an argument is invalid     -> report to its source
     MalformedApproval,
     ApprovalRefused          an approval is invalid or closed   -> do not count it
     UnknownAgent, AgentBusy,
-    AgentUnavailable         the agent does not take the task   -> the task fails or waits
+    AgentUnavailable         the agent cannot accept the task   -> the task fails or waits
     InvalidAgent,
-    ModuleRefused            the agent's file must not run      -> tell the owner
-    ZygoteLost               the workers' parent has ended      -> try again
+    ModuleRefused            the agent's file must not run      -> report to the owner
+    ZygoteLost               the workers' parent process exited -> retry
     JailMissing,
-    ProgramNotStarted        this machine cannot run it         -> tell the owner
+    ProgramNotStarted        this machine cannot run the agent  -> report to the owner
 
-A bug in this program is an `AssertionError`. It ends the call or the task of the agent that met it,
-since what an agent causes must not end the node; elsewhere, nobody catches it.
+Internal bugs raise `AssertionError`. During a host call or task, that only fails the call or task,
+because an agent must not be able to crash the node. Elsewhere it is not caught.
 """
 
 import re
@@ -33,19 +33,19 @@ from typing import Final
 
 from identity.errors import AkshiError
 
-MEMORY_REMEDY: Final = "end other programs, or add memory or swap"
-LACK_OF_MEMORY: Final = f"the machine lacks memory; {MEMORY_REMEDY}"
+MEMORY_REMEDY: Final = "close other programs, or add memory or swap"
+LACK_OF_MEMORY: Final = f"the machine is out of memory; {MEMORY_REMEDY}"
 
 
 class SandboxError(AkshiError):
-    """Base class of these errors, and the class of those that no caller treats specially."""
+    """Base class of sandbox errors. Raised directly if no caller needs special handling."""
 
 
 # --- faults ---------------------------------------------------------------------------------------
 
 
 class FaultCode(StrEnum):
-    """The kind of fault, for programs."""
+    """The machine-readable error code of a failed host call."""
 
     CAPABILITY_DENIED = "capability-denied"
     APPROVAL_DENIED = "approval-denied"
@@ -59,9 +59,8 @@ class FaultCode(StrEnum):
     CANCELLED = "cancelled"
 
 
-# The HTTP status of a fault, for programs that ask the node over HTTP. Common clients send 429 and
-# everything from 500 on again by themselves, so these say that nothing has happened. An act that
-# may have happened must not be repeated.
+# The HTTP status for each fault code. Common clients automatically retry 429 and 5xx, so those are
+# only used if nothing happened. An action that may have happened must not be retried.
 STATUS_OF: Final[Mapping[str, int]] = {
     FaultCode.CAPABILITY_DENIED: 403,
     FaultCode.APPROVAL_DENIED: 403,
@@ -78,14 +77,14 @@ STATUS_OF: Final[Mapping[str, int]] = {
 
 @dataclass(frozen=True, slots=True)
 class ProviderRefusal:
-    """The facts of a refusal by the provider of a model. They hold no part of a key.
+    """Details of a model provider's error response. They never contain any part of an API key.
 
     Attributes:
-        status: of its HTTP answer.
-        code: a known code in OpenAI's words, such as `context_length_exceeded`; or empty.
-        param: the known parameter that it refuses, or empty.
-        retry_after_s: the pause that it asks for.
-        words: the plain words with which it says that the prompt is too long; or empty.
+        status: The HTTP status.
+        code: A known OpenAI-style code, such as `context_length_exceeded`, or empty.
+        param: The rejected parameter, if recognized, or empty.
+        retry_after_s: The requested retry delay.
+        words: The provider's sanitized message if the prompt was too long, or empty.
     """
 
     status: int
@@ -97,11 +96,11 @@ class ProviderRefusal:
 
 @dataclass(frozen=True, slots=True)
 class MissingRight:
-    """The right that an agent lacks for a call.
+    """The permission that an agent is missing for a call.
 
     Attributes:
-        target: of the call, as a list would name it; empty if that is not known.
-        section: the part of [agents] that lacks the target; empty if it lacks the capability.
+        target: The call's target as an allowlist entry, or empty if unknown.
+        section: The [agents] subsection that lacks the target. Empty if the capability is missing.
     """
 
     agent: str
@@ -110,6 +109,7 @@ class MissingRight:
     section: str = ""
 
     def __str__(self) -> str:
+        # This wording is stored, and parsed by other nodes and releases. Do not change it.
         if self.section:
             return f"{self.target} is not in [agents.{self.section}] allowed of agent {self.agent}"
         wanted = self.target and f" (for {self.target})"
@@ -118,10 +118,10 @@ class MissingRight:
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """A refusal or a failure, as the guest gets it.
+    """The error result of a refused or failed host call.
 
-    `provider` is for programs that ask over HTTP, and `missing` for the owner. They are neither
-    stored nor sent to a worker.
+    `provider` is for HTTP clients, and `missing` is for the owner. Neither is stored or sent to a
+    worker.
     """
 
     code: FaultCode
@@ -137,15 +137,15 @@ class Fault:
 
 
 class MalformedInput(SandboxError, ValueError):
-    """Data from a guest, a server, a peer or the owner has a wrong form.
+    """Data from a guest, a server, a peer or the owner is invalid.
 
-    The parsers and the constructors of values raise it. The gate turns it into the fault `invalid`,
-    and the reader of the configuration into a problem with its line.
+    Raised by parsers and constructors. The gate converts it to the fault `invalid`, and the
+    configuration loader reports it with a line number.
 
     Attributes:
-        why: the reason, without the data.
-        text: the data, if the message shows it.
-        key: the part that is wrong, if the data has named parts.
+        why: The reason, without the data.
+        text: The data, if the message includes it.
+        key: The name of the invalid field, if any.
     """
 
     def __init__(self, why: str, *, what: str = "", text: str | None = None, key: str = "") -> None:
@@ -172,10 +172,10 @@ def without_password(text: str) -> str:
 
 
 class MalformedApproval(SandboxError, ValueError):
-    """An approval rule, question or vote is invalid.
+    """An approval rule, request or vote is invalid.
 
-    Raised when one is made or decoded. A stored approval that cannot be read allows nothing: deny
-    the call, and leave the row out of lists.
+    A stored approval that cannot be decoded allows nothing: deny the call, and omit the row from
+    listings.
     """
 
     def __init__(self, why: str) -> None:
@@ -191,10 +191,7 @@ class ApprovalRefused(SandboxError):
 
 
 class ApprovalClosed(ApprovalRefused):
-    """The approval is decided, expired or withdrawn already.
-
-    Raised by the methods of `Approval` that vote or use it. `state` tells which of these it is.
-    """
+    """The approval request was already decided, expired or withdrawn, as given by `state`."""
 
     hint = "akshi-node approvals list"
 
@@ -208,10 +205,10 @@ class ApprovalClosed(ApprovalRefused):
 
 
 class PortRefused(SandboxError):
-    """A port refused an act. The guest gets the code and the reason.
+    """A node service refused an action. The guest receives the code and the reason.
 
-    Raise it in a port or a capability. The gate turns it into the answer of the call, and the task
-    goes on. Every code but `unknown` promises that nothing has happened: see `after_the_act`.
+    Raise this in a port or a capability. The gate returns it as the call's result, and the task
+    continues. Every code except `unknown` guarantees that nothing happened; see `after_the_act`.
     """
 
     def __init__(self, code: FaultCode, why: str) -> None:
@@ -225,15 +222,15 @@ class PortRefused(SandboxError):
 
 
 class ActFailed(PortRefused):
-    """An act of this node has failed.
+    """An action that this node performed for an agent failed.
 
-    Raise it in the code that performs an act. The gate treats it like every `PortRefused`. Catch it
-    around your own act, where the refusal of another port shall pass through.
+    The gate treats it like any `PortRefused`. Catch this subclass to handle your own action's
+    failure while letting other ports' refusals propagate.
     """
 
 
 class ModelRefused(ActFailed):
-    """The provider of a model has refused a prompt, and has done no work for it."""
+    """A model provider rejected a prompt without processing it."""
 
     def __init__(self, code: FaultCode, why: str, provider: ProviderRefusal) -> None:
         super().__init__(code, why)
@@ -246,7 +243,7 @@ class ModelRefused(ActFailed):
 
 @contextmanager
 def after_the_act() -> Iterator[None]:
-    """Make a refusal in the block `unknown`: what was asked for has happened, and may have cost."""
+    """Convert refusals in the block to `unknown`, because the action has already happened."""
     try:
         yield
     except PortRefused as refused:
@@ -254,10 +251,9 @@ def after_the_act() -> Iterator[None]:
 
 
 class RequestFailed(ActFailed):
-    """A request to a web server got no answer, or one that must not be used.
+    """An HTTP request got no response, or an unusable one.
 
-    Raised by the HTTP client and by the readers of answers. Repeat the request only if it has
-    certainly not left this node.
+    Only retry the request if it is certain that it never left this node.
     """
 
     def __init__(self, why: str, *, code: FaultCode = FaultCode.UNAVAILABLE) -> None:
@@ -265,21 +261,20 @@ class RequestFailed(ActFailed):
 
 
 class ChangesLost(ActFailed):
-    """The changes of a task to its database are lost.
+    """A task's staged database changes were lost.
 
-    Raised by a statement or by the commit. The task must fail, even if its guest goes on.
+    Raised by a statement or the commit. The task must fail, even if the guest continues.
     """
 
     def __init__(self, reason: str, *, code: FaultCode = FaultCode.UNAVAILABLE) -> None:
-        super().__init__(code, f"what the task had changed is lost: {reason}")
+        super().__init__(code, f"the task's database changes were lost: {reason}")
         self.reason = reason
 
 
 class DatabaseClosed(ActFailed):
-    """The database of an agent cannot be opened: damaged, of a newer format, or on a full disk.
+    """An agent's database cannot be opened: it is corrupt or too new, or the disk is full.
 
-    The statement has not run. The guest gets the fault `unavailable`, and the owner gets the
-    reason.
+    The statement did not run. The guest receives the fault `unavailable`.
     """
 
     def __init__(self, why: str) -> None:
@@ -287,10 +282,7 @@ class DatabaseClosed(ActFailed):
 
 
 class AuditUnavailable(SandboxError):
-    """The audit record could not be stored, so the act did not happen.
-
-    Whoever writes an audit record may get it. No act of an agent may go on without its record.
-    """
+    """An audit record could not be stored, so the action that it describes must not proceed."""
 
     hint = "akshi-node doctor"
 
@@ -303,18 +295,18 @@ class AuditUnavailable(SandboxError):
 
 
 class AgentFault(SandboxError):
-    """The guest or its worker broke a rule, so the attempt ends.
+    """The guest or its worker misbehaved, which ends the attempt.
 
-    It is never an answer to the guest. `WorkerSession` handles the subclasses; a replay raises and
-    catches this class itself when the guest leaves its trace.
+    It is never returned to the guest. `WorkerSession` handles the subclasses. A replay raises and
+    catches this class directly when the guest diverges from its trace.
     """
 
 
 class Nondeterministic(AgentFault):
-    """A later attempt made another call than the first attempt under the same number.
+    """During replay, a host call or its result differed from the recorded one.
 
-    Raised by the gate. The stored answers do not fit this attempt, so its worker is killed and the
-    task fails.
+    Raised by the gate. The stored results no longer apply, so the worker is killed and the task
+    fails.
     """
 
     def __init__(self, number: int, *, why: str) -> None:
@@ -340,10 +332,10 @@ class ProtocolBroken(AgentFault):
 
 
 class WorkerLost(AgentFault):
-    """The worker process ended or closed its channel during an attempt.
+    """The worker process exited or closed its channel during an attempt.
 
-    The attempt kills what is left of the process. How the process has ended decides whether the
-    task may be tried again.
+    The process is then killed if necessary. Its exit status determines whether the task may be
+    retried.
     """
 
     def __init__(self, *, why: str) -> None:
@@ -351,28 +343,25 @@ class WorkerLost(AgentFault):
         self.why = why
 
 
-# --- an agent does not take a task, or cannot run -------------------------------------------------
+# --- an agent cannot accept a task, or cannot run -------------------------------------------------
 
 
 class AgentUnavailable(SandboxError):
-    """The agent accepts no tasks: it is stopped, has failed, or this host lacks a jail.
+    """The agent cannot accept tasks: it is stopped, has failed, or this host has no jail.
 
-    Raised when a worker is wanted. Do not try again before the agent runs; show `why`.
+    Raised when a worker is requested. Show `why`, and do not retry until the agent is running.
     """
 
     hint = "akshi-node status"
 
     def __init__(self, agent: str, *, why: str) -> None:
-        super().__init__(f"agent {agent!r} does not run: {why}")
+        super().__init__(f"agent {agent!r} is not running: {why}")
         self.agent = agent
         self.why = why
 
 
 class UnknownAgent(SandboxError):
-    """No agent of this name is configured here.
-
-    Raised when an agent is looked up by its name. The API answers 404.
-    """
+    """No agent with this name is configured on this node. The API responds with 404."""
 
     hint = "akshi-node agents list"
 
@@ -382,23 +371,16 @@ class UnknownAgent(SandboxError):
 
 
 class AgentBusy(SandboxError):
-    """The task queue of the agent is full.
-
-    Raised when a task is given to the agent. The task was not queued, so the caller may give it
-    again later.
-    """
+    """The agent's task queue is full. The task was not queued, so the caller may retry later."""
 
     def __init__(self, agent: str, *, queue: int) -> None:
-        super().__init__(f"agent {agent!r} is busy: {queue} tasks wait")
+        super().__init__(f"agent {agent!r} is busy: {queue} tasks are queued")
         self.agent = agent
         self.queue = queue
 
 
 class ZygoteLost(SandboxError):
-    """The zygote has ended, and its workers with it.
-
-    Raised when a worker is started. A new zygote starts by itself, so try again.
-    """
+    """The zygote process exited, along with its workers. It restarts automatically, so retry."""
 
     def __init__(self, *, why: str) -> None:
         super().__init__(f"zygote lost: {why}")
@@ -415,17 +397,17 @@ class InvalidAgent(SandboxError):
     hint = "akshi-node agents list"
 
     def __init__(self, path: str, *, why: str) -> None:
-        # A file name that is not UTF-8 has surrogates, which no answer of the API can hold.
+        # A file name that is not UTF-8 contains surrogates, which an API response cannot encode.
         super().__init__(f"{path}: {why}".encode(errors="backslashreplace").decode())
         self.path = path
         self.why = why
 
 
 class ModuleRefused(SandboxError):
-    """The file of an agent is not the approved component.
+    """An agent's file does not match the approved component.
 
-    Raised before the file is run or reloaded. A running agent keeps its old file; tell the owner,
-    who can approve the new one.
+    Raised before the file is run or reloaded. A running agent keeps its old code. Report it to the
+    owner, who can approve the new file.
     """
 
     def __init__(self, agent: str, *, why: str, hint: str | None = None) -> None:
@@ -449,10 +431,9 @@ class JailMissing(SandboxError):
 
 
 class ProgramNotStarted(SandboxError):
-    """A native program could not be started in its jail.
+    """A native program could not be started in its jail. None of its code ran.
 
-    None of its code has run. The catcher reports it as a failure of the agent or the server to
-    which the program belongs.
+    Report this as a failure of the agent or MCP server that the program belongs to.
     """
 
     hint = "akshi-node doctor"
@@ -464,14 +445,14 @@ class ProgramNotStarted(SandboxError):
 
 
 def first_of(failure: Exception) -> Exception:
-    """Return `failure`, or the first exception in it that is not a group."""
+    """Unwrap nested exception groups, and return the first leaf exception."""
     while isinstance(failure, ExceptionGroup):
         failure = failure.exceptions[0]
     return failure
 
 
 def place_of(failure: Exception) -> str:
-    """Return the file and the line that raised `failure`, or the first exception in it."""
+    """Return the `file:line` where `failure`, or its first leaf exception, was raised."""
     place = ""
     for frame, line in walk_tb(first_of(failure).__traceback__):
         place = f"{frame.f_code.co_filename}:{line}"

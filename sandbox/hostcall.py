@@ -1,20 +1,19 @@
-"""The frames between a worker process and the node.
+"""The wire protocol between a worker process and the node.
 
     worker                          node
-      READY ───────────────────────▶         once, when the component is loaded and the jail closed
+      READY ───────────────────────▶         once, after loading the component and entering the jail
             ◀─────────────────────── RUN     one task
-      CALL ────────────────────────▶         for each host call of the guest:
-            ◀─────────────────────── ANSWER  for which the worker waits
+      CALL ────────────────────────▶         for each host call;
+            ◀─────────────────────── ANSWER  the worker blocks until this arrives
       DONE or FAULT ───────────────▶         then the next RUN
 
-A *started* CALL gets no ANSWER at once, and the guest goes on. When the answer to a later
-`task.next` is the number of that call, the node sends two frames: first the ANSWER to the started
-call, then that to `task.next`. In a replay, answers to later calls come first, too
-(`sandbox.agents.frames`). So the node writes only while the worker reads.
+A *started* (background) CALL gets no immediate ANSWER, and the guest continues. When a later
+`task.next` returns that call's number, the node sends two frames: the background call's ANSWER,
+then the one for `task.next`. During replay, results of later calls are also sent ahead
+(`sandbox.agents.frames`). The node thus only writes while the worker is reading.
 
-A compile child sends CHUNK … CHUNK DONE, or FAULT. One frame is a little-endian u32 length, one
-byte of type, the body. Frames carry no permissions: the node knows which agent a channel belongs
-to.
+A compiler process sends CHUNK … CHUNK DONE, or FAULT. Each frame is a little-endian u32 length, a
+type byte and a body. Frames carry no permissions: the node knows which agent owns each channel.
 """
 
 import struct
@@ -29,11 +28,11 @@ from sandbox.formats.original import Original
 
 TEXT_BYTES_MAX: Final = 1 << 20  # the maximum size of a host call, with two exceptions
 PROMPT_BYTES_MAX: Final = 9 << 20  # without its images: 8 MiB of text, and the keys around it
-IMAGES_BYTES_MAX: Final = 24 << 20  # of one prompt, in base64: three photos of 6 MB
-RESULT_BYTES_MAX: Final = 8 << 20  # of an MCP tool: one such photo
-# Space for the fixed fields of any frame: type, numbers, and the lengths of up to three texts.
+IMAGES_BYTES_MAX: Final = 24 << 20  # per prompt, in base64: three 6 MB photos
+RESULT_BYTES_MAX: Final = 8 << 20  # per MCP tool result: one such photo
+# Leave space for the fixed fields: type, numbers, and up to three string lengths.
 FRAME_BYTES_MAX: Final = TEXT_BYTES_MAX + 64
-LONG_FRAME_BYTES_MAX: Final = FRAME_BYTES_MAX + PROMPT_BYTES_MAX + IMAGES_BYTES_MAX  # of a prompt
+LONG_FRAME_BYTES_MAX: Final = FRAME_BYTES_MAX + PROMPT_BYTES_MAX + IMAGES_BYTES_MAX  # for prompts
 WHY_BYTES_MAX: Final = 2_000  # a reason must fit a log line
 
 _LENGTH = struct.Struct("<I")
@@ -77,14 +76,14 @@ FUNCTIONS: Final[dict[str, str]] = {
     "task.history": "u",
     "filesystem.read-piece": "ssu",
 }
-# The worker answers these itself: they have no number, and leave no record.
+# The worker handles these itself. They are not numbered or audited.
 WORKER_FUNCTIONS: Final[dict[str, str]] = {"task.get": "", "task.start": "ss", "task.take": "u"}
-# The functions that `task.start` takes: they wait for somebody else.
+# The functions that `task.start` can run in the background. All of them wait on another party.
 STARTABLE: Final = frozenset(
     {"inference.prompt", "http-fetch.fetch", "mcp.call-tool", "a2a.wait", "task.ask"}
 )
-STARTED_MAX: Final = 64  # calls of one task that it has started and not taken
-_STARTED: Final = 0x80  # added to the number of a function
+STARTED_MAX: Final = 64  # uncollected background calls per task
+_STARTED: Final = 0x80  # flag bit in the function number
 _NAMES: Final = tuple(FUNCTIONS)
 _NUMBERS: Final = {name: number for number, name in enumerate(_NAMES)}
 
@@ -100,7 +99,7 @@ def is_long(function: str) -> bool:
 
 
 def answer_bytes_max(function: str) -> int:
-    """Return the limit for the answer to a call."""
+    """Return the size limit for the result of `function`."""
     return RESULT_BYTES_MAX if function == "mcp.call-tool" else TEXT_BYTES_MAX
 
 
@@ -127,10 +126,10 @@ class FaultKind(StrEnum):
     TRAP = "trap"
     OUT_OF_FUEL = "out-of-fuel"
     STACK_OVERFLOW = "stack-overflow"
-    MALFORMED_TEXT = "malformed-text"  # bytes that are not UTF-8 in place of a text
-    TOO_LONG = "too-long"  # an answer longer than TEXT_BYTES_MAX
+    MALFORMED_TEXT = "malformed-text"  # a string that is not valid UTF-8
+    TOO_LONG = "too-long"  # a result longer than TEXT_BYTES_MAX
     REFUSED = "refused"  # the component may not be loaded; `why` names the import
-    WORKER = "worker"  # a bug in the worker, which ends after this frame
+    WORKER = "worker"  # a bug in the worker, which exits after this frame
 
 
 _FAULT_KINDS: Final = tuple(FaultKind)
@@ -153,9 +152,9 @@ class AttemptLimits:
 
 @dataclass(frozen=True, slots=True)
 class Ready:
-    """The component is loaded; `jailed` tells whether the whole jail is closed.
+    """The worker has loaded the component. `jailed` is true if it is fully confined.
 
-    A template tells in `early_call` which import has made a host call, if one has.
+    A template process sets `early_call` to the import that made a host call, if any.
     """
 
     jailed: bool
@@ -174,7 +173,7 @@ Argument = str | int | bytes
 
 
 class BodySink(Protocol):
-    """Takes an answer of the web while it arrives. Both methods may raise ActFailed."""
+    """Receives a streamed HTTP response. Both methods may raise `ActFailed`."""
 
     async def begin(self, status: int, headers: Mapping[str, str]) -> None: ...
 
@@ -188,14 +187,14 @@ class Call:
     number: int
     function: str
     arguments: tuple[Argument, ...]
-    # Gets the text of a model while it arrives. Only a worker within the node can set it.
+    # Receives streamed model text. Only a worker inside the node process can set it.
     on_text: Callable[[str], None] | None = None
-    # The arguments as they were in the frame, if there was one: to encode a megabyte takes 1 ms.
+    # The raw arguments from the frame, if any. Re-encoding them would take 1 ms per megabyte.
     received: tuple[memoryview | int, ...] = field(default=(), compare=False, repr=False)
-    is_started: bool = False  # the guest goes on, and learns of the end from `task.next`
-    # The request of a program that a prompt was made from. Only the node can set it.
+    is_started: bool = False  # a background call; `task.next` reports its completion
+    # The client request that the prompt was translated from. Only the node can set it.
     original: Original | None = field(default=None, compare=False, repr=False)
-    # Gets the body of a download in place of the answer. Only the node can set it.
+    # Receives a download's body, which is then left out of the result. Only the node can set it.
     sink: BodySink | None = field(default=None, compare=False, repr=False)
 
     @classmethod
@@ -214,7 +213,7 @@ class Call:
 
     @property
     def encoded(self) -> tuple[bytes | memoryview | int, ...]:
-        """The arguments, with texts in UTF-8."""
+        """The arguments, with strings encoded as UTF-8."""
         return self.received or tuple(
             argument.encode() if isinstance(argument, str) else argument
             for argument in self.arguments
@@ -222,13 +221,13 @@ class Call:
 
     @property
     def size(self) -> int:
-        """The number of bytes in the texts and JSON values of the guest."""
+        """The total size of the string and JSON arguments, in bytes."""
         return sum(len(data) for data in self.encoded if not isinstance(data, int))
 
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """The answer to the call `number`: text, or a fault."""
+    """The result of host call `number`: a string or a fault."""
 
     number: int
     result: str | Fault
@@ -245,7 +244,7 @@ class GuestReturned:
 
 @dataclass(frozen=True, slots=True)
 class Faulted:
-    """The attempt ended without an answer."""
+    """The attempt crashed without producing a result."""
 
     kind: FaultKind
     why: str
@@ -262,7 +261,7 @@ Frame = Ready | Run | Call | Answer | GuestReturned | Faulted | Chunk
 
 
 def encode(frame: Frame) -> bytes:
-    """Return a frame as bytes. Texts must not exceed their limits; a long `why` is cut."""
+    """Serialize a frame. Strings must be within their limits, but a long `why` is truncated."""
     match frame:
         case Ready(jailed, early_call):
             kind = FrameKind.READY
@@ -300,12 +299,14 @@ def encode(frame: Frame) -> bytes:
         case _:
             raise AssertionError("no such frame")
     head = _LENGTH.pack(1 + len(body)) + bytes([kind])
-    assert len(body) < _frame_bytes_max(head + body[: _CALL.size]), "a text too long for one frame"
+    assert len(body) < _frame_bytes_max(head + body[: _CALL.size]), (
+        "the body is too long for one frame"
+    )
     return head + body
 
 
 def _frame_bytes_max(start: bytes | bytearray) -> int:
-    """Return the greatest length of a frame that begins with these bytes, which may be few."""
+    """Return the maximum valid length of a frame, given a possibly incomplete prefix."""
     function_at = _LENGTH.size + _CALL.size
     kind = start[_LENGTH.size] if len(start) > _LENGTH.size else FrameKind.CALL
     if kind == FrameKind.ANSWER:
@@ -330,10 +331,10 @@ def _call_body(call: Call) -> bytes:
 
 
 def decode(payload: bytes | memoryview) -> Frame:
-    """Return the frame in `payload` (type byte and body, without the length).
+    """Parse a frame from its type byte and body, without the length prefix.
 
     Raises:
-        ProtocolBroken: not the only valid encoding of a frame.
+        ProtocolBroken: `payload` is not the canonical encoding of a frame.
     """
     if not payload:
         raise ProtocolBroken("frame", why="empty")
@@ -364,23 +365,23 @@ def decode(payload: bytes | memoryview) -> Frame:
             case unknown:
                 raise ProtocolBroken("frame", why=f"unknown type {unknown}")
     except (struct.error, IndexError) as malformed:
-        raise ProtocolBroken("frame", why="too short, or a number without a meaning") from malformed
+        raise ProtocolBroken("frame", why="too short, or contains an unknown code") from malformed
     return frame
 
 
 def _flag(body: memoryview) -> bool:
     if body[0] > 1:
-        raise ProtocolBroken("frame", why="a flag that is neither 0 nor 1")
+        raise ProtocolBroken("frame", why="a flag is neither 0 nor 1")
     return bool(body[0])
 
 
 def _text(data: memoryview, *, bytes_max: int = TEXT_BYTES_MAX) -> str:
     if len(data) > bytes_max:
-        raise ProtocolBroken("frame", why="text over its limit")
+        raise ProtocolBroken("frame", why="a string exceeds its size limit")
     try:
         return str(data, "utf-8")
     except UnicodeDecodeError as malformed:
-        raise ProtocolBroken("frame", why="text that is not UTF-8") from malformed
+        raise ProtocolBroken("frame", why="a string is not UTF-8") from malformed
 
 
 def _decode_call(body: memoryview) -> Call:
@@ -388,7 +389,7 @@ def _decode_call(body: memoryview) -> Call:
     function = _NAMES[function_number & ~_STARTED]
     is_started = function_number >= _STARTED
     if is_started and function not in STARTABLE:
-        raise ProtocolBroken("frame", why=f"{function} cannot be started")
+        raise ProtocolBroken("frame", why=f"{function} cannot be started in the background")
     arguments: list[Argument] = []
     received: list[memoryview | int] = []
     at = _CALL.size
@@ -401,7 +402,7 @@ def _decode_call(body: memoryview) -> Call:
             continue
         data = body[at : at + value]
         if len(data) != value:
-            raise ProtocolBroken("frame", why="an argument longer than its frame")
+            raise ProtocolBroken("frame", why="an argument is longer than its frame")
         arguments.append(_text(data) if kind == "s" else bytes(data))
         received.append(data)
         at += value
@@ -431,21 +432,23 @@ class Parser:
             yield frame
 
     def next(self) -> Frame | None:
-        """Return the next complete frame, or None if more bytes are needed. Raises as `frames`."""
+        """Return the next frame, or None if more bytes are needed. Raises `ProtocolBroken`."""
         buffer = self._buffer
         if len(buffer) < _LENGTH.size:
             return None
         (length,) = _LENGTH.unpack_from(buffer)
         if not length or (length > FRAME_BYTES_MAX and length > _frame_bytes_max(buffer)):
-            raise ProtocolBroken("frame", why=f"length {length}")
+            raise ProtocolBroken("frame", why=f"invalid length {length}")
         # Refuse a frame at its type byte, so that a hostile worker cannot fill the buffer with
         # frames that are not accepted.
         if len(buffer) > _LENGTH.size and buffer[_LENGTH.size] not in self._accepted:
-            raise ProtocolBroken("frame", why=f"type {buffer[_LENGTH.size]} from this side")
+            raise ProtocolBroken(
+                "frame", why=f"unexpected type {buffer[_LENGTH.size]} from this side"
+            )
         end = _LENGTH.size + length
         if len(buffer) < end:
             return None
-        if length > FRAME_BYTES_MAX:  # too long for a copy
+        if length > FRAME_BYTES_MAX:  # avoid copying a very large frame
             self._buffer = buffer[end:]
             return decode(memoryview(buffer)[_LENGTH.size : end])
         payload = bytes(memoryview(buffer)[_LENGTH.size : end])

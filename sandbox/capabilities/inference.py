@@ -1,19 +1,19 @@
-"""`inference`: ask a language model. The node never acts on the answer.
+"""The `inference` capability: call a language model. The node never acts on the response.
 
     {"prompt": "…"} or {"messages": [
         {"role": "system", "content": "…"},
         {"role": "user", "content": "…", "images": [{"raw": BASE64, "mediaType": "image/png"}]},
         {"role": "assistant", "content": "…", "tool_calls": [{"id", "name", "arguments": {…}}]},
         {"role": "tool", "tool_call_id": "…", "content": "…", "images": […]}]},
-    and if wanted "model", "max_tokens", "temperature", "stop", "reasoning_effort",
-    "schema" (of a JSON answer) with "strict", or "json_object": true,
+    and optionally "model", "max_tokens", "temperature", "stop", "reasoning_effort",
+    "schema" (for a JSON response) with "strict", or "json_object": true,
     "tools": [{"name", "description", "inputSchema", "strict"}], "parallel_tool_calls", and
-    "tool_choice": "auto", "none", "required", or {"name": "…"} of the tool that must be called
+    "tool_choice": "auto", "none", "required", or {"name": "…"} to force one tool
 
-    {"embed": ["…"]} and if wanted "model", "dimensions": the vectors of these texts
+    {"embed": ["…"]} and optionally "model", "dimensions": returns embeddings
 
-`model` is the name of a route in the owner's configuration, never that of a provider's model. A
-model that wants to use a tool says so in its answer. The guest calls the tool, with its own rights.
+`model` is a route name from the owner's configuration, never a provider's model name. Tool calls
+are only returned to the guest, which runs them with its own permissions.
 """
 
 import base64
@@ -57,33 +57,35 @@ if TYPE_CHECKING:
     from sandbox.ports import Ports, StillAllowed
 
 
-LONG_BYTES: Final = 64 << 10  # of text; a thread works on a prompt that has more
-# Of each end of a prompt that is too long for a question; a character takes up to 4 bytes there.
+LONG_BYTES: Final = 64 << 10  # prompts with more text are processed in a thread
+# How much of each end of a long prompt an approval request shows, at up to 4 bytes per character.
 SHOWN_END_CHARS: Final = 1_500
-_AROUND_SHOWN_BYTES: Final = 128  # the names of the function and of the route
+_AROUND_SHOWN_BYTES: Final = 128  # space for the function and route names
 MESSAGES_MAX: Final = 16_384
-TOKENS_MAX: Final = 1_000_000  # of an answer; each route has its own lower limit
-# On a route without `max_tokens`: the limit of an answer for a prompt that names none, with room to
-# think, and the limit below which neither a budget nor a refusal of the provider takes it.
+TOKENS_MAX: Final = 1_000_000  # output tokens; each route has its own lower limit
+# For routes without `max_tokens`: the default output limit, which leaves room for reasoning, and
+# the floor when a budget or a provider error lowers the limit.
 TOKENS_USUAL: Final = 4_096
 TOKENS_MIN: Final = 1_024
 STOPS_MAX: Final = 4
 STOP_CHARS_MAX: Final = 64
 TEMPERATURE_MAX: Final = 2.0
-ANSWER_CHARS_MAX: Final = 512 * 1024  # of the model's text and the arguments of its tool calls
-TOOLS_MAX: Final = 128  # the limit of OpenAI
-CALLS_MAX: Final = 128  # tool calls of one message
-IMAGES_MAX: Final = 16  # of one message
-TEXTS_MAX: Final = 16  # to embed; their vectors of 4,096 numbers fit into an answer
-DIMENSIONS_MAX: Final = 8_192  # of a vector that is asked for
-EFFORTS: Final = ("none", "minimal", "low", "medium", "high", "xhigh", "max")  # of all providers
-CACHE_PERCENTS: Final = {"5m": 125, "1h": 200}  # of input, to write to Anthropic's cache this long
-CALL_ID_CHARS_MAX: Final = 4_096  # some gateways keep the state of a model in it
+ANSWER_CHARS_MAX: Final = 512 * 1024  # the model's text plus its tool call arguments
+TOOLS_MAX: Final = 128  # OpenAI's limit
+CALLS_MAX: Final = 128  # tool calls per message
+IMAGES_MAX: Final = 16  # per message
+TEXTS_MAX: Final = 16  # strings to embed; 16 embeddings of 4,096 floats fit in one result
+DIMENSIONS_MAX: Final = 8_192  # per embedding
+# Across all providers.
+EFFORTS: Final = ("none", "minimal", "low", "medium", "high", "xhigh", "max")
+# Anthropic's cache write price by TTL, as a percentage of the input price
+CACHE_PERCENTS: Final = {"5m": 125, "1h": 200}
+CALL_ID_CHARS_MAX: Final = 4_096  # some gateways embed model state in the ID
 
-# The most bytes that an encoder of the node writes around a message, and around a tool or a call.
+# Upper bounds on the bytes that our encoders add per message, and per tool or tool call.
 _BYTES_A_MESSAGE = 64
 _BYTES_A_TOOL = 96
-_WORK_A_MESSAGE = 32  # as much as for this many bytes of text
+_WORK_A_MESSAGE = 32  # processing overhead, in equivalent bytes of text
 
 Role = Literal["system", "user", "assistant", "tool"]
 _KEYS_OF_ROLES: Final[Mapping[str, frozenset[str]]] = {
@@ -115,7 +117,7 @@ Choice = Literal["auto", "none", "required"]
 
 @dataclass(frozen=True, slots=True)
 class PromptImage:
-    """A picture in base64. A URL is refused: the provider would fetch it outside the gate."""
+    """A base64 image. URLs are rejected, because the provider would fetch them past the gate."""
 
     media_type: str
     base64: str
@@ -136,9 +138,9 @@ class ToolDefinition:
 
 @dataclass(frozen=True, slots=True)
 class ToolCall:
-    """A call that the model asked for.
+    """A tool call from an earlier model response.
 
-    `extra` is `extra_content` of the provider, which Gemini wants back with the call.
+    `extra` is the provider's `extra_content`, which Gemini requires us to send back.
     """
 
     id: str
@@ -149,10 +151,10 @@ class ToolCall:
 
 @dataclass(frozen=True, slots=True)
 class Message:
-    """One message of a conversation. The role `tool` has the result of `tool_call_id`.
+    """One message in a conversation. A `tool` message contains the result for `tool_call_id`.
 
-    `reasoning` is what the model thought before its tool calls; DeepSeek wants it back with them.
-    `extra` is `extra_content`: any other state of its reasoning, which only its provider can read.
+    `reasoning` is the reasoning that preceded the tool calls, which DeepSeek requires us to send
+    back. `extra` is `extra_content`: opaque reasoning state that only its provider can read.
     """
 
     role: Role
@@ -165,7 +167,7 @@ class Message:
 
     @property
     def texts(self) -> tuple[str, ...]:
-        """Return all texts of the message, with its tool calls."""
+        """All non-empty strings in the message, including those in its tool calls."""
         texts = [self.content, self.reasoning, self.tool_call_id]
         if self.extra is not None:
             texts.append(guest_json.write(self.extra))
@@ -176,34 +178,35 @@ class Message:
 
     @property
     def measured(self) -> tuple[object, int]:
-        """The message for `size_of`. Some providers get the arguments of a call as a text."""
+        """The message's contents and token overhead, in the form that `size_of` takes."""
+        # Measure the arguments as a JSON string, since some providers receive them double-encoded.
         calls = [
-            (one.id, one.name, guest_json.write(one.arguments), one.extra)
-            for one in self.tool_calls
+            (call.id, call.name, guest_json.write(call.arguments), call.extra)
+            for call in self.tool_calls
         ]
-        images = [hashlib.sha256(one.base64.encode()).hexdigest() for one in self.images]
+        images = [hashlib.sha256(image.base64.encode()).hexdigest() for image in self.images]
         parts = (self.role, self.content, self.tool_call_id, self.reasoning, self.extra)
         hidden_tokens = _BYTES_A_MESSAGE + len(images) * TOKENS_AN_IMAGE
-        hidden_tokens += sum(_BYTES_A_TOOL + len(one.name) for one in self.tool_calls)
+        hidden_tokens += sum(_BYTES_A_TOOL + len(call.name) for call in self.tool_calls)
         return [*parts, *calls, *images], hidden_tokens
 
 
 @dataclass(frozen=True, slots=True)
 class Prompt:
-    """A request to a model. The route supplies the values that are None.
+    """A request to a model. Fields that are None take the route's defaults.
 
     Attributes:
-        tool_choice: whether the model may or must call tools.
-        tool: the only tool that it must call, if `tool_choice` is `required`; or empty.
-        embed: texts whose vectors are wanted. Then all else but `model` and `dimensions` is empty.
-        parallel_tool_calls: false if an answer may have only one tool call.
-        reasoning_effort: one of EFFORTS.
-        strict: asks the provider to guarantee that the answer follows `schema`.
-        json_object: the answer is any JSON object. Then `schema` is `{"type": "object"}`.
-        dimensions: the length of each vector.
-        counted_bytes: `text_bytes`, if the reader has counted them already.
-        counted_size: `size`, likewise.
-        original: the request of a program that this was made from.
+        tool_choice: Whether the model may or must call tools.
+        tool: The tool that it must call if `tool_choice` is `required`, or empty for any.
+        embed: Strings to embed. If set, only `model` and `dimensions` also apply.
+        parallel_tool_calls: False limits a response to one tool call.
+        reasoning_effort: One of EFFORTS.
+        strict: Asks the provider to guarantee that the response matches `schema`.
+        json_object: The response may be any JSON object. `schema` is then `{"type": "object"}`.
+        dimensions: The length of each embedding.
+        counted_bytes: The cached value of `text_bytes`.
+        counted_size: The cached value of `size`.
+        original: The provider-format request that this prompt was translated from.
     """
 
     messages: tuple[Message, ...]
@@ -227,26 +230,27 @@ class Prompt:
 
     @property
     def text_bytes(self) -> int:
-        """The size of all texts, without the images."""
+        """The total size of the prompt's text, excluding images."""
         return sum(map(len, self._texts)) if self.counted_bytes is None else self.counted_bytes
 
     @property
     def is_long(self) -> bool:
-        """Return True if work on the whole prompt would hold the event loop."""
+        """Whether processing the whole prompt would block the event loop."""
         return self.text_bytes + len(self.messages) * _WORK_A_MESSAGE > LONG_BYTES
 
     @property
     def size(self) -> RequestSize:
-        """An upper limit for the tokens of the prompt, as any encoder of the node writes it."""
+        """An upper bound on the prompt's token count, valid for every provider format."""
         if self.counted_size is not None:
             return self.counted_size
-        tools = [(one.name, one.description, one.schema, one.strict) for one in self.tools]
-        schema = None if self.schema is None else guest_json.write(self.schema)  # may become a text
+        tools = [(tool.name, tool.description, tool.schema, tool.strict) for tool in self.tools]
+        # May be sent as text.
+        schema = None if self.schema is None else guest_json.write(self.schema)
         head = [tools, self.tool_choice, self.tool, self.reasoning_effort, self.stop, self.embed]
         loose_tokens = len(tools) * _BYTES_A_TOOL + (TOKENS_FOR_TOOLS if tools or schema else 0)
         return size_of(
             [*head, schema, self.strict, self.json_object, self.parallel_tool_calls],
-            (one.measured for one in self.messages),
+            (message.measured for message in self.messages),
             loose_tokens=loose_tokens + len(self.embed) * _WORK_A_MESSAGE,
         )
 
@@ -261,7 +265,7 @@ class Prompt:
 
     @property
     def texts(self) -> tuple[bytes, ...]:
-        """All texts of the guest that would leave the node, with its images in base64."""
+        """All guest-supplied content that would leave the node, for secret scanning."""
         images = (image.base64 for message in self.messages for image in message.images)
         texts = (b"\0".join(self._texts),) if self.is_long else self._texts  # one search, not many
         return (*texts, *map(str.encode, (*self.stop, *images)))
@@ -277,8 +281,8 @@ class Prompt:
 
     @property
     def fields(self) -> tuple[str, ...]:
-        """The fields of the prompt that are judged for risk."""
-        there = (
+        """The risk table keys that apply to this prompt."""
+        optional = (
             ("model", self.model is not None),
             ("max_tokens", self.max_tokens is not None),
             ("temperature", self.temperature is not None),
@@ -288,15 +292,11 @@ class Prompt:
             ("schema", self.schema is not None),
             ("embed", bool(self.embed)),
         )
-        return ("inference.prompt", *(f"inference.{name}" for name, is_there in there if is_there))
+        return ("inference.prompt", *(f"inference.{name}" for name, is_set in optional if is_set))
 
 
 def read_prompt(table: object) -> Prompt:
-    """Return the request of `inference.prompt` in a guest's JSON value.
-
-    Raises:
-        MalformedInput: invalid; the guest gets the reason.
-    """
+    """Parse an `inference.prompt` request from a guest's JSON value. Raises `MalformedInput`."""
     if not isinstance(table, dict):
         raise _wrong("expected an object with prompt or messages")
     if "embed" in table:
@@ -310,7 +310,7 @@ def read_prompt(table: object) -> Prompt:
     if tools:
         _check_calls(messages)
     shown = _with_images_of_tools(messages)
-    choice, tool = _choice(table.get("tool_choice"), [one.name for one in tools])
+    choice, tool = _choice(table.get("tool_choice"), [definition.name for definition in tools])
     prompt = Prompt(
         messages=tuple(shown if tools else _with_calls_as_text(shown)),
         model=_model(table.get("model")),
@@ -327,12 +327,12 @@ def read_prompt(table: object) -> Prompt:
         json_object=bool(table.get("json_object")),
     )
     if prompt.images_bytes > IMAGES_BYTES_MAX:
-        raise _wrong(f"the images of a prompt have at most {IMAGES_BYTES_MAX >> 20} MiB in base64")
+        raise _wrong(f"the prompt's images exceed {IMAGES_BYTES_MAX >> 20} MiB in base64")
     return replace(prompt, counted_bytes=prompt.text_bytes, counted_size=prompt.size)
 
 
 def _with_images_of_tools(messages: Sequence[Message]) -> Iterator[Message]:
-    """Move the images of results into messages behind them: most providers take only a user's."""
+    """Move images from tool results into user messages, the only place most providers allow."""
     shown: list[Message] = []
     for message in messages:
         if message.role != "tool":
@@ -346,19 +346,19 @@ def _with_images_of_tools(messages: Sequence[Message]) -> Iterator[Message]:
 
 
 def _with_calls_as_text(messages: Iterable[Message]) -> Iterator[Message]:
-    """Write the calls of a prompt without tools as text, since some providers refuse them there.
+    """Rewrite tool calls as text, since some providers reject them in a prompt without tools.
 
-    Coding agents ask for a summary in this way. Results join the user's next words: some templates
-    refuse two messages of the user in a row.
+    Coding agents send such prompts to get a summary. Results are merged with the next user message,
+    because some chat templates reject consecutive user messages.
     """
-    for is_user, run in itertools.groupby(messages, lambda one: one.role in {"user", "tool"}):
+    for is_user, run in itertools.groupby(messages, lambda item: item.role in {"user", "tool"}):
         group = list(run)
-        if is_user and any(one.role == "tool" for one in group):
-            images = tuple(image for one in group for image in one.images)
+        if is_user and any(item.role == "tool" for item in group):
+            images = tuple(image for item in group for image in item.images)
             yield Message("user", "\n\n".join(map(_as_text, group)), images)
         else:
             yield from (
-                Message(one.role, _as_text(one)) if one.tool_calls else one for one in group
+                Message(item.role, _as_text(item)) if item.tool_calls else item for item in group
             )
 
 
@@ -366,19 +366,19 @@ def _as_text(message: Message) -> str:
     if message.role == "tool":
         return _RETURNED.format(message.tool_call_id[:64], message.content)
     calls = (
-        _CALLED.format(one.id[:64], one.name, guest_json.write(one.arguments))
-        for one in message.tool_calls
+        _CALLED.format(call.id[:64], call.name, guest_json.write(call.arguments))
+        for call in message.tool_calls
     )
     return "\n".join(filter(None, (message.content, *calls)))
 
 
 def _to_embed(table: dict[str, object]) -> Prompt:
     for key in table.keys() - _KEYS_TO_EMBED:
-        raise _wrong(f"embed has no key {key[:40]!r} beside it")
+        raise _wrong(f"{key[:40]!r} cannot be combined with embed")
     texts = table["embed"]
     if not isinstance(texts, list) or not 1 <= len(texts) <= TEXTS_MAX:
-        raise _wrong(f"embed is an array of 1 to {TEXTS_MAX} texts")
-    embed = tuple(_content(text, "a text to embed") for text in texts)
+        raise _wrong(f"embed must be an array of 1 to {TEXTS_MAX} strings")
+    embed = tuple(_content(text, "each item of embed") for text in texts)
     dimensions = _count(table, "dimensions", DIMENSIONS_MAX)
     prompt = Prompt((), _model(table.get("model")), embed=embed, dimensions=dimensions)
     return replace(prompt, counted_size=prompt.size)
@@ -395,12 +395,12 @@ def _messages(table: dict[str, object]) -> tuple[Message, ...]:
 
 def _message(item: object) -> Message:
     if not isinstance(item, dict) or not isinstance(item.get("role"), str):
-        raise _wrong("a message is an object with a role")
+        raise _wrong("a message must be an object with a role")
     role = item["role"]
     if role not in _KEYS_OF_ROLES:
-        raise _wrong(f"the role of a message is one of {', '.join(_KEYS_OF_ROLES)}")
+        raise _wrong(f"the role of a message must be one of {', '.join(_KEYS_OF_ROLES)}")
     for key in item.keys() - _KEYS_OF_ROLES[role]:
-        raise _wrong(f"a message of {role} has no key {key[:40]!r}")
+        raise _wrong(f"a message with the role {role} cannot have the key {key[:40]!r}")
     calls = tuple(map(_tool_call, _items(item, "tool_calls", CALLS_MAX)))
     return Message(
         cast(Role, role),
@@ -421,23 +421,23 @@ def _items(table: Table, key: str, limit: int) -> list[object]:
         return []
     items = table[key]
     if not isinstance(items, list) or not 1 <= len(items) <= limit:
-        raise _wrong(f"{key} is an array of 1 to {limit} objects")
+        raise _wrong(f"{key} must be an array of 1 to {limit} objects")
     return items
 
 
 def read_image(item: object) -> PromptImage:
     """Return the image in `{"raw", "mediaType"}`, or raise MalformedInput."""
     if not isinstance(item, dict) or item.keys() != {"raw", "mediaType"}:
-        raise _wrong("an image has raw and mediaType, and nothing else")
+        raise _wrong("an image must have raw and mediaType, and nothing else")
     if item["mediaType"] not in _IMAGE_TYPES:
-        raise _wrong(f"the mediaType of an image is one of {', '.join(_IMAGE_TYPES)}")
+        raise _wrong(f"the mediaType of an image must be one of {', '.join(_IMAGE_TYPES)}")
     if not isinstance(item["raw"], str) or not _is_base64(item["raw"]):
-        raise _wrong("raw is an image in base64")
+        raise _wrong("raw must be an image in base64")
     return PromptImage(item["mediaType"], item["raw"])
 
 
 def _is_base64(text: str) -> bool:
-    """Return whether `text` is base64 with its padding. Other threads run between two pieces."""
+    """Return whether `text` is padded base64. Works in chunks, to let other threads run."""
     if not text or len(text) % 4 or not text.isascii():
         return False
     end = len(text) - (2 if text.endswith("==") else text.endswith("="))
@@ -446,7 +446,7 @@ def _is_base64(text: str) -> bool:
 
 
 def _with_digests(table: Table) -> Table:
-    """Return a valid prompt, or a message of it, with a size and a hash in place of each image."""
+    """Return a copy of a prompt or message with each image replaced by its size and hash."""
     shown = dict(table)
     if table.get("messages"):
         shown["messages"] = [_with_digests(message) for message in table["messages"]]
@@ -456,7 +456,7 @@ def _with_digests(table: Table) -> Table:
 
 
 def digest_of_image(image: Table) -> Table:
-    """Return what `ls` and `sha256sum` say of the file. Other threads run between two pieces."""
+    """Return an image's media type, decoded size and SHA-256, decoding it in chunks."""
     text = image["raw"]
     digest = hashlib.sha256()
     size = 0
@@ -472,8 +472,8 @@ def _shown(table: Table, *, is_long: bool = False) -> str:
 
 
 def shown_of(table: Table, text: str) -> str:
-    """Return `text`, the JSON of a prompt. If no question could hold it: size, hash and ends."""
-    start = guest_json.write(text[:SHOWN_BYTES_MAX])  # as it stands in a question
+    """Return a prompt's JSON for an approval request, or its size, hash and ends if too long."""
+    start = guest_json.write(text[:SHOWN_BYTES_MAX])  # escaped, as in an approval request
     if len(start.encode()) + _AROUND_SHOWN_BYTES <= SHOWN_BYTES_MAX:
         return text
     data = text.encode()
@@ -483,7 +483,7 @@ def shown_of(table: Table, text: str) -> str:
         "start": text[:SHOWN_END_CHARS],
     }
     messages = table.get("messages") or table.get("input")
-    if isinstance(messages, list):  # the newest are last, often before the tools
+    if isinstance(messages, list):  # the end of `text` is often tools, not messages
         newest = guest_json.write(messages[-SHOWN_END_CHARS:], is_long=len(data) > LONG_BYTES)
         cut["end_of_messages"] = newest[-SHOWN_END_CHARS:]
     return guest_json.write(cut)
@@ -492,7 +492,7 @@ def shown_of(table: Table, text: str) -> str:
 def _tool_call(item: object) -> ToolCall:
     keys = {"id", "name", "arguments"}
     if not isinstance(item, dict) or item.keys() - {"extra_content"} != keys:
-        raise _wrong("a tool call has id, name and arguments")
+        raise _wrong("a tool call must have id, name and arguments")
     return ToolCall(
         _call_id(item["id"]),
         _tool_name(item["name"]),
@@ -518,10 +518,10 @@ def _tools(value: object) -> tuple[ToolDefinition, ...]:
 def _tool(item: object) -> ToolDefinition:
     keys = {"name", "description", "inputSchema"}
     if not isinstance(item, dict) or item.keys() - {"strict"} != keys:
-        raise _wrong("a tool has name, description and inputSchema, and nothing else but strict")
+        raise _wrong("a tool must have name, description and inputSchema, and may only add strict")
     schema = _object(item["inputSchema"], "inputSchema")
     if schema.get("type") != "object":
-        raise _wrong('inputSchema is a JSON schema with "type": "object"')
+        raise _wrong('inputSchema must be a JSON schema with "type": "object"')
     return ToolDefinition(
         _tool_name(item["name"]),
         _content(item["description"], "the description of a tool"),
@@ -531,7 +531,7 @@ def _tool(item: object) -> ToolDefinition:
 
 
 def _schema(table: Table) -> Table | None:
-    """Return the JSON schema of the answer, or None for any text."""
+    """Return the JSON schema for the response, or None for free-form text."""
     schema = table.get("schema")
     if not _flag(table, "json_object"):
         return None if schema is None else _object(schema, "schema")
@@ -543,36 +543,36 @@ def _schema(table: Table) -> Table | None:
 def _flag(table: Table, key: str) -> bool | None:
     value = table.get(key)
     if value is not None and not isinstance(value, bool):
-        raise _wrong(f"{key} is true or false")
+        raise _wrong(f"{key} must be true or false")
     return value
 
 
 def _effort(value: object) -> str | None:
     if value is not None and value not in EFFORTS:
-        raise _wrong(f"reasoning_effort is one of {', '.join(EFFORTS)}")
+        raise _wrong(f"reasoning_effort must be one of {', '.join(EFFORTS)}")
     return value
 
 
 def _choice(value: object, tools: Sequence[str]) -> tuple[Choice, str]:
-    """Return whether tools are to be called, and which one."""
+    """Parse `tool_choice` into its mode and the name of the forced tool, if any."""
     if value is None or value == "auto":
         return "auto", ""
     if value in ("none", "required") and tools:
         return value, ""
     if isinstance(value, dict) and value.keys() == {"name"} and value["name"] in tools:
         return "required", value["name"]
-    raise _wrong('tool_choice is "auto", "none", "required", or {"name": …} of one of the tools')
+    raise _wrong('tool_choice must be "auto", "none", "required", or {"name": …} of a listed tool')
 
 
 def _tool_name(value: object) -> str:
     if not isinstance(value, str) or not _TOOL_PATTERN.fullmatch(value):
-        raise _wrong("the name of a tool has 1 to 64 letters, digits, - and _")
+        raise _wrong("the name of a tool must be 1 to 64 letters, digits, - or _")
     return value
 
 
 def _call_id(value: object) -> str:
     if not isinstance(value, str) or not _is_call_id(value):
-        raise _wrong(f"the id of a tool call is a text of 1 to {CALL_ID_CHARS_MAX} characters")
+        raise _wrong(f"the id of a tool call must be 1 to {CALL_ID_CHARS_MAX} printable characters")
     return value
 
 
@@ -582,17 +582,17 @@ def _is_call_id(text: str) -> bool:
 
 def _object(value: object, name: str) -> Table:
     if not isinstance(value, dict):
-        raise _wrong(f"{name} is an object")
+        raise _wrong(f"{name} must be an object")
     return value
 
 
 def _check_calls(messages: Sequence[Message]) -> None:
-    """Refuse a conversation that providers refuse: each tool call is followed by one result."""
+    """Check that each tool call is followed by exactly one result, as providers require."""
     waiting: set[str] = set()
     for message in messages:
         if message.role == "tool":
             if message.tool_call_id not in waiting:
-                raise _wrong("a result of a tool follows the message with its call, once")
+                raise _wrong("a tool result must follow the message with its call, exactly once")
             waiting.remove(message.tool_call_id)
         elif waiting:
             raise _wrong("every tool call needs its result before the next message")
@@ -605,20 +605,20 @@ def _check_calls(messages: Sequence[Message]) -> None:
 
 def _content(value: object, name: str) -> str:
     if not isinstance(value, str) or not value:
-        raise _wrong(f"{name} is a text that is not empty")
+        raise _wrong(f"{name} must be a non-empty string")
     return value
 
 
 def _model(value: object) -> str | None:
     if value is not None and not (isinstance(value, str) and MODEL_PATTERN.fullmatch(value)):
-        raise _wrong("model is the name of a route")
+        raise _wrong("model must be the name of a route")
     return value
 
 
 def _count(table: Table, key: str, limit: int) -> int | None:
     value = table.get(key)
     if value is not None and not (type(value) is int and 1 <= value <= limit):
-        raise _wrong(f"{key} is a whole number from 1 to {limit}")
+        raise _wrong(f"{key} must be an integer from 1 to {limit}")
     return value
 
 
@@ -626,7 +626,7 @@ def _temperature(value: object) -> float | None:
     if value is None:
         return None
     if type(value) not in {int, float} or not 0 <= cast(float, value) <= TEMPERATURE_MAX:
-        raise _wrong(f"temperature is a number from 0 to {TEMPERATURE_MAX}")
+        raise _wrong(f"temperature must be a number from 0 to {TEMPERATURE_MAX}")
     return float(cast(float, value))
 
 
@@ -634,10 +634,10 @@ def _stop(value: object) -> tuple[str, ...]:
     if value is None:
         return ()
     if not isinstance(value, list) or len(value) > STOPS_MAX:
-        raise _wrong(f"stop is an array of at most {STOPS_MAX} texts")
+        raise _wrong(f"stop must be an array of at most {STOPS_MAX} strings")
     for text in value:
         if not isinstance(text, str) or not 1 <= len(text) <= STOP_CHARS_MAX:
-            raise _wrong(f"a stop is a text of 1 to {STOP_CHARS_MAX} characters")
+            raise _wrong(f"a stop sequence must be a string of 1 to {STOP_CHARS_MAX} characters")
     return tuple(value)
 
 
@@ -647,13 +647,11 @@ def _wrong(why: str) -> MalformedInput:
 
 @dataclass(frozen=True, slots=True)
 class Price:
-    """The price of a million tokens, for input and for output.
-
-    Input that the provider reads from its cache, or writes to it, may have a price of its own.
+    """Prices per million tokens, for input, output, cache reads and cache writes.
 
     Attributes:
-        tiers: in rising order. A prompt of more tokens than the number has that price, for all of
-            its tokens and for those of its answer.
+        tiers: (threshold, price) pairs in ascending order. If a prompt's token count exceeds a
+            threshold, that price applies to all of its input and output tokens.
     """
 
     million_in: Money
@@ -666,9 +664,10 @@ class Price:
         assert self.million_in.currency == self.million_out.currency, "checked by the reader"
 
     def with_writes(self, percent: int) -> "Price":
-        """Return the prices for a request with marks for the cache.
+        """Return the prices for a request with cache breakpoints.
 
-        A write costs `percent` of input. The route's own price is that of the short lifetime.
+        A cache write costs `percent` of the input price. A write price configured on the route is
+        taken to be for the short TTL.
         """
         if not percent:
             return self
@@ -681,7 +680,7 @@ class Price:
         return replace(self, million_written=written, tiers=tiers)
 
     def ceiling(self, *, tokens_in: int, tokens_out: int) -> Money:
-        """Return the highest price of at most these tokens, whatever the cache does."""
+        """Return the worst-case cost of up to this many tokens, for any cache behavior."""
         ends = [above for above, _ in self.tiers if above < tokens_in]  # a tier may be cheaper
         return max(
             self.of(tokens_in=count, tokens_out=tokens_out, **part)
@@ -690,7 +689,7 @@ class Price:
         )
 
     def at(self, tokens_in: int) -> "Price":
-        """Return the prices of the tier that a prompt of this length has."""
+        """Return the price tier for a prompt of `tokens_in` tokens."""
         return next((price for above, price in reversed(self.tiers) if tokens_in > above), self)
 
     def of(self, *, tokens_in: int, tokens_out: int, cached: int = 0, written: int = 0) -> Money:
@@ -702,35 +701,35 @@ class Price:
             + written * (tier.million_written or tier.million_in).micro
             + tokens_out * tier.million_out.micro
         )
-        # More than an amount can hold is as good as all of it: every cap is below.
+        # Saturating is safe, because every spending limit is below MICRO_MAX.
         return Money(min(-(-parts // MICRO), MICRO_MAX), self.million_in.currency)
 
 
 @dataclass(frozen=True, slots=True)
 class Route:
-    """The destination of a prompt, which follows from the configuration alone.
+    """The model that a prompt is sent to, with its output limit and worst-case cost.
 
     Attributes:
-        name: of the route, in the configuration.
-        model: the provider's name of the model.
-        origin: of the provider: scheme, host and port.
-        is_local: a loopback address, so the prompt stays on this machine.
-        max_tokens: limit for the answer.
-        ceiling: the maximum cost, or None if the route is free.
-        why: the reason for this route, if the node has chosen it by a profile.
-        is_elastic: the owner has set no limit, so the node may lower `max_tokens`.
-        ceiling_for: returns `ceiling` for another limit, if the route is elastic and not free.
-        wanted_tokens: the limit that the prompt names, if any.
-        is_refused: the provider has refused a higher limit.
-        is_passed: it gets the program's own request.
-        cache_percent: for `Price.with_writes`.
-        plain: the same for the prompt alone, without marks and with at most the usual limit; None
-            unless the route is paid, and passing or marks raise its ceiling.
-        tokens_in: the tokens of input for which `ceiling` pays; None if the route is free.
-        price_percent: of the route's prices, for this request.
-        restrictions: further fields for the provider, which restrict where the prompt goes.
-        wide: the same with money for the prompt, too, which is sent if the provider refuses the
-            program's request; None unless the provider's counts have lowered the ceiling.
+        name: The route's name in the configuration.
+        model: The provider's name for the model.
+        origin: The provider's scheme, host and port.
+        is_local: The origin is a loopback address, so the prompt stays on this machine.
+        max_tokens: The output token limit.
+        ceiling: The maximum cost, or None if the route is free.
+        why: Why this route was chosen, if a profile chose it.
+        is_elastic: The owner set no limit, so the node may lower `max_tokens`.
+        ceiling_for: Computes `ceiling` for another limit, if the route is elastic and paid.
+        wanted_tokens: The limit that the prompt requested, if any.
+        is_refused: The provider rejected a higher limit.
+        is_passed: The client's original request is passed through untranslated.
+        cache_percent: The argument for `Price.with_writes`.
+        plain: A cheaper fallback: translated, without cache breakpoints, and with at most the
+            default limit. Only set if passthrough or caching raises a paid route's `ceiling`.
+        tokens_in: The input tokens that `ceiling` covers, or None if the route is free.
+        price_percent: The percentage of the route's prices that applies to this request.
+        restrictions: Extra request fields that restrict where the provider sends the prompt.
+        wide: A variant that also covers the translated prompt, which is sent if the provider
+            rejects the original. Only set if the provider's token counts lowered `ceiling`.
     """
 
     name: str
@@ -754,13 +753,14 @@ class Route:
 
     @property
     def is_lowered(self) -> bool:
-        """Return True if the answer has a lower limit than the prompt names."""
+        """Whether the output limit is lower than the prompt requested."""
         return self.max_tokens < (self.wanted_tokens or 0)
 
     def within(self, room: Headroom) -> "Route":
-        """Return the route with the highest limit that `room` pays for, but at least TOKENS_MIN.
+        """Lower the output limit to what the budget `room` covers, but not below TOKENS_MIN.
 
-        Passing and marks must not refuse or shorten an answer that `room` pays for without them.
+        Fall back to `plain` if passthrough or caching would block or shorten a response that is
+        otherwise affordable.
         """
         if self.wide is not None and self.wide._fits(Headroom(min(room.at_once, room.today // 4))):
             return replace(self.wide, why=self.why)
@@ -779,7 +779,8 @@ class Route:
         tokens = self.max_tokens
         if ceiling_for is None:
             return self
-        # More than usual must leave money for other prompts: a cancel costs all that is reserved.
+        # A limit above the default must leave budget for other prompts, because a cancelled request
+        # is charged its whole reservation.
         parts = 2 if self.wanted_tokens else 4
         while tokens > TOKENS_USUAL and parts * ceiling_for(tokens).micro > room.today:
             tokens = max(tokens // 2, TOKENS_USUAL)
@@ -790,14 +791,14 @@ class Route:
 
     @property
     def fields(self) -> tuple[str, ...]:
-        """The fields of the route that are judged for risk."""
+        """The risk table keys that apply to this route."""
         where = "inference.local" if self.is_local else "inference.remote"
         return (where,) if self.ceiling is None else (where, "inference.paid")
 
 
 @dataclass(frozen=True, slots=True)
 class ModelAnswer:
-    """The answer as JSON for the guest, and its actual cost."""
+    """A model's response as JSON for the guest, and its actual cost."""
 
     json: str
     cost: Money | None
@@ -805,9 +806,9 @@ class ModelAnswer:
 
 @dataclass(frozen=True, slots=True)
 class AskedCall:
-    """A tool call as a model wrote it: every field may be empty or nonsense.
+    """An unvalidated tool call from a model. Any field may be empty or invalid.
 
-    `arguments` is text, since models write broken JSON. The guest parses it, not the node.
+    `arguments` stays a string, since models can produce broken JSON. The guest parses it.
     """
 
     id: str
@@ -830,11 +831,11 @@ def answer_of(
     refusal: str = "",
     tokens_cached: int = 0,
 ) -> dict[str, Any]:
-    """Return the answer of `inference.prompt`.
+    """Build the result of `inference.prompt`.
 
-    Counts are None if the provider gave none, and `tool_calls` if the prompt had no tools. The next
-    request repeats `reasoning` and `extra` with the tool calls. `refusal` has the words with which
-    the model declined to answer.
+    Token counts are None if the provider reported none. `tool_calls` is None if the prompt had no
+    tools. The guest should send `reasoning` and `extra` back with the tool calls. `refusal` is the
+    model's message if it declined to respond.
     """
     answer: dict[str, Any] = {
         "text": text,
@@ -861,10 +862,7 @@ def answer_of(
 def answer_of_vectors(
     vectors: Sequence[str], *, route: Route, tokens_in: int | None, cost: Money | None
 ) -> dict[str, Any]:
-    """Return the answer to a prompt with `embed`.
-
-    A vector is written as 32-bit floats, the lowest byte first, in base64.
-    """
+    """Build the result of an `embed` request. Each vector is little-endian float32 in base64."""
     return {
         "embeddings": vectors,
         "model": route.name,
@@ -874,7 +872,7 @@ def answer_of_vectors(
 
 
 def _written(calls: Sequence[AskedCall]) -> list[dict[str, Any]]:
-    """Return the calls, with ids and names that `read_prompt` accepts in the next request."""
+    """Serialize tool calls, fixing IDs and names so that `read_prompt` will accept them back."""
     written: dict[str, dict[str, Any]] = {}
     for call in calls:
         id = call.id if _is_call_id(call.id) and call.id not in written else f"call-{len(written)}"
@@ -887,12 +885,12 @@ def _written(calls: Sequence[AskedCall]) -> list[dict[str, Any]]:
     return list(written.values())
 
 
-# Gets the text of the answer to a prompt of this task while it arrives, if anybody wants to.
+# An optional callback that receives the model's text as it streams in.
 on_text: ContextVar[Callable[[str], None] | None] = ContextVar("on_text", default=None)
 
 
 class ModelPort(Protocol):
-    """Language models."""
+    """The node's access to language models."""
 
     def route(self, agent: str, prompt: Prompt) -> Route:
         """Return the route of a prompt, with its maximum cost. This sends nothing.
@@ -904,26 +902,27 @@ class ModelPort(Protocol):
     async def prompt(
         self, agent: str, route: Route, prompt: Prompt, *, still_allowed: "StillAllowed"
     ) -> ModelAnswer:
-        """Return the answer of the model, with the node's secrets removed."""
+        """Send the prompt, and return the model's response with the node's secrets redacted."""
 
 
 @dataclass(frozen=True, slots=True)
 class AskModel(CallWithoutTarget):
-    """Ask a model, and return its answer as JSON."""
+    """Call a model, and return its response as JSON."""
 
     name = "inference.prompt"
     past_tense = "asked a model"
     capability = Capability.INFERENCE
     effect = Effect.OUTSIDE
-    flow = no_flow  # the owner has chosen who sees the prompts
+    flow = no_flow  # the owner chose the providers that see prompts
     is_repeatable = True
     has_other_targets = True
     json_bytes_max = PROMPT_BYTES_MAX
 
     prompt: Prompt
-    written: Table = field(default_factory=dict, compare=False)  # with digests for its images
-    streams: bool = False  # the sender of the task sees the text while it arrives
-    shown: str = field(default="", compare=False)  # of a long prompt, which a thread has read
+    written: Table = field(default_factory=dict, compare=False)  # images replaced by digests
+    streams: bool = False  # stream the text to the task's sender
+    # A long prompt's summary, precomputed in a thread.
+    shown: str = field(default="", compare=False)
 
     @classmethod
     def read(cls, prompt: object) -> Self:
@@ -935,14 +934,17 @@ class AskModel(CallWithoutTarget):
 
     @classmethod
     def of_program(cls, read: HostCall, original: Original) -> HostCall:
-        """Return the call for a program's request; `read` has its prompt, or is `Unreadable`."""
+        """Attach a client's original request to `read`, the call translated from it.
+
+        A request that could not be translated is still accepted if it can be passed through.
+        """
         passed = original.passed
         if isinstance(read, Unreadable) and passed is not None:
             original.problem = original.problem or read.why
             read = cls(Prompt((), original.route))
         if not isinstance(read, cls):
             return read
-        shown = read.shown if passed is None else passed.shown  # all that may leave the node
+        shown = read.shown if passed is None else passed.shown  # must cover what is sent
         return replace(read, prompt=replace(read.prompt, original=original), shown=shown)
 
     @classmethod
@@ -1021,19 +1023,20 @@ class AskModel(CallWithoutTarget):
             on_text.reset(listening)
 
     def answered(self, context: CallContext, answer: str) -> None:
-        """Show the end of the text, which was held back; all of it, if nothing was streamed."""
+        """Stream whatever part of the response text has not been sent yet."""
         if self.streams and context.ports.conversations is not None:
             text = json.loads(answer)["text"]
             context.ports.conversations.write(context.task, context.number, text)
 
     async def _ask(self, context: CallContext, models: ModelPort, target: str) -> ModelAnswer:
-        # By its name: the node might choose another route now than the one that was judged.
+        # Pin the route by name. Otherwise the router might now pick one that the gate has not
+        # checked.
         named = replace(self.prompt, model=target or self.prompt.model)
         route = models.route(context.task.agent, named)
         if context.reserved is not None:
             route = route.within(Headroom(at_once=context.reserved.micro))
             if route.ceiling is not None and route.ceiling > context.reserved:
-                why = f"model {route.name} has become dearer than was reserved; ask again"
+                why = f"model {route.name} now costs more than was reserved; try again"
                 raise ActFailed(FaultCode.UNAVAILABLE, why)
 
         def still_allowed() -> str | None:
@@ -1064,7 +1067,7 @@ DECLARATION: Final = Declaration(
         "temperature": "low",
         "stop": "low",
         "images": "low",
-        "tools": "low",  # only their definitions: each call is judged by its own capability
+        "tools": "low",  # only definitions; each call is checked under its own capability
         "schema": "low",
         "embed": "low",
     },

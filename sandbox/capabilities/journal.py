@@ -42,11 +42,7 @@ class FindEntries:
 
 
 def read_find(table: object) -> FindEntries:
-    """Return the request of `journal.find` in a guest's JSON value.
-
-    Raises:
-        MalformedInput: invalid; the guest gets the reason.
-    """
+    """Parse a `journal.find` request from a guest's JSON value. Raises `MalformedInput`."""
     if not isinstance(table, dict):
         raise _wrong("expected an object with query")
     for key in table.keys() - _KEYS:
@@ -55,11 +51,11 @@ def read_find(table: object) -> FindEntries:
     mode = table.get("mode")
     limit = table.get("limit")
     if not isinstance(query, str) or not query.strip() or len(query) > QUERY_CHARS_MAX:
-        raise _wrong(f"query is a text of 1 to {QUERY_CHARS_MAX} characters")
+        raise _wrong(f"query must be a string of 1 to {QUERY_CHARS_MAX} characters")
     if mode is not None and mode not in MODES:
-        raise _wrong(f"mode is one of {', '.join(MODES)}")
+        raise _wrong(f"mode must be one of {', '.join(MODES)}")
     if limit is not None and not (type(limit) is int and 1 <= limit <= HITS_MAX):
-        raise _wrong(f"limit is a whole number from 1 to {HITS_MAX}")
+        raise _wrong(f"limit must be an integer from 1 to {HITS_MAX}")
     return FindEntries(query, cast(Mode, mode or "hybrid"), limit or HITS_DEFAULT)
 
 
@@ -68,12 +64,12 @@ def _wrong(why: str) -> MalformedInput:
 
 
 TAG_CHARS_MAX = 64
-ENTRIES_MAX = 1_000  # entries of one read; the answer also has a limit in bytes
+ENTRIES_MAX = 1_000  # entries per read; the result also has a size limit
 ANSWER_BYTES_MAX = 1 << 20
 
 
 class JournalPort(Protocol):
-    """Journals, one for each agent, with the agent's name."""
+    """Access to the agents' journals. Each agent has one, named after the agent."""
 
     def stage(
         self, *, agent: str, task_id: bytes, number: int, originator: str, tag: str, text: str
@@ -87,10 +83,10 @@ class JournalPort(Protocol):
         """Return the entries after the cursor `after` as JSON, with staged entries at the end."""
 
     async def search(self, *, agent: str, query: str, limit: int) -> str:
-        """Return the best entries for the words of `query`, as JSON."""
+        """Run a keyword search, and return the best matches as JSON."""
 
     async def find(self, *, agent: str, search: FindEntries) -> str:
-        """Return the best entries by words, by meaning, or by both, as JSON."""
+        """Run a keyword, semantic or hybrid search, and return the best matches as JSON."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,6 +111,7 @@ class AppendEntry(CallWithoutTarget):
     def flow(self, agent: AgentSpec, context: CallContext) -> Flow:
         if not labels_of(context).of_entries(agent.name).outside:
             return Flow(writes=JOURNAL)
+        # Other nodes can read a shared journal, so appending to it counts as sending data.
         shared = Egress(Reach.LOOKS, f"journal:{agent.name}", (self.scope(""),))
         return Flow(exit=shared, writes=JOURNAL)
 
@@ -217,7 +214,7 @@ class SearchByMeaning(_Read):
 
 def _fitting(answer: str) -> str:
     if len(answer.encode()) > ANSWER_BYTES_MAX:
-        raise ActFailed(FaultCode.INVALID, "the answer is over 1 MiB; ask with a smaller limit")
+        raise ActFailed(FaultCode.INVALID, "the result exceeds 1 MiB; use a smaller limit")
     return answer
 
 

@@ -1,6 +1,6 @@
-"""What the node stores and knows for labels. It is no capability: an agent cannot reach it.
+"""The interface to the node's stored data flow labels. Agents cannot call it.
 
-`sandbox.agents.labelling` uses the port, and each function declares its `flow` with its help.
+`sandbox.agents.labelling` uses this port, and so do host functions to compute their `flow`.
 """
 
 from dataclasses import dataclass
@@ -18,12 +18,12 @@ DATABASE: Final = "database"
 
 @dataclass(frozen=True, slots=True)
 class LabelStep:
-    """One step of a label's provenance, from source to act.
+    """One step in a label's provenance, from data source to action.
 
     Attributes:
-        what: the call, such as `filesystem.read-file /notes/a.md`.
-        outside, private: the sources that it has added to the label.
-        place: where it wanted to go, if the label made it ask.
+        what: The call, such as `filesystem.read-file /notes/a.md`.
+        outside, private: The untrusted and the private sources that the call added.
+        place: The call's destination, if the label triggered an approval request.
     """
 
     what: str
@@ -34,14 +34,14 @@ class LabelStep:
 
 @dataclass(frozen=True, slots=True)
 class TaskLabel:
-    """The label of a task, and its steps, oldest first."""
+    """A task's label and its provenance, oldest step first."""
 
     label: Label
     provenance: tuple[LabelStep, ...] = ()
 
 
 class TrackedTask(Protocol):
-    """A task at work whose label is known."""
+    """A running task whose label is being tracked."""
 
     @property
     def state(self) -> TaskLabel: ...
@@ -51,43 +51,43 @@ class LabelPort(Protocol):
     """The labels of tasks and stores. A method that writes joins the open transaction."""
 
     def follow(self, task_id: bytes, task: TrackedTask) -> None:
-        """Take the label of `task` for all that it sends, and store it with its result."""
+        """Track `task`: attach its label to everything it sends, and store it with the result."""
 
     def leave(self, task_id: bytes) -> None:
-        """Forget the task of `follow`, if there is one."""
+        """Stop tracking a task passed to `follow`. Unknown tasks are ignored."""
 
     def of_task(self, task_id: bytes) -> TaskLabel | None:
-        """Return what is stored of a task."""
+        """Return the task's stored label, or None."""
 
     def keep(self, task_id: bytes, state: TaskLabel) -> None:
-        """Let the stored label of a task grow; a provenance, if any, replaces the stored one."""
+        """Merge `state` into the task's stored label. A non-empty provenance replaces the old."""
 
     def of_store(self, agent: str, store: str) -> Label:
-        """Return the label of a store; unknown if it had data before it had a label."""
+        """Return a journal's or database's label. Data that predates labels counts as unknown."""
 
     def mark(self, agent: str, store: str, label: Label) -> None:
-        """Let the label of a store grow."""
+        """Merge `label` into the label of an agent's journal or database."""
 
     def sender(self, task: "TaskRun") -> str:
-        """Return the sender as a source: `peer:`, `client:` or `agent:`; empty for a person."""
+        """Return the sender's source name (`peer:…`, `client:…`, `agent:…`), or "" for a user."""
 
     def of_message(self, task: "TaskRun", rules: LabelRules, *, reply: int | None = None) -> Label:
-        """Return the label that an agent has sent with `task`, or with the reply to a call."""
+        """Return the label that came with `task`, or with the reply to call number `reply`."""
 
     def of_subtask(self, task_json: str, rules: LabelRules) -> Label:
-        """Return the label of the answer or the question that `a2a.wait` has returned."""
+        """Return the label of a subtask's result or question, as returned by `a2a.wait`."""
 
     def of_history(self, task_id: bytes, rules: LabelRules) -> Label:
         """Return the label of the conversation before a task."""
 
     def of_entries(self, agent: str) -> Label:
-        """Return the journal of `agent` as a source; outside if other nodes have a part in it."""
+        """Return the source label of an agent's journal, which is untrusted if shared."""
 
     def has_labels(self, agent: str) -> bool:
-        """Return whether this node has such an agent with [agents.labels]."""
+        """Return whether `agent` exists on this node and has [agents.labels]."""
 
     def name_of(self, did: str) -> str:
-        """Return the name of a node for people; a pool keeps its `@tag`."""
+        """Return a node's display name. A pool's `@tag` is returned unchanged."""
 
 
 def labels_of(context: CallContext) -> LabelPort:

@@ -1,7 +1,7 @@
-"""Leave the node a request that cancels the work of an A2A server; only `url` agents may.
+"""Let a `url` agent register the HTTP request that cancels its task on the remote A2A server.
 
-A cancelled task makes no more requests, and one that waits long has no process. So its guest hands
-the request over beforehand: as the body of an `http-fetch.fetch` for ORIGIN, like a blob.
+A cancelled task cannot make requests, and a parked task has no process. The guest therefore
+registers the request in advance, as the body of an `http-fetch.fetch` to ORIGIN.
 """
 
 from dataclasses import dataclass
@@ -20,15 +20,15 @@ REQUEST_CHARS_MAX: Final = 8 << 10
 
 
 class OnCancelPort(Protocol):
-    """Makes requests for the tasks that are given up."""
+    """Sends a registered HTTP request when its task is abandoned."""
 
     def keep(self, task: "TaskRun", request_json: str) -> None:
-        """Store the request of a task, in the open transaction."""
+        """Store a task's cancellation request, in the open transaction."""
 
 
 @dataclass(frozen=True, slots=True)
 class OnCancel(CallWithoutTarget):
-    """Store a request, as `http-fetch.fetch` takes it, for the case that the task is given up."""
+    """Register a request, in `http-fetch.fetch` format, to send if the task is abandoned."""
 
     name = "task.on-cancel"
     past_tense = "left a request for its cancellation"
@@ -48,6 +48,9 @@ class OnCancel(CallWithoutTarget):
 
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
         if not context.agent.url or context.ports.on_cancel is None:
-            raise ActFailed(FaultCode.NOT_ALLOWED, "only an agent with a url leaves requests")
+            raise ActFailed(
+                FaultCode.NOT_ALLOWED,
+                "only an agent with a url can register a cancellation request",
+            )
         context.ports.on_cancel.keep(context.task, self.request_json)
         return f'{{"status":204,"headers":{{}},"url":"{ORIGIN.decode()}","body":""}}'

@@ -1,8 +1,8 @@
-"""Get the text of a document: of an allowed file, or of one that the task has.
+"""Host functions that extract text from an allowed file or a task attachment.
 
-A guest calls `http-fetch.fetch` with one of two URLs, and the gate takes the call for one of these
-functions, as with blobs (ADR 0028). So components of earlier releases keep their imports.
-Spec: docs/spec/reader.md.
+As with blobs (ADR 0028), a guest calls `http-fetch.fetch` with a special URL and the gate routes
+the call here. This leaves the WIT imports of existing components unchanged. See
+docs/spec/reader.md.
 """
 
 import base64
@@ -29,9 +29,9 @@ from sandbox.rules.secrets import Mask
 
 ORIGIN: Final = b"http://reader.akshi.internal/"
 FILE_URL: Final = ORIGIN + b"file"
-REQUEST_BYTES_MAX: Final = 128 << 10  # a part of a message, in base64
+REQUEST_BYTES_MAX: Final = 128 << 10  # one message part, in base64
 NAME_CHARS_MAX: Final = 255
-BLOCK_MS: Final = 1.0  # of the loop's time, to pass one block on
+BLOCK_MS: Final = 1.0  # event loop time charged for forwarding one block
 _AFTER_DIGITS_MAX: Final = 9
 
 
@@ -45,15 +45,15 @@ class DocumentSource:
 
 
 class ReaderPort(Protocol):
-    """The jailed readers of the node."""
+    """The node's jailed document reader processes."""
 
     async def read(self, user: object, source: DocumentSource, start: int) -> bytes:
-        """Return the next sections of a file as JSON. No process serves two users."""
+        """Return a file's sections from `start` as JSON. Users never share a process."""
 
 
 @dataclass(frozen=True, slots=True)
 class ReadFileText(PathCall):
-    """Return the text of an allowed file. For rules, approvals and the log, it reads that file."""
+    """Extract the text of an allowed file. Rules, approvals and audit treat it as a file read."""
 
     name = ReadFile.name
 
@@ -88,12 +88,12 @@ class ReadFileText(PathCall):
 
 @dataclass(frozen=True, slots=True)
 class ReadPartText(CallWithoutTarget):
-    """Return the text of a file part: of a blob of the task or its conversation, or of `data`."""
+    """Extract the text of an attachment: inline `data`, or a blob from the conversation."""
 
     name = "task.read-text"
     capability = None
     effect = Effect.READ
-    flow = no_flow  # the task has the part, and so the label of its message or its history
+    flow = no_flow  # the task already has the label of the message that contains the part
     is_read_again = True
     json_bytes_max = 2 * REQUEST_BYTES_MAX
 
@@ -112,7 +112,9 @@ class ReadPartText(CallWithoutTarget):
         except ValueError:
             raise MalformedInput("raw: expected base64") from None
         if asked["url"] and blob is None:
-            raise MalformedInput("url: expected a file of the task; the node follows no link")
+            raise MalformedInput(
+                "url: expected one of the task's files; external links are not followed"
+            )
         name = asked["filename"][-NAME_CHARS_MAX:]
         media_type = asked["mediaType"][:NAME_CHARS_MAX]
         return cls(name, media_type, blob, data, start)
@@ -141,7 +143,7 @@ class ReadPartText(CallWithoutTarget):
 
 
 def _holder(context: CallContext, blob: BlobRef) -> bytes:
-    """Return the task itself if it holds `blob`; else the earlier one that has brought it."""
+    """Return the ID of the task that holds `blob`: this one, or one earlier in its conversation."""
     blobs = context.ports.blobs
     conversations = context.ports.conversations
     own = context.task.id
@@ -156,7 +158,7 @@ def _holder(context: CallContext, blob: BlobRef) -> bytes:
 
 
 def _read_request(request: object, path: str, *keys: str) -> tuple[dict[str, str], int]:
-    """Return the texts in the body of a request, and the number in its `after`."""
+    """Parse the request body into its string fields and its numeric `after` cursor."""
     fetch = read_fetch(request)
     if (fetch.method, fetch.url.path) != ("POST", f"/{path}"):
         raise MalformedInput("expected POST /file or POST /part")
@@ -164,10 +166,12 @@ def _read_request(request: object, path: str, *keys: str) -> tuple[dict[str, str
     known = dict.fromkeys((*keys, "after"), "")
     is_object = isinstance(asked, dict) and asked.keys() <= known.keys()
     if not is_object or not all(isinstance(value, str) for value in asked.values()):
-        raise MalformedInput(f"expected an object of texts, with keys of {', '.join(known)}")
+        raise MalformedInput(
+            f"expected an object with string values and only the keys {', '.join(known)}"
+        )
     after = asked.get("after") or "0"
     if not (after.isascii() and after.isdecimal() and len(after) <= _AFTER_DIGITS_MAX):
-        raise MalformedInput("after: expected the `next` of an earlier answer")
+        raise MalformedInput("after: expected the `next` value of an earlier result")
     return known | asked, int(after)
 
 
@@ -177,15 +181,15 @@ def _mask(context: CallContext) -> Mask | None:
 
 
 async def _text(context: CallContext, source: DocumentSource, start: int, mask: Mask | None) -> str:
-    """Return the answer of the reader as an HTTP response. The node does not parse it."""
+    """Run the document reader, and wrap its output, unparsed, in an HTTP response."""
     readers = context.ports.readers
     task = context.task
     if readers is None:
-        raise ActFailed(FaultCode.UNAVAILABLE, "this node reads no documents")
+        raise ActFailed(FaultCode.UNAVAILABLE, "this node has no document reader")
     reading = readers.read((task.agent, task.originator, task.principal), source, start)
     data = await context.wait_with_clock_paused(context.waited(reading))
     context.charge(BLOCK_MS * len(data) / (64 << 10))
-    if mask is not None:  # a packed file shows its secrets only now
+    if mask is not None:  # secrets in a compressed file only become visible now
         data = mask.cover(data)
         mask.report()
     body = json.dumps(data.decode(errors="replace"), ensure_ascii=False)

@@ -51,10 +51,10 @@ class Quote:
 
 
 def read_charge(table: object) -> Charge:
-    """Return the charge in a guest's JSON value.
+    """Parse a payment request from a guest's JSON value.
 
     Raises:
-        MalformedInput: an unknown or missing key, or a value of the wrong type.
+        MalformedInput: A key is unknown or missing, or a value is invalid.
     """
     if not isinstance(table, dict):
         raise MalformedInput("expected an object")
@@ -69,7 +69,7 @@ def read_charge(table: object) -> Charge:
     except MalformedInput as malformed:
         raise MalformedInput(malformed.why) from malformed
     if money.micro == 0 or rail == INFERENCE:
-        raise MalformedInput("expected an amount, and a rail to send it by")
+        raise MalformedInput("expected a non-zero amount and a payment rail")
     payee = _text("payee", table["payee"], PAYEE_CHARS_MAX)
     if not payee or not payee.isprintable():
         raise MalformedInput("expected a payee in printable characters")
@@ -78,7 +78,7 @@ def read_charge(table: object) -> Charge:
 
 
 def read_quote(table: object) -> Quote:
-    """Return the quote in a guest's JSON value. Raises as `read_charge`."""
+    """Parse a quote request from a guest's JSON value. Raises `MalformedInput`."""
     return Quote(read_charge(table).cost)
 
 
@@ -100,7 +100,7 @@ def _challenge(table: dict[str, object]) -> str | None:
 
 def _text(key: str, value: object, limit: int) -> str:
     if not isinstance(value, str) or len(value) > limit:
-        raise MalformedInput(f"{key} expects text of at most {limit}")
+        raise MalformedInput(f"{key} must be a string of at most {limit} characters")
     return value
 
 
@@ -109,21 +109,18 @@ class SpendPort(Protocol):
 
     @property
     def halted(self) -> bool:
-        """Return whether the kill switch of spending is on."""
+        """Whether the spending kill switch is on."""
 
     def paying(self, *, task_id: bytes, number: int) -> AbstractContextManager[None]:
-        """Run an act that costs money; the kill switch cancels the block.
+        """Wrap a paid action, so that the kill switch can cancel it.
 
         Raises:
-            PortRefused: the switch is on; or it cancelled the act, whose outcome is unknown.
+            PortRefused: The switch is on, or it cancelled the action with an unknown outcome.
         """
 
     def account(self, agent: str, grants: "Grants") -> Account:
-        """Return the money that was spent and reserved today, and the caps.
-
-        Args:
-            agent: its name.
-            grants: the grants of the nodes that the work is for.
+        """Return today's spending, reservations and limits for `agent` and its requesters'
+        `grants`.
         """
 
     def reserve(
@@ -135,7 +132,7 @@ class SpendPort(Protocol):
         """Return whether money is reserved for this call."""
 
     def commit(self, *, task_id: bytes, number: int, actual: Money | None) -> None:
-        """Count the call as done at the price `actual`; None means the whole reservation."""
+        """Settle the reservation at the cost `actual`, or in full if None."""
 
     def release(self, *, task_id: bytes, number: int) -> None:
         """Release the reservation, because the call certainly did not happen."""

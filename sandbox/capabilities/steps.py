@@ -1,4 +1,4 @@
-"""Keep a step of a coding agent with its task; no capability. Only the client of ACP calls this."""
+"""Record a coding agent's steps. Only the ACP client calls this, and it needs no capability."""
 
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Protocol, Self
@@ -11,23 +11,23 @@ if TYPE_CHECKING:
 
 
 class StepPort(Protocol):
-    """The steps of the running tasks. Each method commits by itself, or raises PortRefused."""
+    """Stores the steps of running tasks. Each method commits, or raises `PortRefused`."""
 
     def record(self, task: "TaskRun", step_json: str) -> int:
-        """Store a step without the secrets in it, and return its number."""
+        """Store a step with its secrets redacted, and return its number."""
 
     def note_resumed(self, task: "TaskRun", why: str) -> None:
-        """Add the step that says that the task goes on after an interruption."""
+        """Add a step noting that the task resumed after an interruption."""
 
 
 @dataclass(frozen=True, slots=True)
 class RecordStep(CallWithoutTarget):
-    """Store a step, or replace the one with its number; return the number, in decimal digits."""
+    """Store or update a step, and return its number as a decimal string."""
 
     name = "task.step"
     capability = None
     effect = Effect.NONE
-    flow = no_flow  # as an answer, it goes only to the sender
+    flow = no_flow  # like the result, steps only go to the sender
     is_at_once = True
 
     step_json: str
@@ -38,5 +38,7 @@ class RecordStep(CallWithoutTarget):
 
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
         if not context.agent.workspace or context.ports.steps is None:
-            raise ActFailed(FaultCode.NOT_ALLOWED, "only an agent with a workspace has steps")
+            raise ActFailed(
+                FaultCode.NOT_ALLOWED, "only an agent with a workspace can record steps"
+            )
         return str(context.ports.steps.record(context.task, self.step_json))

@@ -1,7 +1,7 @@
-"""Functions without a capability: progress of the task, log, time, random numbers, a pause.
+"""Host functions that need no capability: progress, logging, time, randomness and sleep.
 
-Time and random numbers are host calls so that their answers are stored: a second attempt at a task
-gets the same ones.
+Time and randomness are host calls so that their results are stored, which makes replay
+deterministic.
 """
 
 from dataclasses import dataclass
@@ -67,7 +67,7 @@ class AskCancelled(CallWithoutTarget):
 
 @dataclass(frozen=True, slots=True)
 class WriteLog(CallWithoutTarget):
-    """Write a line into the node's structured log, as a field that cannot imitate another line."""
+    """Write to the node's structured log. The text is a field, so it cannot forge log lines."""
 
     name = "task.log"
     capability = None
@@ -125,7 +125,7 @@ class DrawRandom(CallWithoutTarget):
 
 @dataclass(frozen=True, slots=True)
 class Wait(CallWithoutTarget):
-    """Return after some time, or when the task is to end. Short ones count as time of the task."""
+    """Sleep until the timeout or cancellation. Short sleeps count against the time limit."""
 
     name = "task.wait"
     capability = None
@@ -153,7 +153,7 @@ class Wait(CallWithoutTarget):
 
 @dataclass(frozen=True, slots=True)
 class Next(CallWithoutTarget):
-    """Return the number of a started call that has ended, or nothing after some time."""
+    """Wait for a background call to finish. Return its number, or "" on timeout."""
 
     name = "task.next"
     capability = None
@@ -167,7 +167,7 @@ class Next(CallWithoutTarget):
         return cls(timeout_ms)
 
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
-        is_endless = self.timeout_ms >= 1_000 * context.left_s()  # then the started calls decide
+        is_endless = self.timeout_ms >= 1_000 * context.left_s()  # outlasts the task
         waiting = WaitTerms("its calls", timeout_ms=self.timeout_ms, is_for_person=is_endless)
         return await context.wait_until(context.next_ended, waiting) or ""
 

@@ -1,8 +1,8 @@
-"""Read the declarations of a WebAssembly component, without its code.
+"""Read a WebAssembly component's imports and exports without compiling it.
 
-A component is a list of sections. All imports are declared before the code, so an engine that gets
-only these first sections knows their types: it reads them in less than a millisecond and compiles
-nothing. The exports are at the end, and only their names are read here.
+A component is a list of sections, and all imports are declared before the code. Given only those
+first sections, the engine can report the import types in under a millisecond. The exports come
+last, and only their names are read here.
 """
 
 from collections.abc import Iterator
@@ -11,9 +11,9 @@ from typing import Final
 from sandbox.errors import MalformedInput
 
 MAGIC: Final = b"\0asm\x0d\x00\x01\x00"  # version 13, layer 1: a component
-CORE_MAGIC: Final = b"\0asm\x01\x00\x00\x00"  # a module, as compilers for WASI 0.1 write it
+CORE_MAGIC: Final = b"\0asm\x01\x00\x00\x00"  # a core module, as produced for WASI 0.1
 SECTIONS_MAX: Final = 10_000  # a Python component has 282 (measured)
-DECLARED_BYTES_MAX: Final = 1 << 20  # of the sections that are read; a Python component has 47 KB
+DECLARED_BYTES_MAX: Final = 1 << 20  # total size of declarations; a Python component has 47 KB
 EXPORTS_MAX: Final = 1_000
 _CUSTOM, _IMPORTS, _EXPORTS = 0, 10, 11  # kinds of sections
 _DECLARATIONS: Final = frozenset({6, 7, _IMPORTS})  # with aliases and types
@@ -32,17 +32,17 @@ def form_problem(wasm: bytes) -> str | None:
     if wasm[:4] == b"\0asm":
         return "an unknown version of wasm"
     if wasm.startswith(b"\x7fELF"):
-        return "compiled for a machine; expected the component it was made of"
+        return "native machine code; expected the component it was compiled from"
     if wasm.lstrip()[:1] in (b"(", b";"):
         return "text form; expected the binary component"
     return "not wasm"
 
 
 def read_declarations(wasm: bytes) -> tuple[bytes, tuple[str, ...]]:
-    """Return a component with only the imports of `wasm`, and the names of its exports.
+    """Return a component containing only the imports of `wasm`, and the names of its exports.
 
     Raises:
-        MalformedInput: truncated, or no tool writes such a component.
+        MalformedInput: The component is truncated or has an unsupported layout.
     """
     declared = MAGIC
     exports = list[str]()
@@ -54,19 +54,19 @@ def read_declarations(wasm: bytes) -> tuple[bytes, tuple[str, ...]]:
         elif kind in _DECLARATIONS and not is_code:
             declared += wasm[began:end]
         elif kind == _IMPORTS:
-            raise MalformedInput("an import behind the code, where no tool puts one")
+            raise MalformedInput("unsupported layout: an import section follows the code")
         elif kind != _CUSTOM:
             is_code = True
         if count == SECTIONS_MAX or len(declared) > DECLARED_BYTES_MAX:
-            raise MalformedInput("more declarations than any agent has")
+            raise MalformedInput("the component has too many declarations")
     return declared, tuple(exports)
 
 
 def read_sections(wasm: bytes) -> Iterator[tuple[int, int, int, bytes]]:
-    """Yield the kind of each section, where it begins and ends, and its content.
+    """Yield (kind, start offset, end offset, content) for each section.
 
     Raises:
-        MalformedInput: truncated, or a kind that no tool writes.
+        MalformedInput: A section is truncated or of an unknown kind.
     """
     rest = _Bytes(wasm, len(MAGIC))
     while rest.at < len(wasm):
@@ -74,7 +74,7 @@ def read_sections(wasm: bytes) -> Iterator[tuple[int, int, int, bytes]]:
         kind = rest.byte()
         content = rest.take(rest.number())
         if kind > _SECTION_MAX + wasm.startswith(CORE_MAGIC):  # modules have one more
-            raise MalformedInput(f"a section of an unknown kind {kind}")
+            raise MalformedInput(f"unknown section kind {kind}")
         yield kind, began, rest.at, content
 
 
@@ -88,7 +88,7 @@ class _Bytes:
     def take(self, length: int) -> bytes:
         taken = self._data[self.at : self.at + length]
         if len(taken) < length:
-            raise MalformedInput("cut off, or a length in it is wrong")
+            raise MalformedInput("the file is truncated or has an invalid length field")
         self.at += length
         return taken
 
@@ -103,7 +103,7 @@ class _Bytes:
             value |= (byte & 0x7F) << shift
             if byte < 0x80:
                 return value
-        raise MalformedInput("a number of more than 32 bits")
+        raise MalformedInput("an integer exceeds 32 bits")
 
     def export(self) -> str:
         """Return the name of an export, and skip the item that it refers to."""

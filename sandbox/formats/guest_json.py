@@ -1,9 +1,9 @@
-"""Strict JSON for guests and servers: limits, one compact output form, and a cost check.
+"""Strict JSON for untrusted guests and servers, with size limits and compact output.
 
-Beyond what `identity.strict_json` refuses, a text may nest no deeper than 32.
+In addition to the rules of `identity.strict_json`, nesting is limited to 32 levels.
 
-Two megabytes can hold a million values, and parsing them would block the loop for a quarter of a
-second. Counting them first takes 2 ms (`is_costly`); `long_json` works in pieces instead.
+Two megabytes can contain a million values, which would block the event loop for 250 ms. `is_costly`
+detects that in 2 ms, and `long_json` parses incrementally instead.
 """
 
 import json
@@ -16,7 +16,7 @@ from sandbox.errors import MalformedInput
 
 DEPTH_MAX = 32  # for guests; A2A messages need 5
 VALUES_MAX = 65_536  # for servers: 25 ms to read, and the same to write
-PARTS_MAX = 64  # of one message
+PARTS_MAX = 64  # per message
 IDS_MAX = 256  # tasks to wait for at the same time
 PARTS_BYTES_MAX = 48 * 1024  # keeps the envelope below 60 KiB
 
@@ -26,18 +26,18 @@ _TEXT_KEYS = frozenset({"text", "raw", "url", "filename", "mediaType"})
 _PART_KEYS = _CONTENT | _TEXT_KEYS | {"metadata"}
 
 
-# Created once: `json.dumps` with options creates one for each text.
+# Reused, because `json.dumps` with options builds a new encoder on every call.
 _ENCODER = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), allow_nan=False)
 
 
 def read(text: str, *, chars_max: int = PARTS_BYTES_MAX) -> Any:
-    """Return the value of `text`.
+    """Parse `text` as strict JSON.
 
     Raises:
-        MalformedInput: not strict JSON, or longer than `chars_max`.
+        MalformedInput: It is invalid, or longer than `chars_max`.
     """
     if len(text) > chars_max:
-        raise MalformedInput(f"JSON over {chars_max} characters")
+        raise MalformedInput(f"JSON exceeds {chars_max} characters")
     check_depth(text)
     try:
         return strict_json.loads(text)
@@ -46,19 +46,19 @@ def read(text: str, *, chars_max: int = PARTS_BYTES_MAX) -> Any:
 
 
 def write(value: object, *, is_long: bool = False) -> str:
-    """Return `value` as JSON, in its only compact form.
+    """Serialize `value` as compact JSON.
 
-    `is_long` is for a thread: it is slower, but other threads run between two values.
+    Set `is_long` for large values in a thread. It is slower, but lets other threads take the GIL.
 
     Raises:
-        MalformedInput: it contains invalid Unicode or an infinite number.
+        MalformedInput: The value contains invalid Unicode or a non-finite number.
     """
     try:
         text = "".join(_ENCODER.iterencode(value)) if is_long else _ENCODER.encode(value)
         text.encode()
     except ValueError as failure:  # includes UnicodeEncodeError
         raise MalformedInput(
-            "text that is not unicode, or a number that is not finite"
+            "JSON contains invalid Unicode or a number that is not finite"
         ) from failure
     return text
 
@@ -69,9 +69,9 @@ def is_costly(data: bytes) -> bool:
 
 
 def values_in(data: bytes) -> int:
-    r"""Return about how many values a JSON text has, or more than VALUES_MAX if it is over.
+    r"""Estimate the number of values in JSON. Above VALUES_MAX, the estimate may be low.
 
-    `data` must begin where the parser begins: behind one quote too many, values count as text.
+    `data` must start where the parser will start: a stray quote would hide values inside strings.
 
     >>> values_in(b'{"a, b": [1, 2, "\\", [,"]}')
     5
@@ -88,7 +88,7 @@ def _without_escapes(data: bytes) -> bytes:
 
 
 def _outside_strings(plain: bytes) -> bytes:
-    """Return a text without escapes with its strings removed; an open string extends to the end."""
+    """Remove the strings from escape-free JSON. An unterminated string runs to the end."""
     return b"".join(plain.split(b'"')[::2])
 
 
@@ -103,16 +103,16 @@ def check_depth(text: str) -> None:
         if depth > DEPTH_MAX:
             raise MalformedInput(f"nested deeper than {DEPTH_MAX}")
         if depth < 0:  # `values_in` counts only opening brackets, so nothing else limits these
-            raise MalformedInput("a bracket that closes nothing")
+            raise MalformedInput("JSON has an unmatched closing bracket")
 
 
 def read_parts(text: str) -> str:
-    """Read an array of A2A 1.0 parts and return its compact form. Raises as `check_parts`."""
+    """Parse and validate an array of A2A 1.0 parts, and return it as compact JSON."""
     return check_parts(read(text))
 
 
 def read_answer(text: str) -> str:
-    """Read an agent's answer, which is parts or a Message `{"parts": …}`, as `read_parts` does."""
+    """Validate and compact an agent's result: an array of parts, or `{"parts": …}`."""
     answer = read(text)
     if isinstance(answer, dict) and answer.keys() == {"parts"}:
         return f'{{"parts":{check_parts(answer["parts"])}}}'
@@ -120,29 +120,29 @@ def read_answer(text: str) -> str:
 
 
 def check_parts(parts: object) -> str:
-    """Return the compact form of an array of A2A 1.0 parts.
+    """Validate an array of A2A 1.0 parts, and return it as compact JSON.
 
     Raises:
-        MalformedInput: not 1 to 64 objects of which each has exactly one of text, raw,
-            url and data; or too long.
+        MalformedInput: It is too long, or not 1 to 64 objects that each have exactly one of text,
+            raw, url and data.
     """
     if not isinstance(parts, list) or not 1 <= len(parts) <= PARTS_MAX:
         raise MalformedInput(f"expected an array of 1 to {PARTS_MAX} parts")
     for part in parts:
         if not isinstance(part, dict):
-            raise MalformedInput("a part is an object")
+            raise MalformedInput("a message part must be an object")
         if len(_CONTENT & part.keys()) != 1:
-            raise MalformedInput("a part has exactly one of text, raw, url and data")
+            raise MalformedInput("a message part must have exactly one of text, raw, url and data")
         if part.keys() - _PART_KEYS:
-            raise MalformedInput("a part has a key that A2A does not know")
+            raise MalformedInput("a message part has a key that A2A does not define")
         for key in _TEXT_KEYS & part.keys():
             if not isinstance(part[key], str):
-                raise MalformedInput(f"{key} of a part is text")
+                raise MalformedInput(f"{key} of a message part must be a string")
         if not isinstance(part.get("metadata", {}), dict):
-            raise MalformedInput("metadata of a part is an object")
+            raise MalformedInput("metadata of a message part must be an object")
     compact = write(parts)
     if len(compact.encode()) > PARTS_BYTES_MAX:
-        raise MalformedInput(f"parts over {PARTS_BYTES_MAX} bytes")
+        raise MalformedInput(f"the message parts exceed {PARTS_BYTES_MAX} bytes")
     return compact
 
 
@@ -162,5 +162,5 @@ def check_ids(ids: object) -> tuple[str, ...]:
 def check_id(id: object) -> str:
     """Return `id` if it is a valid task id."""
     if not isinstance(id, str) or len(id) != 64 or id.strip("0123456789abcdef"):
-        raise MalformedInput("a task id is 64 hexadecimal digits")
+        raise MalformedInput("a task id must be 64 hexadecimal digits")
     return id

@@ -19,9 +19,9 @@ from sandbox.errors import MalformedInput, ProtocolBroken
 from sandbox.formats import guest_json
 
 VALUES_MAX: Final = 16_384
-LONG_VALUES_MAX: Final = 1 << 18  # of a prompt, which a thread reads: `is_long`
+LONG_VALUES_MAX: Final = 1 << 18  # with `is_long`, for prompts, which are parsed in a thread
 LONG_TEXT_BYTES_MAX: Final = 9 << 20
-TEXT_BYTES_MAX: Final = 1 << 20  # of a text that is not ASCII, which takes 2 ms to decode
+TEXT_BYTES_MAX: Final = 1 << 20  # per non-ASCII string; takes 2 ms to decode
 WHY_CHARS_MAX: Final = 200
 _UNREADABLE: Final = b"\xf7"  # CBOR's `undefined`
 _UINT = 0
@@ -37,9 +37,9 @@ _LENGTHS: Final = {24: 1, 25: 2, 26: 4, 27: 8}  # number of length bytes after t
 
 
 def from_text(text: str, *, chars_max: int, is_long: bool = False) -> bytes:
-    """Return the encoded argument for a guest's JSON `text`; an empty text means null.
+    """Convert a guest's JSON `text` to a CBOR argument. An empty string means null.
 
-    This runs in the guest's worker. It never raises: an error is part of the encoded bytes.
+    This runs in the worker. It never raises: errors are encoded in the returned bytes.
     """
     try:
         return dumps(guest_json.read(text, chars_max=chars_max) if text else None, is_long=is_long)
@@ -48,10 +48,10 @@ def from_text(text: str, *, chars_max: int, is_long: bool = False) -> bytes:
 
 
 def dumps(value: object, *, is_long: bool = False) -> bytes:
-    """Return the only valid encoding of a JSON value.
+    """Encode a JSON value as canonical CBOR.
 
     Raises:
-        MalformedInput: more than VALUES_MAX values, or a value that is not strict JSON.
+        MalformedInput: There are too many values, or a value is not strict JSON.
     """
     parts: list[bytes] = []
     values_max = LONG_VALUES_MAX if is_long else VALUES_MAX
@@ -63,12 +63,11 @@ def dumps(value: object, *, is_long: bool = False) -> bytes:
 
 
 def loads(data: bytes, *, is_long: bool = False) -> Any:
-    """Return the value that a worker sent.
+    """Decode a CBOR argument from a worker.
 
     Raises:
-        MalformedInput: the guest's text was not strict JSON; with the worker's reason. Or a text
-            is too long.
-        ProtocolBroken: no correct worker sends this.
+        MalformedInput: The guest's JSON was invalid, or a string is too long.
+        ProtocolBroken: A correct worker could not have sent these bytes.
     """
     if data.startswith(_UNREADABLE):
         raise MalformedInput(data[1 : 1 + 4 * WHY_CHARS_MAX].decode("utf-8", "replace"))
@@ -76,19 +75,22 @@ def loads(data: bytes, *, is_long: bool = False) -> Any:
     try:
         value = reader.value(guest_json.DEPTH_MAX)
     except (IndexError, struct.error, UnicodeDecodeError) as malformed:
-        raise ProtocolBroken("worker", why="an argument that is cut off, or no text") from malformed
+        raise ProtocolBroken(
+            "worker", why="an argument is truncated or not valid UTF-8"
+        ) from malformed
     if reader.at != len(data):
         raise ProtocolBroken("worker", why="bytes after the end of an argument")
     return value
 
 
 def peek(data: bytes, key: str, bytes_max: int) -> str:
-    """Return the text under `key` in an encoded object, or nothing if it has no such key.
+    """Return the string under `key` in an encoded object, or "" if the key is absent.
 
-    The cost does not grow with `data`: the few values before the key are skipped unread.
+    This takes constant time, because it only skips over the first few string values.
 
     Raises:
-        MalformedInput: that is not enough to find it, or it is no text of at most `bytes_max`.
+        MalformedInput: The key cannot be found that way, or its value is not a string of at most
+            `bytes_max` bytes.
     """
     reader = _Reader(data)
     wanted = _text(key)
@@ -103,10 +105,10 @@ def peek(data: bytes, key: str, bytes_max: int) -> str:
             if spelled == wanted and length <= bytes_max:
                 return data[reader.at - length : reader.at].decode()
             if spelled == wanted:
-                raise MalformedInput(f"a {key} over {bytes_max} bytes")
+                raise MalformedInput(f"{key} exceeds {bytes_max} bytes")
         if pairs <= _PEEKED_MAX:
             return ""
-    raise MalformedInput(f"no {key} among the first texts")
+    raise MalformedInput(f"{key} is not among the first string fields")
 
 
 def _parts(value: Any, depth_left: int) -> Iterator[bytes]:
@@ -143,7 +145,7 @@ def _text(text: str) -> bytes:
     try:
         data = text.encode()
     except UnicodeEncodeError as malformed:
-        raise MalformedInput("text that is no unicode") from malformed
+        raise MalformedInput("a string is not valid Unicode") from malformed
     return _head(_TEXT, len(data)) + data
 
 
@@ -153,7 +155,7 @@ def _head(kind: int, number: int) -> bytes:
     for info, length in _LENGTHS.items():
         if number < 1 << 8 * length:
             return bytes([kind << 5 | info]) + number.to_bytes(length, "big")
-    raise MalformedInput("a number beyond 64 bits")
+    raise MalformedInput("an integer exceeds 64 bits")
 
 
 class _Reader:
@@ -183,7 +185,7 @@ class _Reader:
             return self._text(number)
         if kind not in (_ARRAY, _MAP) or not depth_left:
             raise ProtocolBroken(
-                "worker", why="an argument nested too deep, or of a type that JSON has not"
+                "worker", why="an argument is nested too deeply or has a non-JSON type"
             )
         if kind == _ARRAY:
             return [self.value(depth_left - 1) for _ in range(number)]
@@ -194,11 +196,11 @@ class _Reader:
         first = self._data[self.at]
         self.at += 1
         if first >> 5 != kind:
-            raise ProtocolBroken("worker", why="a value of another type")
+            raise ProtocolBroken("worker", why="a CBOR value has an unexpected type")
         return self._number(first & 31)
 
     def skip_text(self) -> int:
-        """Go past a text, and return its length."""
+        """Skip a string, and return its length."""
         length = self.length(_TEXT)
         self.at += length
         return length
@@ -212,12 +214,12 @@ class _Reader:
             first = self._data[began]
             self.at += 1
             if first >> 5 != _TEXT:
-                raise ProtocolBroken("worker", why="a key that is not text")
+                raise ProtocolBroken("worker", why="a CBOR map key is not a string")
             key = self._text(self._number(first & 31))
-            spelled = self._data[began : self.at]
-            if spelled <= before:
+            encoded_key = self._data[began : self.at]
+            if encoded_key <= before:
                 raise ProtocolBroken("worker", why="keys out of order")
-            before = spelled
+            before = encoded_key
             table[key] = self.value(depth_left)
         return table
 
@@ -225,7 +227,7 @@ class _Reader:
         self._left -= 1
         if self._left < 0:
             raise ProtocolBroken(
-                "worker", why=f"an argument of more than {self._values_max} values"
+                "worker", why=f"an argument has more than {self._values_max} values"
             )
 
     def _number(self, info: int) -> int:
@@ -233,16 +235,16 @@ class _Reader:
             return info
         length = _LENGTHS.get(info)
         if length is None:
-            raise ProtocolBroken("worker", why="a number without a length")
+            raise ProtocolBroken("worker", why="a CBOR item has an indefinite or reserved length")
         number = int.from_bytes(self._take(length), "big")
         if number < (24 if length == 1 else 1 << 4 * length):
-            raise ProtocolBroken("worker", why="a number in a longer form than it needs")
+            raise ProtocolBroken("worker", why="a CBOR integer is not in its shortest form")
         return number
 
     def _text(self, length: int) -> str:
         data = self._take(length)
         if length > self._text_bytes_max and not data.isascii():
-            raise MalformedInput(f"a text over {self._text_bytes_max} bytes")
+            raise MalformedInput(f"a string exceeds {self._text_bytes_max} bytes")
         return data.decode()
 
     def _float(self) -> float:

@@ -6,7 +6,7 @@ class LineTooLong(Exception):
 
 
 class LineSplitter:
-    r"""A splitter that takes a stream piece by piece, in linear time even for one-byte pieces.
+    r"""Splits a byte stream into lines, in linear time even if fed one byte at a time.
 
     >>> lines = LineSplitter(bytes_max=10)
     >>> lines.feed(b"one\ntw"), lines.feed(b"o\n"), lines.rest()

@@ -1,13 +1,13 @@
-"""Read and write the JSON of servers in pieces, so that other tasks run in between.
+"""Parse and serialize large JSON incrementally, without blocking the event loop.
 
-The standard library works on a whole text at once: 10 ms for two megabytes of escapes, and 25 ms
-for VALUES_MAX small values. Here it gets at most PIECE_CHARS at a time, and `settle` follows each
-piece. So call these functions in a task that is charged to a `LoopShare`.
+The standard library processes a whole document at once: 10 ms for two megabytes of escapes, and 25
+ms for VALUES_MAX small values. Here it gets at most PIECE_CHARS at a time, followed by a call to
+`settle`. Call these functions from a task that is charged to a `LoopShare`.
 
     {"choices": [{}, {}, {}, {}, {"text": "a long text, a long text"}]}
-    └─ too long ─┘└── a piece ──┘└ too long ┘└─ a piece ─┘└ a piece ┘
+    └─ too long ─┘└── a chunk ──┘└ too long ┘└─ a chunk ─┘└ a chunk ┘
 
-Only the brackets, commas and quotes of values that are longer than a piece are read here.
+This module itself only parses the brackets, commas and quotes of values that exceed one chunk.
 """
 
 import base64
@@ -25,10 +25,10 @@ from sandbox.formats import guest_json
 from sandbox.pacing.rate import settle
 
 PIECE_CHARS: Final = 8_192  # 0.2 ms for small values, 0.75 ms for integers of one digit (measured)
-DIGITS_MAX: Final = 20  # of an integer with 64 bits; the time to read one grows with the square
+DIGITS_MAX: Final = 20  # enough for 64 bits; integer parsing takes quadratic time
 WRITE_DEPTH_MAX: Final = 900  # Python cannot read much deeper values
 
-_WRITTEN_AT_ONCE: Final = 64  # short pieces; 0.2 ms
+_WRITTEN_AT_ONCE: Final = 64  # short chunks; 0.2 ms
 _BLANKS: Final = re.compile(r"[ \t\n\r]*")
 _SCANNED_AT_ONCE: Final = 256  # keys and values; 0.3 ms
 _SEPARATOR: Final = re.compile(r"[ \t\n\r]*([,:])[ \t\n\r]*")
@@ -40,16 +40,16 @@ _DECODER: Final = json.JSONDecoder(
 
 
 async def read(data: bytes | bytearray, *, values_max: int = guest_json.VALUES_MAX) -> Any:
-    """Return the value of a JSON text in UTF-8, or None if `data` is no such text.
+    """Parse UTF-8 JSON incrementally. Return None if it is invalid (or is `null`).
 
-    The result is that of `json.loads`, so `null` gives None, too. The exceptions:
+    The result matches `json.loads`, with these exceptions:
 
-    - An integer of more than DIGITS_MAX characters is `math.inf`, whatever its sign.
-    - A number that is longer than a piece counts as no JSON.
-    - So do values that are longer than a piece and nest deeper than `guest_json.DEPTH_MAX`.
+    - An integer longer than DIGITS_MAX characters becomes `math.inf`, regardless of sign.
+    - A number longer than one chunk is invalid.
+    - A value longer than one chunk is invalid if nested deeper than `guest_json.DEPTH_MAX`.
 
     Raises:
-        MalformedInput: the text has more than about `values_max` values.
+        MalformedInput: There are more than about `values_max` values.
     """
     try:
         if len(data) <= min(PIECE_CHARS, values_max):
@@ -60,13 +60,13 @@ async def read(data: bytes | bytearray, *, values_max: int = guest_json.VALUES_M
 
 
 async def write(value: object, *, bytes_max: float = math.inf) -> str:
-    """Return the same text as `guest_json.write`, for a value whose keys are all texts.
+    """Serialize like `guest_json.write`, but incrementally. Keys must be strings.
 
-    Bytes are written as a text in base64.
+    Bytes are written as base64 strings.
 
     Raises:
-        MalformedInput: the value has invalid Unicode or an infinite number, nests deeper than
-            WRITE_DEPTH_MAX, or would have more than `bytes_max` bytes in UTF-8.
+        MalformedInput: The value contains invalid Unicode or a non-finite number, is nested deeper
+            than WRITE_DEPTH_MAX, or exceeds `bytes_max` bytes in UTF-8.
     """
     pieces = []
     size = 0
@@ -76,7 +76,7 @@ async def write(value: object, *, bytes_max: float = math.inf) -> str:
         size += len(piece.encode())
         if size > bytes_max:
             raise MalformedInput(f"over {bytes_max} bytes as JSON")
-        # In a share that is overdrawn, each `settle` is a sleep, which costs more than a comma.
+        # Once the task is over its time share, every `settle` sleeps, so batch small chunks.
         if size - settled_at >= PIECE_CHARS or len(pieces) % _WRITTEN_AT_ONCE == 0:
             settled_at = size
             await settle()
@@ -84,7 +84,8 @@ async def write(value: object, *, bytes_max: float = math.inf) -> str:
 
 
 def _pieces_of(value: object) -> Iterator[str]:
-    """Yield the text of `value`. With `yield from`, each piece would pass through all levels."""
+    """Yield the JSON for `value` in chunks."""
+    # Use an explicit stack. With `yield from`, each chunk would pass through every level.
     levels = [_level_of(value)]
     while levels:
         part = next(levels[-1], None)
@@ -99,7 +100,7 @@ def _pieces_of(value: object) -> Iterator[str]:
 
 
 def _level_of(value: object) -> Iterator[str | Iterator[Any]]:
-    """Yield the pieces of `value` itself, and such an iterator for each key and member."""
+    """Yield the chunks of one nesting level, with a nested iterator for each key and member."""
     if isinstance(value, str) and len(value) > PIECE_CHARS:
         yield '"'
         for at in range(0, len(value), PIECE_CHARS):
@@ -127,7 +128,7 @@ def _level_of(value: object) -> Iterator[str | Iterator[Any]]:
 
 
 async def _decoded(data: bytes | bytearray) -> deque[str]:
-    """Return the text in pieces: as a whole, one emoji would make it four times as large."""
+    """Decode UTF-8 into chunks. As a single string, one emoji would quadruple its memory use."""
     decoder = codecs.getincrementaldecoder("utf-8")("surrogatepass")
     pieces = []
     for at in range(0, len(data), PIECE_CHARS):
@@ -137,7 +138,7 @@ async def _decoded(data: bytes | bytearray) -> deque[str]:
 
 
 class _PieceReader:
-    """Reads one text. Each method reads on from `_at`, and raises JSONDecodeError like `json`."""
+    """Incremental parser for one JSON document. Methods advance `_at`, or raise JSONDecodeError."""
 
     def __init__(self, unread: deque[str], values_max: int) -> None:
         self._unread = unread
@@ -161,8 +162,8 @@ class _PieceReader:
             self._count_values_in(piece[:end])
             self._at += end
             return value
-        # The value is malformed, or longer than a piece.
-        self._count_values_in("")  # an empty text counts as one value
+        # The value is malformed, or longer than one chunk.
+        self._count_values_in("")  # an empty string counts as one value
         self._at += 1
         if first == '"':
             return await self._rest_of_string()
@@ -182,19 +183,19 @@ class _PieceReader:
         raise _malformed()
 
     async def _rest_of_members(self, opening: str, depth: int) -> Any:
-        """Return the array or object that `opening` has begun."""
+        """Parse the rest of an array or object, after its `opening` bracket."""
         closing = _CLOSING[opening]
         found: Any = [] if opening == "[" else {}
         add = found.extend if opening == "[" else found.update
         if await self._take(closing):
             return found
-        singly_until = 0  # the end of a piece whose members could not be read together
+        singly_until = 0  # the end of a chunk whose members could not be parsed together
         while True:
             await self._next_char()
             if self._at >= singly_until and (members := self._short_members(opening)):
                 add(members)
             else:
-                if self._at >= singly_until:  # do not read this piece again for each member
+                if self._at >= singly_until:  # avoid rescanning this chunk for each member
                     singly_until = self._at + PIECE_CHARS
                 add(await self._member(opening, depth))
             if await self._take(closing):
@@ -203,13 +204,13 @@ class _PieceReader:
                 raise _malformed()
 
     def _short_members(self, opening: str) -> Any:
-        """Return members that end within the next piece, in an array or object; or nothing."""
+        """Parse the members that end within the next chunk, into a possibly empty container."""
         piece = self._piece()
         closing = _CLOSING[opening]
         members = piece.rpartition(",")[0]
         try:
             found = _DECODER.decode(opening + members + closing)
-        except json.JSONDecodeError:  # that comma lies within a member
+        except json.JSONDecodeError:  # that comma is inside a member
             members = _whole_members(piece)
             found = _DECODER.decode(opening + members + closing)
         self._count_values_in(members)
@@ -217,7 +218,7 @@ class _PieceReader:
         return found
 
     async def _member(self, opening: str, depth: int) -> Any:
-        """Return the next member, in an array or object of its own."""
+        """Parse the next member, and return it in a single-element list or dict."""
         value = await self._value(depth)
         if opening == "[":
             return [value]
@@ -232,7 +233,7 @@ class _PieceReader:
         return is_next
 
     async def _next_char(self) -> str:
-        """Skip blanks, and return the next character; nothing at the end."""
+        """Skip whitespace and peek at the next character. Return "" at the end."""
         while True:
             await settle()
             piece = self._piece()
@@ -256,10 +257,10 @@ class _PieceReader:
 
 
 def _whole_members(piece: str) -> str:
-    """Return the first members in `piece`, up to a comma between two.
+    """Return a prefix of `piece` that consists only of complete members.
 
-    To read them one by one would `settle` several times for each, and in a share that is overdrawn
-    each of these is a sleep.
+    Parsing them one by one would call `settle` several times each, and every call sleeps once the
+    task is over its time share.
     """
     at = end = 0
     with suppress(json.JSONDecodeError):
@@ -273,24 +274,23 @@ def _whole_members(piece: str) -> str:
 
 
 def _malformed() -> json.JSONDecodeError:
-    return json.JSONDecodeError("no JSON", "", 0)
+    return json.JSONDecodeError("invalid JSON", "", 0)
 
 
 def _string_in(piece: str) -> tuple[str, int, bool]:
-    """Return the text in a piece of a string, the characters read, and True at the string's end.
+    """Decode a chunk of a JSON string into (text, characters consumed, whether it ended).
 
-    The piece may end within an escape, or between the two escapes of an emoji. Then these are left
-    for the next piece.
+    An incomplete escape or surrogate pair at the end is left for the next chunk.
     """
     for length in range(len(piece), max(0, len(piece) - 2 * _ESCAPE_CHARS), -1):
         try:
             text, end = _DECODER.raw_decode(f'"{piece[:length]}"')
         except json.JSONDecodeError:
             continue
-        if end < length + 2:  # a quote of the piece has ended the string, not the added one
+        if end < length + 2:  # the closing quote came from the chunk, not from us
             return text, end - 1, True
         is_escaped = text[-1] != piece[length - 1]
-        if "\ud800" <= text[-1] <= "\udbff" and is_escaped and len(text) > 1:  # half an emoji
+        if "\ud800" <= text[-1] <= "\udbff" and is_escaped and len(text) > 1:  # high surrogate
             return text[:-1], length - _ESCAPE_CHARS, False
         return text, length, False
     raise _malformed()

@@ -1,7 +1,7 @@
-"""MCP's revisions, headers and codes for both directions, and the server's side over HTTP.
+"""MCP revisions, headers and error codes, and a stateless HTTP tool server.
 
-The older revisions begin a session with `initialize`. In the newest, each request says who asks.
-`ToolServer` keeps no sessions, so it speaks all revisions alike.
+Older revisions start a session with `initialize`. In the newest, every request identifies its
+client. `ToolServer` keeps no sessions, so it handles all revisions the same way.
 """
 
 import base64
@@ -24,14 +24,14 @@ METHOD_HEADER: Final = "mcp-method"
 NAME_HEADER: Final = "mcp-name"
 SESSION_HEADER: Final = "mcp-session-id"
 META: Final = "io.modelcontextprotocol/"
-FRESH_MS: Final = 60_000  # that a list of tools is believed
-# The codes of JSON-RPC and MCP, and the HTTP statuses that the newest revision wants for them.
+FRESH_MS: Final = 60_000  # how long a tool list may be cached
+# JSON-RPC and MCP error codes, and the HTTP statuses that the newest revision requires for them.
 NOT_JSON = -32700
 BAD_REQUEST = -32600
 NO_METHOD = -32601
 BAD_PARAMS = -32602
 INTERNAL_ERROR: Final = -32603
-REFUSED: Final = -32090  # ours: the gate has said no
+REFUSED: Final = -32090  # our own code: the gate refused the call
 HEADER_MISMATCH = -32020
 WRONG_VERSION = -32022
 STATUSES: Final = {
@@ -45,11 +45,11 @@ STATUSES: Final = {
 # An argument that its schema marks with this key is repeated in a header, for proxies.
 _MIRRORED: Final = "x-mcp-header"
 _TOKEN: Final = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
-_PLAIN: Final = re.compile(r"(?! |=\?)[ -~]*(?<! )")  # as a header may have it
+_PLAIN: Final = re.compile(r"(?! |=\?)[ -~]*(?<! )")  # safe in a header without encoding
 
 
 class RpcError(Exception):
-    """A request is answered with an error."""
+    """An error to return as a JSON-RPC error response."""
 
     def __init__(self, code: int, why: str, data: Json | None = None) -> None:
         super().__init__(why)
@@ -66,12 +66,12 @@ class RpcError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class ToolServer:
-    """Answers the messages of one client. Both functions may raise RpcError.
+    """Handles one MCP client's messages. Both callbacks may raise `RpcError`.
 
     Attributes:
-        instructions: for the client's model.
-        list_tools: returns the tools.
-        call_tool: returns the result for the `params` of a call.
+        instructions: Usage instructions for the client's model.
+        list_tools: Returns the tool definitions.
+        call_tool: Takes the `params` of a call and returns its result.
     """
 
     instructions: str
@@ -79,13 +79,13 @@ class ToolServer:
     call_tool: Callable[[Json], Awaitable[Json]]
 
     async def answer(self, message: object, headers: Mapping[str, str]) -> tuple[int, Json | None]:
-        """Return the HTTP status and the body, if any, that answer `message`."""
+        """Handle `message`, and return the HTTP status and the response body, if any."""
         request_id = None
         try:
             if type(message) is not dict or message.get("jsonrpc") != "2.0":
                 raise RpcError(BAD_REQUEST, "expected one json-rpc 2.0 message")
             if "method" not in message or "id" not in message:
-                return 202, None  # a notification, or an answer that nobody awaits
+                return 202, None  # a notification or an unsolicited response
             if type(message["id"]) not in {str, int} or type(message["method"]) is not str:
                 raise RpcError(BAD_REQUEST, "expected an id and a method")
             request_id, method = message["id"], message["method"]
@@ -124,26 +124,26 @@ class ToolServer:
 
 
 def tool_result(text: str, *, is_error: bool = False) -> Json:
-    """Return the result of a tool that is one text."""
+    """Build a tool result with a single text block."""
     return {"content": [{"type": "text", "text": text}], "isError": is_error}
 
 
 def result_of_parts(parts: Sequence[Json]) -> Json:
-    """Return the A2A parts of an answer as the result of a tool.
+    """Convert A2A parts to an MCP tool result.
 
     >>> result_of_parts([{"data": {"a": 1}}])["structuredContent"]
     {'a': 1}
     """
     result: Json = {"content": [content_of(part) for part in parts], "isError": False}
     data = [part["data"] for part in parts if "data" in part]
-    if data:  # the older revisions want an object
+    if data:  # older revisions require an object
         is_object = len(data) == 1 and isinstance(data[0], dict)
         result["structuredContent"] = data[0] if is_object else {"data": data}
     return result
 
 
 def content_of(part: Json) -> Json:
-    """Return an A2A part as content. Data is a text, since many clients show nothing else."""
+    """Convert an A2A part to MCP content. Data becomes text, which every client can display."""
     if "text" in part:
         return {"type": "text", "text": part["text"]}
     media_type = part.get("mediaType") or "application/octet-stream"
@@ -160,7 +160,7 @@ def content_of(part: Json) -> Json:
 
 
 def progress_token(message: object) -> str | int | None:
-    """Return the token with which a call of a tool asks for progress, if it does."""
+    """Return the progress token of a `tools/call` request, or None."""
     is_call = type(message) is dict and message.get("method") == "tools/call"
     params = message.get("params") if is_call and type(message) is dict else None
     meta = params.get("_meta") if type(params) is dict else None
@@ -175,7 +175,7 @@ def progress_note(token: str | int, step: int, text: str) -> Json:
 
 
 def request_meta() -> Json:
-    """Return the `_meta` with which a request of the newest revision says who asks."""
+    """Return the `_meta` that identifies this client in the newest MCP revision."""
     about = {"protocolVersion": NEWEST, "clientInfo": program_info(), "clientCapabilities": {}}
     return {f"{META}{key}": value for key, value in about.items()}
 
@@ -191,7 +191,7 @@ def request_headers(version: str, method: str, params: Json) -> dict[str, str]:
 
 
 def argument_headers(marked: Mapping[str, tuple[str, ...]], arguments: Json) -> dict[str, str]:
-    """Return the HTTP headers that repeat the arguments which `mirrored` has found."""
+    """Build the `mcp-param-*` headers for the arguments in `marked` (see `mirrored`)."""
     headers = {}
     for name, path in marked.items():
         value: Any = arguments
@@ -204,42 +204,42 @@ def argument_headers(marked: Mapping[str, tuple[str, ...]], arguments: Json) -> 
 
 
 def mirrored(schema: Json) -> dict[str, tuple[str, ...]]:
-    """Return which arguments are repeated in headers: the end of each header's name, and its path.
+    """Map each `x-mcp-header` name in a tool's schema to the path of its argument.
 
     Raises:
-        ValueError: marks that the specification forbids, for which a client refuses the tool.
+        ValueError: An annotation violates the specification, so the tool must be rejected.
     """
     found: dict[str, tuple[str, ...]] = {}
-    open_ends: list[tuple[tuple[str, ...], Any]] = [((), schema)]
-    while open_ends:
-        path, place = open_ends.pop()
-        if not isinstance(place, dict):
+    pending: list[tuple[tuple[str, ...], Any]] = [((), schema)]
+    while pending:
+        path, subschema = pending.pop()
+        if not isinstance(subschema, dict):
             continue
-        name = place.get(_MIRRORED)
-        is_scalar = place.get("type") in ("string", "integer", "boolean")
+        name = subschema.get(_MIRRORED)
+        is_scalar = subschema.get("type") in ("string", "integer", "boolean")
         if path and is_scalar and isinstance(name, str) and _TOKEN.fullmatch(name):
             found[name.lower()] = path
-        inner = place.get("properties")
+        inner = subschema.get("properties")
         if isinstance(inner, dict):
-            open_ends += [((*path, key), value) for key, value in inner.items()]
-    # None may be elsewhere, have another form, or stand there twice.
+            pending += [((*path, key), value) for key, value in inner.items()]
+    # Any annotation that was not collected is misplaced, malformed or a duplicate.
     if json.dumps(schema).count(f'"{_MIRRORED}":') != len(found):
         raise ValueError(f"inputSchema: {_MIRRORED}")
     return found
 
 
 def header_of(text: str) -> str:
-    """Return `text` as the value of a header: as it is, or encoded if it would not arrive so."""
+    """Encode `text` as an MCP header value, using base64 if it is not header-safe."""
     if _PLAIN.fullmatch(text):
         return text
     return f"=?base64?{base64.b64encode(text.encode()).decode()}?="
 
 
 def _check_version(message: Json, headers: Mapping[str, str]) -> bool:
-    """Return whether the client speaks the newest revision.
+    """Validate the client's MCP revision, and return whether it is the newest.
 
     Raises:
-        RpcError: no common revision, or the headers say something else than the message.
+        RpcError: The revision is unsupported, or the headers contradict the message.
     """
     asked_version = headers.get(VERSION_HEADER)
     params = message.get("params")
@@ -269,12 +269,12 @@ def _check_version(message: Json, headers: Mapping[str, str]) -> bool:
 
 
 def _no_method(method: str) -> RpcError:
-    return RpcError(NO_METHOD, f"no method {method[:80]!r}")
+    return RpcError(NO_METHOD, f"unknown method {method[:80]!r}")
 
 
 def _no_version(wanted: str) -> RpcError:
     data = {"supported": [NEWEST, *OLDER], "requested": wanted[:40]}
-    return RpcError(WRONG_VERSION, f"no revision {wanted[:40]!r}", data)
+    return RpcError(WRONG_VERSION, f"unsupported MCP revision {wanted[:40]!r}", data)
 
 
 @cache

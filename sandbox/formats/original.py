@@ -1,7 +1,8 @@
-"""The request of a program to a model, in the words of its own API.
+"""A client's model request in its original API format.
 
-It travels beside the prompt that was made from it. A route that speaks the same API gets this
-request, and any other route the prompt. Only the node makes one: `sandbox.models.passed_requests`.
+It accompanies the `Prompt` translated from it. A route with the same API receives this request
+(passthrough), and any other route receives the prompt. Only the node creates these, in
+`sandbox.models.passed_requests`.
 """
 
 from collections.abc import Mapping
@@ -15,19 +16,19 @@ ModelApi = Literal["chat", "responses", "messages"]
 
 @dataclass(frozen=True, slots=True)
 class PassedRequest:
-    """A request without all that a provider must not get.
+    """A client's request, sanitized for passthrough to a provider.
 
     Attributes:
-        headers: those that the provider may get.
-        left_out: the names of the fields, tools and betas that were removed.
-        max_tokens: the limit that it names, if any.
-        size: an upper limit for the tokens of its input.
-        cache_percent: what writing to the cache costs, of the price of input; 0 without marks.
-        texts: all keys and values, and the images in base64.
-        fields: for its risk.
-        shown: what a person reads and approves.
-        sha256: of the body, in which each image stands as its own hash.
-        is_long: work on the whole body would hold the event loop.
+        headers: The headers to forward.
+        left_out: The names of the fields, tools and betas that were removed.
+        max_tokens: The requested output limit, if any.
+        size: An upper bound on the input tokens.
+        cache_percent: The cache write price, as a percentage of input. 0 without breakpoints.
+        texts: All keys, values and base64 images, for secret scanning.
+        fields: The risk table keys.
+        shown: The text to show in an approval request.
+        sha256: The hash of the body, with each image replaced by its own hash.
+        is_long: Processing the whole body would block the event loop.
     """
 
     api: ModelApi
@@ -46,17 +47,17 @@ class PassedRequest:
 
 @dataclass(slots=True, eq=False)
 class Original:
-    """One request, and what the program must learn about its answer before that has ended.
+    """A client's original model request, and the state of its response in progress.
 
     Attributes:
-        passed: None if only its prompt may be sent.
-        route: the one that it names, or None for the default.
-        problem: the reason why no prompt can be made from it; or empty.
-        restrictions: its fields that restrict where it goes. They join either form.
-        lowered_to: the limit of the answer, once that is lower than the request names.
-        is_relayed: the text that arrives is the provider's events, not the text of the answer.
-        last_events: those that end the stream. A program hangs up when it reads them, so it gets
-            them after the cost is counted.
+        passed: The passthrough request, or None if only the translated prompt may be sent.
+        route: The requested route, or None for the default.
+        problem: Why the request cannot be translated, or empty.
+        restrictions: Fields that restrict where the request goes. Sent with either form.
+        lowered_to: The output limit, if it was lowered below the requested one.
+        is_relayed: The streamed text is the provider's raw events, not the response text.
+        last_events: The final stream events. Clients disconnect on receiving them, so they are
+            withheld until the cost is recorded.
     """
 
     passed: PassedRequest | None

@@ -1,11 +1,11 @@
-"""Shorten and clean text that others wrote, for a message or a record.
+"""Truncate and sanitize untrusted text for messages and records.
 
-`presentation/escape.py` prepares text for a terminal. Code that runs in a guest has its own copies.
+Escaping for a terminal is done separately, in `akshi_mesh`.
 """
 
 
 def truncate(text: str, chars_max: int) -> str:
-    """Return at most `chars_max` characters of `text`; a text that was cut ends with "…".
+    """Shorten `text` to at most `chars_max` characters, ending with "…" if truncated.
 
     >>> truncate("sunny", 5), truncate("sunny and warm", 5)
     ('sunny', 'sunn…')

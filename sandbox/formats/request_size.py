@@ -1,10 +1,10 @@
-"""The most tokens that a request to a model can have, whether it passes or is translated.
+"""An upper bound on the tokens in a model request, whether passed through or translated.
 
     head     message 1    message 2    message 3    loose fields
     └─────── a prefix ────────────┘
 
-A token has a byte or more, so each byte of the request counts as one. A conversation repeats its
-last request as a prefix. Each prefix has a digest, by which the provider's count of it is found.
+A token is at least one byte, so each byte counts as a token. Each request in a conversation starts
+with the previous one, so we hash every prefix to look up the provider's exact count for it.
 """
 
 import hashlib
@@ -17,21 +17,21 @@ from typing import Any, Final
 # Providers scale images down, so their tokens do not follow from their bytes. The most expensive
 # published case is gpt-4o-mini with 2,833 tokens and 5,667 for each of up to 8 tiles.
 TOKENS_AN_IMAGE: Final = 50_000
-TOKENS_FOR_TOOLS: Final = 1_024  # providers explain the use of tools in a few hundred
-PREFIXES_MAX: Final = 256  # one step adds an answer, and the results of at most 128 calls
+TOKENS_FOR_TOOLS: Final = 1_024  # providers add a few hundred tokens of tool instructions
+PREFIXES_MAX: Final = 256  # one step adds a response and at most 128 tool results
 _MARKS: Final = frozenset({"cache_control", "prompt_cache_breakpoint"})
-# With a space behind each comma and colon, as chat templates write a schema. The keys of a message
-# have more bytes than the 3 to 12 tokens that published templates add to it.
+# Keep the space after commas and colons, as chat templates do for schemas. A message's JSON keys
+# already cover the 3 to 12 tokens that published templates add per message.
 _ENCODER: Final = json.JSONEncoder(ensure_ascii=False)
 
 
 @dataclass(frozen=True, slots=True)
 class RequestSize:
-    """An upper limit for the tokens of a request, without the fields that its route adds.
+    """An upper bound on a request's tokens, excluding fields that its route adds.
 
     Attributes:
-        tokens_max: of the whole request.
-        prefixes: the digest of each, with its part of `tokens_max`. The last has all messages.
+        tokens_max: The bound for the whole request.
+        prefixes: (digest, bound) for each message prefix. The last one covers all messages.
     """
 
     tokens_max: int
@@ -45,13 +45,13 @@ def size_of(
     loose_tokens: int,
     has_many_values: bool = False,
 ) -> RequestSize:
-    """Return the size of a request. Its parts are JSON values.
+    """Compute the token bound for a request made of JSON values.
 
     Args:
-        head: all beside the messages that may change the count, such as tools.
-        messages: each with the tokens that it has beyond its bytes, such as those of images.
-        loose_tokens: those that belong to no prefix.
-        has_many_values: work slower, so that other threads run between two values.
+        head: Everything except the messages that can affect the count, such as tools.
+        messages: Pairs of a message and its extra tokens, such as for images.
+        loose_tokens: Tokens that are not part of any prefix.
+        has_many_values: Use a slower encoder that lets other threads run.
     """
     data = bytes_of(head, has_many_values=has_many_values)
     digest = hashlib.sha256(data)
@@ -68,18 +68,18 @@ def size_of(
 
 
 def bytes_of(value: object, *, has_many_values: bool = False) -> bytes:
-    """Return a JSON value as it counts."""
+    """Serialize a JSON value in the form used for token estimates."""
     text = "".join(_ENCODER.iterencode(value)) if has_many_values else _ENCODER.encode(value)
     return text.encode(errors="surrogatepass")
 
 
 def _without_marks(message: object) -> object:
-    """Return a message as later requests repeat it: its mark for the cache has moved on by then."""
+    """Normalize a message by removing cache breakpoints, which move between requests."""
     if not isinstance(message, dict):
         return message
     found = _unmarked(message)
     if isinstance(parts := found.get("content"), list):
-        found["content"] = [_unmarked(one) if isinstance(one, dict) else one for one in parts]
+        found["content"] = [_unmarked(part) if isinstance(part, dict) else part for part in parts]
     match found.get("content"):
         case [{"type": "text", "text": str(text), **rest}] if not rest:
             found["content"] = text

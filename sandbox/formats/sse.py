@@ -7,7 +7,7 @@ from sandbox.errors import MalformedInput, RequestFailed
 from sandbox.formats import guest_json, long_json
 from sandbox.formats.lines import LineSplitter
 
-EVENT_BYTES_MAX: Final = 2 << 20  # enough for a whole answer of a model in one event, with escapes
+EVENT_BYTES_MAX: Final = 2 << 20  # fits a complete, escaped model response in one event
 
 
 class EventLines(LineSplitter):
@@ -38,21 +38,21 @@ class EventLines(LineSplitter):
 
 
 class Events:
-    """A decoder for the JSON objects of an answer.
+    """Decodes the JSON objects in a streamed response.
 
-    An object may be a line of its own, follow `data:`, or span several lines up to an empty one.
+    An object may be on its own line, follow `data:`, or span several lines up to a blank line.
     """
 
     def __init__(self, *, values_max: int = guest_json.VALUES_MAX) -> None:
-        self._values_max = values_max  # of one object
+        self._values_max = values_max  # per object
         self._begun: list[bytes] = []  # the lines of an incomplete object
         self._size = 0
 
     async def read(self, line: bytes) -> list[dict[str, Any] | None]:
-        """Return the object that `line` completes, if any; None stands for the end of the answer.
+        """Return the object that `line` completes, if any. A None item marks the end of stream.
 
         Raises:
-            RequestFailed: the line begins like an object but is none.
+            RequestFailed: An event is invalid JSON or too large.
         """
         text = line.removeprefix(codecs.BOM_UTF8).strip()
         is_data = text.startswith(b"data:")
@@ -65,14 +65,14 @@ class Events:
             if not lines:
                 return []
             if (event := await self._object(b"\n".join(lines))) is None:
-                raise RequestFailed("an event that is not JSON")
+                raise RequestFailed("a stream event is not JSON")
             return [event]
         if self._begun:
             self._begun.append(text)
             self._size += len(text) + 1
             if self._size > EVENT_BYTES_MAX:
-                raise RequestFailed("an event without end")
-        elif text.startswith(b"{"):  # ignore comments, other fields and text of proxies
+                raise RequestFailed("a stream event is too large")
+        elif text.startswith(b"{"):  # ignore comments, other fields and proxy noise
             if (event := await self._object(text)) is not None:
                 return [event]
             self._begun, self._size = [text], len(text)
@@ -82,5 +82,5 @@ class Events:
         try:
             value: dict[str, Any] | None = await long_json.read(text, values_max=self._values_max)
         except MalformedInput as malformed:
-            raise RequestFailed("more values than an answer has") from malformed
+            raise RequestFailed("the response has too many JSON values") from malformed
         return value

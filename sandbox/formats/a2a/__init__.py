@@ -1,11 +1,11 @@
-"""A2A, the protocol between agents, in both directions. Begin with `protocol.py`.
+"""The A2A (agent-to-agent) protocol, for both clients and servers. Start with `protocol.py`.
 
-    protocol.py   versions, states, methods, and the envelope of JSON-RPC
-    v0_3.py       version 0.3, translated to and from 1.0, which is all that the rest knows
-    card.py       where a server has its card, and what the card says
-    profile.py    the description and the skills of an agent
-    answer.py     the answer in a task that another server has ended
+    protocol.py   versions, states, methods and the JSON-RPC envelope
+    v0_3.py       translation between 0.3 and 1.0; all other code only uses 1.0
+    card.py       agent card discovery and parsing
+    profile.py    an agent's description and skills
+    answer.py     extracts the result from another server's task
 
-The guest behind `url` agents gets this package with its source. So it imports only itself and the
-standard library.
+The proxy guest behind `url` agents is bundled with this package, so it may only import itself,
+`plain_text` and the standard library.
 """

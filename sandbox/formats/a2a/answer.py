@@ -1,7 +1,7 @@
-"""Read the answer in a task of another server, however that server has cut it or put it.
+"""Extract the result from another A2A server's task, however that server structures it.
 
-A server that streams makes a part, or a whole artifact, of each piece of its text. A message of the
-mesh has few parts, and its readers put line feeds between them. So the pieces are joined here.
+A streaming server turns each text chunk into a part or a whole artifact. Mesh messages allow few
+parts, and readers insert newlines between them, so the chunks are rejoined here.
 """
 
 from itertools import groupby, pairwise
@@ -9,19 +9,19 @@ from typing import Final
 
 from sandbox.formats.a2a.protocol import Json, word_of
 
-PARTS_MAX: Final = 64  # of a message in the mesh
-HISTORY_LENGTH: Final = 4  # to ask for: only its end can be the answer, and it may be long
-WHOLE_TEXTS_MAX: Final = 8  # more artifacts of one name are pieces, also in a script without spaces
+PARTS_MAX: Final = 64  # per mesh message
+HISTORY_LENGTH: Final = 4  # messages to request; only the last can be the result
+WHOLE_TEXTS_MAX: Final = 8  # more same-named artifacts are chunks, even without whitespace
 ARTIFACT_NAME: Final = "akshi.artifact"  # in the metadata of a part: docs/spec/agent-abi.md
 _CONTENT: Final = ("text", "raw", "url", "data")
 _ABOUT: Final = ("filename", "mediaType", "metadata")
 
 
 def answer_of(result: Json) -> list[Json]:
-    """Return the parts of the answer in a message, or in a task that is completed.
+    """Return the result parts of a message or a completed task.
 
-    The artifacts are the answer. If they have no text, the words of the status come first. If there
-    is neither, the answer is what the agent has said last in the history.
+    The artifacts are the result. If they contain no text, the status message is prepended. If both
+    are empty, the agent's last message in the history is used.
 
     >>> answer_of({"task": {"status": {}, "artifacts": [{"parts": [{"text": "Hel"}, {"text": "lo"}]}]}})
     [{'text': 'Hello'}]
@@ -41,25 +41,25 @@ def answer_of(result: Json) -> list[Json]:
 
 
 def written_in(task: Json) -> str:
-    """Return the text of the artifacts that a task has so far, as it will stand in the answer."""
+    """Return the text of the task's artifacts so far, as it will appear in the result."""
     parts = _of_artifacts(task.get("artifacts") or [])
     return "\n".join(part["text"] for part in parts if "text" in part)
 
 
 def progress_of(task: Json) -> str:
-    """Return the words in the status of a task."""
+    """Return the text of the task's status message."""
     said = _parts_in(task["status"].get("message") or {})
     return " ".join(part["text"] for part in said if "text" in part)
 
 
 def question_of(task: Json) -> list[Json]:
-    """Return the parts of the question of a task that waits for input; some put it elsewhere."""
+    """Return the question of a task that needs input: its status message, or else its result."""
     said = _parts_in(task["status"].get("message") or {})
     return said[:PARTS_MAX] or answer_of({"task": task})
 
 
 def failure_of(task: Json) -> str:
-    """Return the state of a task that is not completed, and the server's words about it."""
+    """Describe an unsuccessful task by its state and the server's message."""
     status = task["status"]
     said = _parts_in(status.get("message") or {}) or _of_artifacts(task.get("artifacts") or [])
     words = " ".join(part["text"] for part in said if "text" in part)
@@ -91,14 +91,14 @@ def _named(part: Json, name: str) -> Json:
 
 
 def _are_pieces(parts: list[Json]) -> bool:
-    """Return whether artifacts are pieces of one text: whole texts have no space at their ends."""
+    """Guess whether the parts are chunks of one text, from edge whitespace or their number."""
     texts = [part["text"] for part in parts if "text" in part]
-    is_cut = any(one[-1].isspace() or next[0].isspace() for one, next in pairwise(texts))
+    is_cut = any(left[-1].isspace() or right[0].isspace() for left, right in pairwise(texts))
     return is_cut or len(texts) > WHOLE_TEXTS_MAX
 
 
 def _joined(parts: list[Json]) -> list[Json]:
-    """Return `parts` with each run of texts of one sort as one text."""
+    """Merge each run of adjacent text parts of the same kind into one part."""
     found: list[Json] = []
     for sort, alike in groupby(parts, key=_sort_of):
         run = list(alike)
@@ -107,14 +107,17 @@ def _joined(parts: list[Json]) -> list[Json]:
 
 
 def _sort_of(part: Json) -> tuple[object, ...]:
-    """Return what the pieces of one text share; the values of `metadata` may count the pieces."""
+    """Return the key for grouping text chunks.
+
+    It ignores metadata values, which may be counters.
+    """
     if "text" not in part:
         return ()
     return part.get("filename"), part.get("mediaType"), sorted(part.get("metadata", ()))
 
 
 def _gathered(parts: list[Json]) -> list[Json]:
-    """Return too many parts as one text, one list of data, and the files."""
+    """Collapse a long list of parts into one text part, one data part, and the files."""
     texts = [part["text"] for part in parts if "text" in part]
     data = [part["data"] for part in parts if "data" in part]
     text = ("" if _are_pieces(parts) else "\n").join(texts)

@@ -1,4 +1,4 @@
-"""Find the card of a server, and read from it where and how the server is asked.
+"""Locate an A2A server's agent card, and read its endpoint and protocol binding.
 
 Source: A2A 1.0.0, sections 4.4 and 8.2; A2A 0.3.0, section 5.
 """
@@ -10,13 +10,13 @@ from urllib.parse import urljoin, urlsplit
 from sandbox.formats.a2a import v0_3
 from sandbox.formats.a2a.protocol import RPC, V0_3, V1_0, Json, rpc_request
 
-CARD_PATHS: Final = ("/.well-known/agent-card.json", "/.well-known/agent.json")  # today's, 0.2's
-# A card with one of these names the address at which its server listens, not where others find it.
+CARD_PATHS: Final = ("/.well-known/agent-card.json", "/.well-known/agent.json")  # current, 0.2
+# A card with one of these hosts gives the server's bind address, not its public address.
 _OWN_HOSTS: Final = frozenset({"0.0.0.0", "::", "localhost", "127.0.0.1", "::1"})  # noqa: S104
 
 
 class Interface:
-    """One way to ask a server. Its callers write and read version 1.0, whatever it speaks."""
+    """An A2A endpoint. Callers always use the 1.0 format, which is translated if necessary."""
 
     def __init__(self, url: str, binding: str, version: str) -> None:
         self.url = url
@@ -24,19 +24,19 @@ class Interface:
         self.version = version
 
     def request(self, method: str, params: Json) -> Json:
-        """Return the body of a request with JSON-RPC. Raises KeyError if 0.3 lacks the method."""
+        """Build a JSON-RPC request body. Raises `KeyError` if A2A 0.3 lacks the method."""
         if self.version == V1_0:
             return rpc_request(method, params)
         return rpc_request(v0_3.OLD_METHODS[method], v0_3.old_params(method, params))
 
     def result(self, method: str, answer: Json) -> Json:
-        """Return the result in an answer of JSON-RPC that is no error."""
+        """Return the result of a successful JSON-RPC response, in the 1.0 format."""
         result: Json = answer["result"]
         return result if self.version == V1_0 else v0_3.new_result(method, result)
 
 
 def card_urls(url: str) -> list[str]:
-    """Return the addresses at which the server at `url` may have its card, the likeliest first.
+    """Return the candidate agent card URLs for the server at `url`, most likely first.
 
     >>> card_urls("https://example.org/rpc")[::2]
     ['https://example.org/rpc/.well-known/agent-card.json', 'https://example.org/.well-known/agent-card.json']
@@ -50,19 +50,19 @@ def card_urls(url: str) -> list[str]:
 
 
 def is_card(value: object) -> bool:
-    """Return whether `value` is a card of any version, and not other JSON at the same address."""
+    """Return whether `value` looks like an agent card of any A2A version."""
     return isinstance(value, dict) and ("supportedInterfaces" in value or "url" in value)
 
 
 def interface_in(card: Json, bindings: Collection[str]) -> Interface | None:
-    """Return the first interface of 1.0 with one of `bindings`, else JSON-RPC of 0.3, else None."""
+    """Pick the first 1.0 interface with one of `bindings`, falling back to 0.3 JSON-RPC."""
     offered = [
-        (one.get("url"), one.get("protocolBinding"), one.get("protocolVersion") or V1_0)
-        for one in card.get("supportedInterfaces") or ()
+        (entry.get("url"), entry.get("protocolBinding"), entry.get("protocolVersion") or V1_0)
+        for entry in card.get("supportedInterfaces") or ()
     ]
     old = [{"url": card.get("url"), "transport": card.get("preferredTransport") or RPC}]
     old += card.get("additionalInterfaces") or ()
-    offered += [(one.get("url"), one.get("transport"), V0_3) for one in old]
+    offered += [(entry.get("url"), entry.get("transport"), V0_3) for entry in old]
     for version, wanted in ((V1_0, bindings), (V0_3, (RPC,))):
         for url, binding, named in offered:
             if isinstance(url, str) and binding in wanted and named[:2] == version[:2]:
@@ -71,7 +71,7 @@ def interface_in(card: Json, bindings: Collection[str]) -> Interface | None:
 
 
 def endpoint_of(named: str, *, card_url: str, configured: str) -> str:
-    """Return where to ask the server that the owner has `configured`, if its card has `named`.
+    """Choose the endpoint URL, given the one `named` in the card and the one `configured`.
 
     >>> card = "https://example.org/.well-known/agent-card.json"
     >>> endpoint_of("http://0.0.0.0:8000/rpc", card_url=card, configured="https://example.org")
@@ -79,7 +79,7 @@ def endpoint_of(named: str, *, card_url: str, configured: str) -> str:
     """
     ours = urlsplit(configured)
     if card_url != configured and ours.path.strip("/") not in _place_of(urlsplit(card_url).path):
-        return configured  # the card at the top of a server may be that of another of its agents
+        return configured  # the root card may describe another agent on the same server
     theirs = urlsplit(urljoin(_place_of(card_url) + "/", named))
     if theirs.hostname in _OWN_HOSTS and theirs.hostname != ours.hostname:
         theirs = theirs._replace(scheme=ours.scheme, netloc=ours.netloc)
@@ -87,5 +87,5 @@ def endpoint_of(named: str, *, card_url: str, configured: str) -> str:
 
 
 def _place_of(card_url: str) -> str:
-    """Return the address below which a card lies."""
+    """Strip the card's file name and `/.well-known` from its URL."""
     return card_url.rpartition("/")[0].removesuffix("/.well-known")

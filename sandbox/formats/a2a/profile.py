@@ -1,4 +1,4 @@
-"""What an agent says of itself: its description and its skills, of a bounded size.
+"""An agent's self-reported description and skills, with size limits.
 
 Source: A2A 1.0.0, sections 4.4.1 and 4.4.5; version 0.3 has the same fields.
 """
@@ -12,17 +12,17 @@ from sandbox.formats.plain_text import truncate
 
 # Models read these texts for each agent that they may choose, so each is a paragraph at most.
 DESCRIPTION_CHARS_MAX: Final = 1_024
-NAME_CHARS_MAX: Final = 128  # also of an id and a tag
+NAME_CHARS_MAX: Final = 128  # also applies to IDs and tags
 EXAMPLE_CHARS_MAX: Final = 256
 SKILLS_MAX: Final = 32
-LISTED_MAX: Final = 8  # tags, and examples, of one skill
-# White space, control characters, those that turn the direction of text, and half characters.
+LISTED_MAX: Final = 8  # tags or examples per skill
+# Whitespace, control characters, bidi controls and surrogates.
 _BLANKS: Final = re.compile(r"[\s\x00-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069\ud800-\udfff]+")
 
 
 @dataclass(frozen=True, slots=True)
 class Skill:
-    """One thing that an agent can do. Without an `id` or a `description`, the name stands there."""
+    """One thing that an agent can do. `id` and `description` default to the name."""
 
     name: str
     description: str = ""
@@ -32,7 +32,7 @@ class Skill:
 
     def __post_init__(self) -> None:
         if not self.name.strip():
-            raise ValueError("a skill expects a name")
+            raise ValueError("a skill needs a name")
         for key, texts, chars_max in (
             ("name", (self.name,), NAME_CHARS_MAX),
             ("description", (self.description,), DESCRIPTION_CHARS_MAX),
@@ -41,7 +41,7 @@ class Skill:
             ("examples", self.examples, EXAMPLE_CHARS_MAX),
         ):
             if len(texts) > LISTED_MAX:
-                raise ValueError(f"a skill has at most {LISTED_MAX} {key}")
+                raise ValueError(f"a skill can have at most {LISTED_MAX} {key}")
             if any(len(text) > chars_max for text in texts):
                 raise ValueError(f"{key} of a skill: expected at most {chars_max} characters")
 
@@ -54,29 +54,32 @@ class Skill:
 
 @dataclass(frozen=True, slots=True)
 class Profile:
-    """The description and the skills of an agent; each is empty if nobody has written it."""
+    """An agent's description and skills. Both are optional."""
 
     description: str = ""
     skills: tuple[Skill, ...] = ()
 
     @classmethod
     def read(cls, card: Json) -> Self:
-        r"""Return the profile in a card of anybody: each text as one line, cut to its limit.
+        r"""Read the profile from an untrusted card, reducing each string to one bounded line.
 
         >>> Profile.read({"description": " Says\n it", "skills": [7, {"id": "say"}]})
         ... # doctest: +ELLIPSIS
         Profile(description='Says it', skills=(Skill(name='say', description='say', id='say', ...),))
         """  # noqa: E501 - one line of output
-        skills = (_skill(one) for one in _list(card.get("skills"), SKILLS_MAX))
+        skills = (_skill(entry) for entry in _list(card.get("skills"), SKILLS_MAX))
         description = _line(card.get("description"), DESCRIPTION_CHARS_MAX)
         return cls(description, tuple(skill for skill in skills if skill))
 
     def as_json(self) -> Json:
-        """Return the fields of a card that `read` reads."""
-        return {"description": self.description, "skills": [one.as_json() for one in self.skills]}
+        """Return the profile as agent card fields."""
+        return {
+            "description": self.description,
+            "skills": [skill.as_json() for skill in self.skills],
+        }
 
     def over(self, other: "Profile") -> "Profile":
-        """Return this profile, with the fields of `other` where it has empty ones."""
+        """Return this profile with its empty fields filled in from `other`."""
         return Profile(self.description or other.description, self.skills or other.skills)
 
 
@@ -97,7 +100,7 @@ def _skill(found: object) -> Skill | None:
 
 
 def _lines(found: object, chars_max: int) -> tuple[str, ...]:
-    return tuple(filter(None, (_line(one, chars_max) for one in _list(found, LISTED_MAX))))
+    return tuple(filter(None, (_line(item, chars_max) for item in _list(found, LISTED_MAX))))
 
 
 def _list(found: object, count_max: int) -> list[Any]:

@@ -1,4 +1,4 @@
-"""The names of A2A 1.0, and its envelope of JSON-RPC.
+"""A2A 1.0 constants and JSON-RPC envelopes.
 
 Source: A2A 1.0.0, sections 3.6 (versions), 4.1.3 (states), 5.3 (methods) and 9 (JSON-RPC).
 """
@@ -8,7 +8,7 @@ from typing import Any, Final
 Json = dict[str, Any]
 
 V1_0: Final = "1.0"
-V0_3: Final = "0.3"  # also the version of a request that names none
+V0_3: Final = "0.3"  # assumed if a request specifies no version
 VERSION_HEADER: Final = "a2a-version"
 RPC: Final = "JSONRPC"
 REST: Final = "HTTP+JSON"
@@ -17,7 +17,7 @@ REST: Final = "HTTP+JSON"
 WORKING: Final = "TASK_STATE_WORKING"
 INPUT_REQUIRED: Final = "TASK_STATE_INPUT_REQUIRED"
 COMPLETED: Final = "TASK_STATE_COMPLETED"
-RUNNING: Final = frozenset({"TASK_STATE_SUBMITTED", WORKING})  # it goes on without its sender
+RUNNING: Final = frozenset({"TASK_STATE_SUBMITTED", WORKING})  # needs no input from the sender
 
 # Each method with its route in HTTP+JSON, and its name in version 0.3.
 METHODS: Final = {
@@ -45,12 +45,12 @@ METHODS: Final = {
     ),
     "GetExtendedAgentCard": ("GET extendedAgentCard", "agent/getAuthenticatedExtendedCard"),
 }
-# The readers in this package raise one of these for JSON of another shape than they expect.
+# The parsers in this package raise one of these if the JSON has an unexpected structure.
 WRONG_SHAPE: Final = (AttributeError, LookupError, TypeError, ValueError)
 
 
 def word_of(state: str) -> str:
-    """Return a state as people and version 0.3 write it.
+    """Return a task state in the lowercase form used for display and by A2A 0.3.
 
     >>> word_of("TASK_STATE_INPUT_REQUIRED")
     'input-required'
@@ -59,15 +59,15 @@ def word_of(state: str) -> str:
 
 
 def rpc_request(method: str, params: Json) -> Json:
-    """Return a request of JSON-RPC, for a connection that carries one at a time."""
+    """Build a JSON-RPC request. The ID is fixed, so send only one at a time per connection."""
     return {"jsonrpc": "2.0", "id": 1, "method": method, "params": params}
 
 
 def rpc_result(request_id: object, result: object) -> Json:
-    """Return the answer of JSON-RPC to a request that has succeeded."""
+    """Build a JSON-RPC success response."""
     return {"jsonrpc": "2.0", "id": request_id, "result": result}
 
 
 def rpc_error(request_id: object, error: Json) -> Json:
-    """Return the answer of JSON-RPC to a request that has failed."""
+    """Build a JSON-RPC error response."""
     return {"jsonrpc": "2.0", "id": request_id, "error": error}

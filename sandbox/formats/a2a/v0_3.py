@@ -1,10 +1,10 @@
-"""Translate the JSON-RPC of A2A 0.3 to that of 1.0 (`new_…`), and back (`old_…`).
+"""Translate A2A JSON-RPC messages from 0.3 to 1.0 (`new_…`) and back (`old_…`).
 
-A server calls `new_params` and `old_result`, a client `old_params` and `new_result`. Methods have
-their names of 1.0 here. The values of `data` and `metadata` pass untouched. Nothing is checked: the
-readers of 1.0 check the result, and a wrong shape raises one of WRONG_SHAPE.
+A server calls `new_params` and `old_result`; a client calls `old_params` and `new_result`. Methods
+always use their 1.0 names. `data` and `metadata` values pass through unchanged. Validation is left
+to the 1.0 parsers, and an unexpected structure raises one of WRONG_SHAPE.
 
-Source: A2A 0.3.0, sections 6 and 7; the types of a2a-sdk 0.3.26.
+Source: A2A 0.3.0, sections 6 and 7; the types in a2a-sdk 0.3.26.
 """
 
 from typing import Any, Final
@@ -21,14 +21,14 @@ _EVENTS: Final = {
     "status-update": "statusUpdate",
     "artifact-update": "artifactUpdate",
 }
-_WRAPPED: Final = "data_part_compat"  # as a2a-sdk marks data that is no object
+_WRAPPED: Final = "data_part_compat"  # a2a-sdk's marker for data that is not an object
 
 
 # --- for servers ----------------------------------------------------------------------------------
 
 
 def new_params(method: str, params: Json) -> Json:
-    """Return the parameters of a request of 0.3 as those of 1.0."""
+    """Convert request parameters from A2A 0.3 to 1.0."""
     if method in _SENDS:
         options = _without(params.get("configuration") or {})
         options["returnImmediately"] = options.pop("blocking", True) is False
@@ -43,14 +43,14 @@ def new_params(method: str, params: Json) -> Json:
 
 
 def is_mixed(params: Json) -> bool:
-    """Return whether a message of 0.3 has the parts of 1.0, as the client of fasta2a 2 sends it."""
+    """Return whether a 0.3 message contains 1.0-style parts, as fasta2a 2 sends."""
     return any("kind" not in part for part in params.get("message", {}).get("parts", ()))
 
 
 def old_result(method: str, result: Json, *, is_mixed: bool = False) -> Any:
-    """Return a result of 1.0, or one event of a stream, as that of 0.3.
+    """Convert a result or stream event from A2A 1.0 to 0.3.
 
-    A client that mixes the versions also finds it under its name of 1.0, such as `task`.
+    With `is_mixed`, the result is repeated under its 1.0 key, such as `task`.
     """
     match method:
         case "GetTask" | "CancelTask":
@@ -78,7 +78,7 @@ def old_notification(event: Json) -> Json:
 
 
 def with_old_fields(card: Json, url: str) -> Json:
-    """Return a card of 1.0 that clients of 0.3 can read, too; they ask at `url`."""
+    """Add the fields that 0.3 clients need to a 1.0 card, with `url` as their endpoint."""
     found = card | {"url": url, "preferredTransport": RPC, "protocolVersion": "0.3.0"}
     if "securitySchemes" in card:
         found["securitySchemes"] = {
@@ -86,8 +86,8 @@ def with_old_fields(card: Json, url: str) -> Json:
             for name, scheme in card["securitySchemes"].items()
         }
         found["security"] = [
-            {name: scopes["list"] for name, scopes in one["schemes"].items()}
-            for one in card["securityRequirements"]
+            {name: scopes["list"] for name, scopes in requirement["schemes"].items()}
+            for requirement in card["securityRequirements"]
         ]
     return found
 
@@ -96,17 +96,17 @@ def with_old_fields(card: Json, url: str) -> Json:
 
 
 def old_params(method: str, params: Json) -> Json:
-    """Return the parameters of 1.0 for a message or a task as those of 0.3."""
+    """Convert the parameters of a message or task request from A2A 1.0 to 0.3."""
     if method not in _SENDS:
         return params
     options = dict(params.get("configuration", {}))
     options["blocking"] = not options.pop("returnImmediately", False)
-    options.setdefault("acceptedOutputModes", [])  # servers of 0.2 demand it
+    options.setdefault("acceptedOutputModes", [])  # required by 0.2 servers
     return params | {"message": _old(params["message"], "message"), "configuration": options}
 
 
 def new_result(method: str, result: Json) -> Json:
-    """Return a result of 0.3 with a message or a task as that of 1.0."""
+    """Convert a message or task result from A2A 0.3 to 1.0."""
     if method not in _SENDS:
         return _new(result)
     kind = result.get("kind") or ("task" if "status" in result else "message")
@@ -129,12 +129,12 @@ def _new(item: Json) -> Json:
         elif key in {"status", "message", "artifact"}:
             found[key] = _new(value)
         elif key in {"history", "artifacts"}:
-            found[key] = [_new(one) for one in value]
+            found[key] = [_new(entry) for entry in value]
     return found
 
 
 def _old(item: Json, kind: str = "") -> Json:
-    """Return the reverse of `_new`; `kind` is that of 0.3, if the item has one."""
+    """Convert an object from A2A 1.0 to 0.3. `kind` is its 0.3 discriminator, if any."""
     found = dict(item)
     for key, value in item.items():
         if key == "role":
@@ -146,7 +146,7 @@ def _old(item: Json, kind: str = "") -> Json:
         elif key in {"status", "message", "artifact"}:
             found[key] = _old(value, "message" if key == "message" else "")
         elif key in {"history", "artifacts"}:
-            found[key] = [_old(one, "message" if key == "history" else "") for one in value]
+            found[key] = [_old(entry, "message" if key == "history" else "") for entry in value]
     if kind not in {"", "message"}:
         found.setdefault("contextId", "")  # required in 0.3
     return found | ({"kind": kind} if kind else {})
@@ -178,9 +178,9 @@ def _old_part(part: Json) -> Json:
 
 def _new_push(push: Json) -> Json:
     found = _without(push)
-    if login := found.get("authentication"):
-        scheme = next(iter(login["schemes"]), "")
-        found["authentication"] = {"scheme": scheme, "credentials": login.get("credentials")}
+    if auth := found.get("authentication"):
+        scheme = next(iter(auth["schemes"]), "")
+        found["authentication"] = {"scheme": scheme, "credentials": auth.get("credentials")}
     return found
 
 
