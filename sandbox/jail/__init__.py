@@ -1,6 +1,7 @@
-"""The jail of native programs.
+"""The jail for native programs: namespaces, Landlock, seccomp and resource limits.
 
-`policy` describes the permissions of a program, `runtimes.native.program` starts it, and `launch`
-is the process that enters the jail and then becomes the program. These files never load trio,
-because the launcher is started for each program.
+Start with `policy.py`, which describes a program's permissions, then read `launcher.py`, the
+process that builds the jail and supervises the program. The node starts it from
+`runtimes.native.program`. A launcher starts for every program, so this package avoids slow imports
+such as trio.
 """

@@ -1,9 +1,9 @@
-"""The seccomp filter of native programs: a list of refused system calls.
+"""The seccomp filter for native programs.
 
-Ordinary programs need most system calls, so this is a denylist, unlike the allowlist of workers. It
-complements landlock and the namespaces, and covers what these leave open: sockets, other processes,
-kernel interfaces that were used to escape from other jails, and changes to files that landlock does
-not check. Calls newer than the list fail as if they did not exist.
+Ordinary programs need most system calls, so this is a denylist, unlike the allowlist for wasm
+workers. It covers what Landlock and namespaces leave open: sockets, access to other processes,
+kernel interfaces with a history of sandbox escapes, and file changes that Landlock does not check.
+System calls newer than this list fail with ENOSYS.
 
 Sources: the system call tables of Linux 6.18 (arch/x86/entry/syscalls/syscall_64.tbl,
 scripts/syscall.tbl), Documentation/userspace-api/seccomp_filter.rst.
@@ -37,11 +37,11 @@ EINVAL: Final = _ERRNO | 22
 IGNORED: Final = _ERRNO  # the call does nothing, and succeeds
 ENOSYS: Final = _ERRNO | 38
 ENOTSUP: Final = _ERRNO | 95
-_LOAD_NUMBER: Final = (LOAD, 0, 0, 0)  # of the call, for the blocks that follow
+_LOAD_NUMBER: Final = (LOAD, 0, 0, 0)  # reloads the syscall number for the following blocks
 
-NEWEST: Final = 469  # file_setattr, of 6.17
+NEWEST: Final = 469  # file_setattr, added in Linux 6.17
 
-# Ordinary programs never make these calls: they end the program.
+# Ordinary programs never make these calls, so they kill the process.
 _KILLED: Final[dict[str, _Numbers]] = {
     "ptrace": (101, 117),
     "process_vm_readv": (310, 270),
@@ -76,7 +76,7 @@ _KILLED: Final[dict[str, _Numbers]] = {
     "ioperm": (173, None),
     "modify_ldt": (154, None),
 }
-# Ordinary programs try some of these calls and work without them.
+# These fail with EPERM. Ordinary programs probe some of them, and fall back.
 _REFUSED: Final[dict[str, _Numbers]] = {
     "unshare": (272, 97),
     "seccomp": (317, 277),
@@ -122,8 +122,7 @@ _REFUSED: Final[dict[str, _Numbers]] = {
     "file_setattr": (469, 469),
     "mknod": (133, None),
     "mknodat": (259, 33),
-    # Shared memory and queues of System V and POSIX are accessible to all processes of the same
-    # user.
+    # System V and POSIX IPC objects are shared by all processes of the same user.
     "shmget": (29, 194),
     "shmat": (30, 196),
     "shmctl": (31, 195),
@@ -138,7 +137,7 @@ _REFUSED: Final[dict[str, _Numbers]] = {
     "mq_open": (240, 180),
     "mq_unlink": (241, 181),
 }
-# Landlock does not check changes of modes and times, either. Each mode is in the given argument.
+# Landlock does not check mode or timestamp changes either. The number is the mode argument's index.
 _MODES: Final[dict[str, tuple[_Numbers, int]]] = {
     "chmod": ((90, None), 1),
     "fchmod": ((91, 52), 1),
@@ -182,20 +181,20 @@ _MMAP = (9, 222)
 _FCNTL = (72, 25)
 _SETSOCKOPT = (54, 208)
 _CLOSE_RANGE = (436, 436)
-# No process is charged for the memory of these.
+# These allocate memory that is not accounted to any process.
 _UNCOUNTED: Final[dict[str, _Numbers]] = {
     "memfd_create": (319, 279),
     "inotify_init": (253, None),
     "inotify_init1": (294, 26),
 }
 _FALLOCATE: Final = (285, 47)
-# With these, one byte in a buffer keeps a whole page, up to 2 MiB. After EINVAL, programs copy.
+# With these, one buffered byte can pin a page of up to 2 MiB. On EINVAL, programs copy instead.
 _ZERO_COPY: Final[dict[str, _Numbers]] = {
     "sendfile": (40, 71),
     "splice": (275, 76),
     "vmsplice": (278, 75),
 }
-# These calls name another process in their first or second argument; 0 is the caller.
+# These calls take a PID at the given argument index. Only 0, the caller itself, is allowed.
 _ABOUT_SOMEONE: Final = {
     "prlimit64": ((302, 261), 0),
     "sched_setparam": ((142, 118), 0),
@@ -232,7 +231,7 @@ _SET_ID_BITS: Final = 0o6000  # setuid and setgid
 _SHARED_ANONYMOUS: Final = 0x21  # MAP_SHARED and MAP_ANONYMOUS
 _MAP_HUGETLB = 0x4_0000
 _SHM_HUGETLB = 0o4000
-# Simulate input on a terminal, and similar.
+# Terminal ioctls that can inject input or change the line discipline.
 _TIOCSTI = 0x5412
 _TIOCLINUX = 0x541C
 _TIOCSETD = 0x5423
@@ -243,7 +242,7 @@ _PR_SET_MM = 35
 _PR_SET_PTRACER = 0x59616D61
 _S_IFMT = 0o170000
 _S_IFIFO = 0o010000
-# The ioctls of file systems, by their second byte: of all and ext4, XFS, btrfs, F2FS.
+# File system ioctls, identified by their second byte: generic and ext4, XFS, btrfs, F2FS.
 _IOCTL_KIND = 0xFF00
 _OF_FILE_SYSTEMS = (0x6600, 0x5800, 0x9400, 0xF500)
 
@@ -258,11 +257,11 @@ def denylist(
     sees_routes: bool = False,
     has_group: bool = False,
 ) -> Program:
-    """Return the filter of a native program on the architecture of `of`.
+    """Build the seccomp filter for a native program, for the architecture `of`.
 
-    Most arguments are as in `JailPolicy`. With `has_own_mounts`, all that the program may not write
-    is mounted read-only. Only then may it change modes and times, as an agent may.
-    `has_workspace` gives an agent the wider jail.
+    Most arguments match `JailPolicy`. `has_own_mounts` means that every non-writable path is
+    mounted read-only, which makes it safe to allow mode and timestamp changes. `has_workspace`
+    selects the more permissive workspace jail.
     """
     which = 0 if of is X86_64 else 1
     program = preamble(of)
@@ -280,22 +279,23 @@ def denylist(
         program += _always(_TIMES.values(), which, EPERM)
     if is_agent:
         program += _only_counted_memory(which)
-        # Linux shares the processors among sessions. An error would stop programs that detach.
+        # Linux divides CPU time among sessions, so new ones would gain CPU share. Fake success,
+        # because an error would break programs that daemonize.
         program += _always([_SETSID], which, IGNORED)
     else:
         program += _no_new_set_id_files(which)
-    # Its flags are in memory, where the filter cannot read them; libc uses clone instead.
+    # clone3 passes its flags in memory, which the filter cannot read. libc falls back to clone.
     program += _always([_CLONE3], which, ENOSYS)
     program += unless_any_bit(_CLONE[which], 0, _NEW_NAMESPACES, EPERM)
     for number, argument in _ABOUT_SOMEONE.values():
         program += _unless_any(number[which], argument, (0,))
     program += _if_any(_IOCTL[which], 1, (_TIOCSTI, _TIOCLINUX, _TIOCSETD))
-    # Whoever opens a leased file waits for up to 45 s, also outside of the jail.
+    # A lease blocks anyone who opens the file for up to 45 s, even outside the jail.
     program += _if_any(_FCNTL[which], 1, (_F_SETLEASE, _F_SETDELEG))
     watched = (_PR_SET_PDEATHSIG, _PR_SET_SECCOMP, _PR_SET_MM, _PR_SET_PTRACER)
     program += _if_any(_PRCTL[which], 0, watched)
-    # Event loops need a socketpair. A stream pair stays connected for ever, but a datagram socket
-    # could be connected to any address.
+    # Event loops need a socketpair. A stream pair stays connected permanently, but a datagram
+    # socket could be reconnected to any address.
     program += _stream_pairs(_SOCKETPAIR[which])
     if sees_routes:
         program += _when(_SOCKET[which], ALLOW, (0, _ALL, _AF_NETLINK), (2, _ALL, _NETLINK_ROUTE))
@@ -303,31 +303,32 @@ def denylist(
         program += _unless_any(_SOCKET[which], 0, (_AF_INET, _AF_INET6))
     else:
         program += _always([*_NETWORK.values(), _SOCKET], which, EPERM)
+        # send() is sendto() with a null address, and must keep working on socketpairs.
         program += _unless_null(_SENDTO[which], 4)
     return [*program, (RETURN, 0, 0, ALLOW)]
 
 
 def _wider(which: int) -> Program:
-    """Return what the wider jail decides otherwise. It comes first, and the first verdict holds."""
+    """Return the workspace jail's overrides. They go first, since the first verdict wins."""
     inotify = [numbers for name, numbers in _UNCOUNTED.items() if name.startswith("inotify")]
     program = _always([*inotify, _SETSID], which, ALLOW)
-    # The end of the process namespace ends all, whatever signal a process has chosen.
+    # Tearing down the PID namespace kills everything, whatever death signal a process sets.
     program += _when(_PRCTL[which], ALLOW, (0, _ALL, _PR_SET_PDEATHSIG))
     for number in (_SOCKET[which], _SOCKETPAIR[which]):
         program += _when(number, ALLOW, (0, _ALL, _AF_UNIX))
-    # For getifaddrs. It sees only its own network, and lacks the capability to change that.
+    # For getifaddrs. The program only sees its own network, and cannot reconfigure it.
     program += _when(_SOCKET[which], ALLOW, (0, _ALL, _AF_NETLINK), (2, _ALL, _NETLINK_ROUTE))
     for name, mode in (("mknod", 1), ("mknodat", 2)):
         if (known := _REFUSED[name][which]) is not None:
             program += _when(known, ALLOW, (mode, _S_IFMT | _SET_ID_BITS, _S_IFIFO))
-    # Without capabilities, it can only give its own files to itself. Java does that before a tool
-    # such as Mockito attaches to it.
+    # Without capabilities, a process can only chown its own files to itself. Java does that before
+    # a tool such as Mockito attaches.
     owners = [numbers for name, numbers in _REFUSED.items() if "chown" in name]
     program += _always(owners, which, ALLOW)
-    # After EPERM, `cp -a` fails; after this error, it goes on without the attributes.
+    # `cp -a` fails on EPERM, but skips the attributes on ENOTSUP.
     attributes = [numbers for name, numbers in _REFUSED.items() if "xattr" in name]
     program += _always(attributes, which, ENOTSUP)
-    # These take any amount of disk space at once, between two polls of `sandbox.jail.disk`.
+    # These could fill the disk instantly, between two polls by `sandbox.jail.disk`.
     program += _always([_FALLOCATE], which, ENOTSUP)
     for kind in _OF_FILE_SYSTEMS:
         program += _when(_IOCTL[which], ENOTSUP, (1, _IOCTL_KIND, kind))
@@ -335,9 +336,9 @@ def _wider(which: int) -> Program:
 
 
 def _shared_memory(which: int) -> Program:
-    """Allow the shared memory that PostgreSQL needs; not huge pages, which no group counts.
+    """Allow the shared memory that PostgreSQL needs, except huge pages, which cgroups miss.
 
-    The segments of System V belong to the jail's own namespace, and end with it.
+    System V segments live in the jail's IPC namespace, and are destroyed with it.
     """
     program = _when(_MMAP[which], ALLOW, (3, _MAP_HUGETLB, 0))
     get, *others = (_REFUSED[name] for name in ("shmget", "shmat", "shmctl"))
@@ -347,44 +348,49 @@ def _shared_memory(which: int) -> Program:
 
 
 def _no_new_set_id_files(which: int) -> Program:
-    """Refuse to create files that run as their owner: on the host, that may be root."""
+    """Forbid creating setuid and setgid files, whose owner on the host may be root."""
     program = _always([_OPENAT2], which, ENOSYS)  # its mode is in memory; programs fall back
     for numbers, flags, mode in _CREATING:
         if (number := numbers[which]) is None:
             continue
-        ways = [[]] if flags is None else [[(flags, bit, bit)] for bit in (_O_CREAT, _O_TMPFILE)]
-        for way in ways:
+        variants = (
+            [[]] if flags is None else [[(flags, bit, bit)] for bit in (_O_CREAT, _O_TMPFILE)]
+        )
+        for conditions in variants:
             for bit in (0o4000, 0o2000):
-                program += _when(number, EPERM, (mode, bit, bit), *way)
+                program += _when(number, EPERM, (mode, bit, bit), *conditions)
     return program
 
 
 def _only_counted_memory(which: int) -> Program:
-    """Refuse the ways to memory that `sandbox.jail.memory` would not count."""
+    """Forbid memory allocations that `sandbox.jail.memory` cannot account for."""
     program = _always(_UNCOUNTED.values(), which, EPERM)
     program += _always(_ZERO_COPY.values(), which, EINVAL)
     # Such memory stays allocated when it is unmapped.
     program += _when(_MMAP[which], EPERM, (3, _SHARED_ANONYMOUS, _SHARED_ANONYMOUS))
-    # Buffers keep their size. The kernel, too, silently gives a socket less than it asks for.
+    # Forbid resizing buffers. Faking success is fine for sockets, since the kernel also silently
+    # clamps their size.
     program += _when(_FCNTL[which], EPERM, (1, _ALL, _F_SETPIPE_SZ))
     for option in (_SO_SNDBUF, _SO_RCVBUF):
         program += _when(_SETSOCKOPT[which], IGNORED, (1, _ALL, _SOL_SOCKET), (2, _ALL, option))
-    # Buffers end soon after their program.
+    # Keep TCP timeouts short, so that buffers are freed soon after the program exits.
     for option in (_TCP_USER_TIMEOUT, _TCP_RTO_MAX_MS):
         program += _when(_SETSOCKOPT[which], IGNORED, (1, _ALL, _SOL_TCP), (2, _ALL, option))
-    # All threads of a process have the same descriptors.
+    # Threads must share one descriptor table, because we only count one table per process.
     program += _when(_CLONE[which], EPERM, (0, _CLONE_THREAD | _CLONE_FILES, _CLONE_THREAD))
     program += _when(_CLOSE_RANGE[which], EPERM, (2, _CLOSE_RANGE_UNSHARE, _CLOSE_RANGE_UNSHARE))
-    # Other protocols than TCP and UDP have other buffers.
+    # We can only estimate buffer sizes for TCP and UDP.
     for kind in (_SOCK_SEQPACKET, _SOCK_DCCP):
         program += _when(_SOCKET[which], EPERM, (1, _TYPE_MASK, kind))
-    known = [(IF_EQUAL, len(_PROTOCOLS) - at, 0, one) for at, one in enumerate(_PROTOCOLS)]
+    known = [
+        (IF_EQUAL, len(_PROTOCOLS) - at, 0, protocol) for at, protocol in enumerate(_PROTOCOLS)
+    ]
     body = [(LOAD, 0, 0, low(2)), *known, (RETURN, 0, 0, EPERM), _LOAD_NUMBER]
     return program + _block(_SOCKET[which], body)
 
 
 def number_of(name: str, of: Table) -> int:
-    """Return the number of a refused call that the launcher itself makes."""
+    """Look up a denylisted system call's number, for the launcher's own use."""
     number = (_KILLED | _REFUSED)[name][0 if of is X86_64 else 1]
     assert number is not None
     return number
@@ -400,12 +406,12 @@ def _always(calls: Iterable[_Numbers], which: int, answer: int) -> Program:
 
 
 def _block(number: int, body: Program) -> Program:
-    """Return a block that applies `body` to this call; it ends in a verdict or `_LOAD_NUMBER`."""
+    """Run `body` only for syscall `number`. It must end in a verdict or `_LOAD_NUMBER`."""
     return [(IF_EQUAL, 0, len(body), number), *body]
 
 
 def _if_any(number: int, argument: int, values: tuple[int, ...]) -> Program:
-    """Refuse the call if the low half of the argument is in `values`."""
+    """Refuse the call if the low 32 bits of the argument are in `values`, else allow it."""
     body: Program = [(LOAD, 0, 0, low(argument))]
     for value in values:
         body += [(IF_EQUAL, 0, 1, value), (RETURN, 0, 0, EPERM)]
@@ -420,7 +426,7 @@ def _unless_any(number: int, argument: int, values: tuple[int, ...]) -> Program:
 
 
 def _when(number: int, answer: int, *conditions: tuple[int, int, int]) -> Program:
-    """Give `answer` if `argument & mask == value` for all conditions; else later blocks decide."""
+    """Build a rule with the verdict `answer` if every `argument & mask == value` holds."""
     body: Program = [(RETURN, 0, 0, answer)]
     for argument, mask, value in conditions:
         body[:0] = [(LOAD, 0, 0, low(argument)), (AND, 0, 0, mask), (IF_EQUAL, 0, len(body), value)]

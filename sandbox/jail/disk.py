@@ -1,14 +1,14 @@
-"""The disk space and the files of a workspace.
+"""Enforce a workspace's disk space and file count limits.
 
-Only root could set a quota of the file system. So the launcher counts, and ends the program if
-it has too much. Two rules work together:
+File system quotas require root, so the launcher measures usage itself and kills a program that
+exceeds its limit. Two checks work together:
 
-- The limit. The workspace cannot have grown more than its file system, whose use is cheap to read.
-  When that growth could have passed the limit, the launcher counts the files again.
-- The reserve. A program can hide files from a count, as by moving them meanwhile. So it also ends,
-  whoever has used the space, when the file system has only its reserve left.
+- The limit. A workspace cannot grow by more than its file system does, which is cheap to query.
+  Whenever that growth could have exceeded the limit, the launcher rescans the files.
+- The reserve. A program can evade a scan, for example by moving files during it. It is therefore
+  also killed when the file system is down to its reserve, no matter who used the space.
 
-`sandbox.jail.calls` refuses the calls that take space without writing it, so growth takes time.
+`sandbox.jail.calls` forbids allocating space without writing it, which bounds the growth rate.
 """
 
 import os
@@ -20,23 +20,25 @@ from typing import Final
 
 from sandbox.jail.policy import WORK_DIRECTORIES, CannotJail, JailPolicy
 
-DEPTH_MAX: Final = 200  # of directories; a count keeps two descriptors open for each level
+DEPTH_MAX: Final = 200  # directory levels; a scan keeps two descriptors open per level
 _BLOCK_BYTES: Final = 512  # the unit of st_blocks
-_RESERVED_FILES: Final = 50_000  # or a twentieth of all, on a small file system
-_BYTES_PER_S_MAX: Final = 8 << 30  # several processes that write to the page cache
-_PAUSE_S_MIN: Final = 0.02  # between two polls; also how long one poll may count
-_RECOUNT_S: Final = 10.0  # others may free as much as the program writes
-_RECOUNT_PAUSES: Final = 50  # times the duration of a count, so that idle programs cost little
+_RESERVED_FILES: Final = 50_000  # or 5% of all inodes, on a small file system
+_BYTES_PER_S_MAX: Final = 8 << 30  # worst case: several processes writing to the page cache
+_PAUSE_S_MIN: Final = 0.02  # between polls; also the scan time per poll
+_RECOUNT_S: Final = 10.0  # rescan regularly, since deletions elsewhere can mask growth
+_RECOUNT_PAUSES: Final = 50  # idle time as a multiple of the scan time, to bound the overhead
 _DIRECTORY: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
-_REMEDY: Final = "raise its limit, or remove the workspace; task checkout still gets its work"
+_REMEDY: Final = (
+    "raise the limit, or remove the workspace; task checkout can still retrieve the work"
+)
 
 
 class Uncountable(Exception):
-    """A part of a workspace cannot be counted; the message says why."""
+    """Part of a workspace could not be scanned for disk usage."""
 
 
 class Tally:
-    """The bytes on disk and the number of some files. Each name counts as a file."""
+    """A running total of disk usage and files. Hard links count as files, but add no bytes."""
 
     def __init__(self) -> None:
         self.bytes = self.files = 0
@@ -52,10 +54,10 @@ class Tally:
 
 
 def files_in(place: int, names: Iterable[str] = WORK_DIRECTORIES) -> Iterator[os.stat_result]:
-    """Yield the state of all that an agent can change in the directory `place`; follow no link.
+    """Yield the `lstat` result of everything under `names` in the directory descriptor `place`.
 
     Raises:
-        Uncountable: a directory is too deep, or cannot be read.
+        Uncountable: A directory is nested too deeply, or cannot be read.
     """
     for name in names:
         yield from _files_below(place, name, 0)
@@ -63,7 +65,7 @@ def files_in(place: int, names: Iterable[str] = WORK_DIRECTORIES) -> Iterator[os
 
 def _files_below(above: int, name: str, depth: int) -> Iterator[os.stat_result]:
     if depth > DEPTH_MAX:
-        raise Uncountable(f"its directories are more than {DEPTH_MAX} deep")
+        raise Uncountable(f"directories are nested more than {DEPTH_MAX} deep")
     try:
         opened = os.open(name, _DIRECTORY, dir_fd=above)
         try:
@@ -77,16 +79,16 @@ def _files_below(above: int, name: str, depth: int) -> Iterator[os.stat_result]:
                         yield from _files_below(opened, entry.name, depth + 1)
         finally:
             os.close(opened)
-    except (FileNotFoundError, NotADirectoryError):  # it was removed or replaced meanwhile
+    except (FileNotFoundError, NotADirectoryError):  # removed or replaced during the scan
         return
     except OSError as failure:
         raise Uncountable(f"a directory cannot be read: {failure.strerror}") from failure
 
 
 class DiskWatch:
-    """Watches the workspace of `policy`. It keeps a descriptor of that directory.
+    """Monitors the disk usage of the workspace in `policy`. Call `close` when done.
 
-    `open_files` returns the state of each file that the program has open.
+    `open_files` returns the `stat` result of each file that the program has open.
     """
 
     def __init__(
@@ -98,16 +100,16 @@ class DiskWatch:
         self._device = os.fstat(self._place).st_dev
         self._last = os.fstatvfs(self._place)
         self._tally = Tally()
-        self._grown_bytes = self._grown_files = 0  # since the last count began
+        self._grown_bytes = self._grown_files = 0  # since the last scan started
         self._counting: Iterator[os.stat_result] | None = None
-        self._began = self._ended = 0.0  # of the last count
+        self._began = self._ended = 0.0  # times of the last scan
 
     def close(self) -> None:
         os.close(self._place)
 
     @property
     def pause_s(self) -> float:
-        """Return the time until the next poll: less than the program needs to pass a limit."""
+        """The delay until the next poll, based on how soon the program could exceed a limit."""
         room = min(
             self._policy.disk_bytes - self._tally.bytes - self._grown_bytes,
             self._last.f_bavail * self._last.f_frsize - self._policy.reserve_bytes,
@@ -115,13 +117,13 @@ class DiskWatch:
         return _PAUSE_S_MIN if self._counting else max(room / _BYTES_PER_S_MAX, _PAUSE_S_MIN)
 
     def require_room(self) -> None:
-        """Count all files, before the program runs. Raises CannotJail."""
+        """Scan the workspace before the program starts. Raise `CannotJail` if over a limit."""
         self._begin(())
         if why := self._why_short() or self._count(until=float("inf")):
             raise CannotJail(why)
 
     def why_over(self) -> str:
-        """Look once, for a short time; return why the program must end, or nothing."""
+        """Poll once, scanning briefly. Return why the program must be killed, or ""."""
         before = self._last
         self._last = os.fstatvfs(self._place)
         self._grown_bytes += max(before.f_bfree - self._last.f_bfree, 0) * before.f_frsize
@@ -143,7 +145,8 @@ class DiskWatch:
     def _begin(self, open_files: Iterable[os.stat_result]) -> None:
         self._began, self._tally = time.monotonic(), Tally()
         self._grown_bytes = self._grown_files = 0
-        removed = (one for one in open_files if not one.st_nlink and one.st_dev == self._device)
+        # Deleted files still occupy space for as long as they are open.
+        removed = (file for file in open_files if not file.st_nlink and file.st_dev == self._device)
         names = ["tmp"] if self._policy.is_read_only else WORK_DIRECTORIES
         self._counting = chain(files_in(self._place, names), removed)
 
@@ -156,14 +159,14 @@ class DiskWatch:
             for state in self._counting:
                 tally.add(state)
                 if tally.bytes > policy.disk_bytes:
-                    return f"its workspace has more than {policy.disk_bytes >> 20:,} MiB; {_REMEDY}"
+                    return f"the workspace has more than {policy.disk_bytes >> 20:,} MiB; {_REMEDY}"
                 if tally.files > policy.files_max:
-                    return f"its workspace has more than {policy.files_max:,} files; {_REMEDY}"
+                    return f"the workspace has more than {policy.files_max:,} files; {_REMEDY}"
                 if time.monotonic() > until:
                     return ""
         except Uncountable as failure:
-            remedy = "remove the workspace; task checkout still gets its work"
-            return f"its workspace cannot be measured: {failure}; {remedy}"
+            remedy = "remove the workspace; task checkout can still retrieve the work"
+            return f"the workspace cannot be measured: {failure}; {remedy}"
         self._counting, self._ended = None, time.monotonic()
         return ""
 
@@ -171,7 +174,7 @@ class DiskWatch:
         disk = self._last
         reserve = self._policy.reserve_bytes
         if disk.f_bavail * disk.f_frsize < reserve:
-            return f"the disk of its workspace has less than {reserve >> 20:,} MiB free; make room"
+            return f"the workspace's disk has less than {reserve >> 20:,} MiB free; free up space"
         if disk.f_favail < min(_RESERVED_FILES, disk.f_files // 20):  # btrfs shows 0 of 0
-            return "the disk of its workspace has few inodes left; remove files"
+            return "the workspace's disk has few inodes left; remove files"
         return ""

@@ -1,11 +1,11 @@
-"""A control group for one wider jail, in which the kernel counts what the launcher cannot.
+"""A cgroup per workspace jail, so that the kernel accounts for memory the launcher cannot see.
 
     akshi-node.service ─┬─ node       the node and all its other processes
-                        └─ jail-PID   one for each wider jail
+                        └─ jail-PID   one per workspace jail
 
-Only a unit of our own name that systemd has delegated is divided: other groups belong to others.
-The system's manager marks such a group. That of a user does not: the user owns all its groups.
-A group with controllers may have no processes itself, so the first launcher moves them to `node`.
+We only subdivide our own systemd unit, and only if it is delegated. The system manager marks
+delegated cgroups. A user manager does not, because the user owns all of its cgroups. A cgroup that
+enables controllers cannot contain processes, so the first launcher moves them into `node`.
 
 Sources: the kernel's Documentation/admin-guide/cgroup-v2.rst, systemd's docs/CGROUP_DELEGATION.md.
 """
@@ -14,17 +14,17 @@ import contextlib
 import os
 from typing import Final, Self
 
-ROOT = "/"  # tests describe other machines below a folder
-_UNIT: Final = "akshi-node"  # the beginning of its name
+ROOT = "/"  # tests point this at a fake root
+_UNIT: Final = "akshi-node"  # the unit name's prefix
 _REST: Final = "node"
 _DELEGATED: Final = ("user.delegate", "trusted.delegate")  # attributes that systemd sets
 _CONTROLLERS: Final = ("memory", "pids", "cpu")
 _CPU_WEIGHT: Final = 50  # the node has 100
-_MOVES_MAX: Final = 10  # rounds; a process may fork during one
+_MOVES_MAX: Final = 10  # retries, because processes may fork while we move them
 
 
 def own_unit() -> str:
-    """Return the directory of the node's control group if it may be divided, or nothing."""
+    """Return the node's cgroup directory if we may create child cgroups in it, else ""."""
     with contextlib.suppress(OSError):
         lines = _read(f"{ROOT}proc/self/cgroup").splitlines()
         path = next((line[3:] for line in lines if line.startswith("0::")), "")
@@ -44,14 +44,14 @@ def _is_delegated(unit: str) -> bool:
 
 
 class ControlGroup:
-    """The group of this launcher's jail."""
+    """The cgroup for this launcher's jail."""
 
     def __init__(self, path: str) -> None:
         self._path = path
 
     @classmethod
     def make(cls, *, memory_bytes: int, processes: int) -> Self | None:
-        """Return a new group with these limits; None if there can be none."""
+        """Create a cgroup with these limits. Return None if cgroups are unavailable."""
         if not (unit := own_unit()):
             return None
         group = cls(f"{unit}/jail-{os.getpid()}")
@@ -59,12 +59,12 @@ class ControlGroup:
             _divide(unit)
             os.makedirs(group._path, exist_ok=True)
             _write(f"{group._path}/memory.max", memory_bytes)
-        except OSError:  # the launcher counts in any case
+        except OSError:  # the launcher's own accounting still applies
             group.remove()
             return None
         for name, value in (
             ("memory.swap.max", 0),
-            ("memory.oom.group", 1),  # all its processes end together
+            ("memory.oom.group", 1),  # the OOM killer kills all processes together
             ("pids.max", processes),
             ("cpu.weight", _CPU_WEIGHT),
         ):
@@ -73,18 +73,18 @@ class ControlGroup:
         return group
 
     def join(self) -> None:
-        """Move this process into the group. Raises OSError."""
+        """Move this process into the cgroup. Raises `OSError`."""
         _write(f"{self._path}/cgroup.procs", 0)
 
     def has_run_out(self) -> bool:
-        """Return whether the kernel has ended the processes for their memory."""
+        """Return whether the cgroup was OOM-killed for exceeding its memory limit."""
         with contextlib.suppress(OSError):
             counts = dict(map(str.split, _read(f"{self._path}/memory.events").splitlines()))
             return counts.get("oom", "0") != "0" and counts.get("oom_kill", "0") != "0"
         return False
 
     def remove(self) -> None:
-        """Remove the group, whose processes have ended. Else systemd does, with the unit."""
+        """Remove the empty cgroup. If that fails, systemd removes it along with the unit."""
         with contextlib.suppress(OSError):
             os.rmdir(self._path)
 
@@ -98,7 +98,7 @@ def _divide(unit: str) -> None:
             with contextlib.suppress(ProcessLookupError):
                 _write(f"{unit}/{_REST}/cgroup.procs", pid)
     offered = _read(f"{unit}/cgroup.controllers").split()
-    wanted = " ".join(f"+{one}" for one in _CONTROLLERS if one in offered)
+    wanted = " ".join(f"+{controller}" for controller in _CONTROLLERS if controller in offered)
     _write(f"{unit}/cgroup.subtree_control", wanted)
 
 

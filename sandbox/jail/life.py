@@ -1,11 +1,11 @@
-"""The launcher: enters the jail, starts the program, and ends it with all its children.
+"""The launcher: builds the jail, starts the program, and kills it with all its children.
 
-    node ── executes ──▶ launcher ── fork ──▶ first process ── fork, shut ──▶ the program
-              ◀─ status ──┘    of the new process namespace
+    node ── exec ──▶ launcher ── fork ──▶ init (PID 1 in the ── fork, confine ──▶ the program
+          ◀─ status ──┘                   new PID namespace)
 
-The node holds the other end of a pipe, the lifeline. When the node closes it or ends, the launcher
-kills the first process, and the kernel kills everything in its namespace. Without namespaces, the
-launcher adopts all orphans below it and kills them.
+The node holds the other end of a pipe, the lifeline. When the node closes it or exits, the launcher
+kills init, and the kernel kills everything else in the namespace. Without namespaces, the launcher
+acts as a subreaper and kills its descendants itself.
 """
 
 import contextlib
@@ -31,11 +31,11 @@ Level = Literal["full", "no-namespaces"]
 
 POLICY_BYTES_MAX: Final = 1 << 20
 WHY_BYTES_MAX: Final = 4_096
-EXIT_DISK: Final = 123  # its workspace has too much; the last line of standard error says what
+EXIT_DISK: Final = 123  # a workspace disk limit was hit; the last line of stderr has details
 EXIT_MEMORY: Final = 124  # its processes used more than `JailPolicy.memory_bytes` together
 EXIT_NOT_STARTED: Final = 125
 SIGNALLED: Final = 128  # plus the signal, as in shells
-_RESERVED_BYTES_MAX: Final = 1 << 45  # of a process in the wider jail; ASan reserves 16 TiB
+_RESERVED_BYTES_MAX: Final = 1 << 45  # per process in the workspace jail; ASan reserves 16 TiB
 _ROUNDS_MAX: Final = 1_000  # rounds of killing; each kills all processes that existed at its start
 
 
@@ -57,7 +57,7 @@ def main(argv: list[str]) -> int:
     except (CannotJail, OSError) as failure:
         _write_status(status, f"failed {failure}")
         return EXIT_NOT_STARTED
-    except Exception as bug:  # without a status, the node would take the program for started
+    except Exception as bug:  # without a status, the node would assume that the program started
         _write_status(status, f"failed {bug!r}")
         raise
 
@@ -65,21 +65,25 @@ def main(argv: list[str]) -> int:
 def _launch(policy: JailPolicy, level: Level, lifeline: int, status: int) -> int:
     of = confine.find()
     if of is None or not landlock.abi():
-        raise CannotJail("this kernel has no seccomp or no landlock")
+        raise CannotJail("this kernel does not support both seccomp and landlock")
     if policy.is_agent and policy.write:
-        raise CannotJail("an agent writes only to file systems of its own")
+        raise CannotJail("an agent cannot be given write access to host paths")
     if policy.is_agent and policy.network:
-        raise CannotJail("an agent has only a network of its own")
+        raise CannotJail("an agent cannot be given access to the host network")
     granted = grants(policy)
-    nothing = os.open("/dev/null", os.O_RDWR | os.O_CLOEXEC)
+    dev_null = os.open("/dev/null", os.O_RDWR | os.O_CLOEXEC)
     memory = None
     if policy.workspace:
         if level != "full" or not policy.is_agent:
-            raise CannotJail("only an agent with namespaces has a workspace")
-        return _launch_wider(of, policy, granted, lifeline=lifeline, status=status, nothing=nothing)
+            raise CannotJail("a workspace is only available to an agent jailed with namespaces")
+        return _launch_wider(
+            of, policy, granted, lifeline=lifeline, status=status, nothing=dev_null
+        )
     if level == "full":
         # The new root has no /proc, but a descriptor of the old one stays valid.
         memory = TreeMemory(policy.descriptors) if policy.is_agent else None
+        # RLIMIT_NPROC is per user. If the program must share `nobody` with other processes, their
+        # threads are added to its limit.
         others = 0 if policy.is_agent or os.geteuid() else _threads_of(confine.UNPRIVILEGED_ID)
         if not namespaces.enter(of, granted, policy, prepare=_network(policy, memory)):
             policy = policy._replace(processes=policy.processes + others)
@@ -94,10 +98,11 @@ def _launch(policy: JailPolicy, level: Level, lifeline: int, status: int) -> int
         os.close(heartbeat)
     else:
         if policy.is_agent or policy.files:
-            raise CannotJail("an agent needs namespaces")
+            raise CannotJail("jailing an agent requires namespaces")
         _require_scopes()
         confine.leave_privileges()
         libc.prctl(libc.PR_SET_CHILD_SUBREAPER, 1)
+        # The launcher must survive these signals, or nothing would clean up the orphans.
         for ignored in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
             signal.signal(ignored, signal.SIG_IGN)
         parent = os.getpid()
@@ -105,7 +110,7 @@ def _launch(policy: JailPolicy, level: Level, lifeline: int, status: int) -> int
         if first == 0:
             confine.die_with(parent)
             _be_program(of, policy, granted, status, level)
-    _let_go(nothing, status, policy)
+    _let_go(dev_null, status, policy)
     return _outlive(first, lifeline, memory, policy, kill_orphans=level != "full")
 
 
@@ -126,7 +131,7 @@ def _launch_wider(
 
     def prepare() -> None:
         nonlocal group
-        disk.require_room()  # here, no mode of a directory keeps the launcher out
+        disk.require_room()  # at this point, directory permissions cannot block the scan
         _network(policy, memory)()
         group = ControlGroup.make(memory_bytes=policy.memory_bytes, processes=policy.processes)
 
@@ -163,7 +168,7 @@ def _launch_wider(
 def _watch_wider(
     child: int, lifeline: int, memory: TreeMemory, disk: DiskWatch, policy: JailPolicy
 ) -> tuple[int, str]:
-    """Wait for the end of `child` or of the node, and return 0; or the exit code of a limit."""
+    """Wait until `child` or the node exits, or a limit is hit. Return (code or 0, reason)."""
     waiting = select.poll()
     waiting.register(libc.pidfd_open(child), select.POLLIN)
     waiting.register(lifeline, select.POLLIN)
@@ -182,7 +187,7 @@ def _network(policy: JailPolicy, memory: TreeMemory | None) -> Callable[[], None
     """Return the function that sets up the program's network in its namespace."""
     if policy.loopback < 0:
         return lambda: None
-    from sandbox.jail.listeners import hand_out  # only agents need it: it takes time to load
+    from sandbox.jail.listeners import hand_out  # slow to import; only agents need it
 
     def prepare() -> None:
         if memory is not None:
@@ -193,10 +198,10 @@ def _network(policy: JailPolicy, memory: TreeMemory | None) -> Callable[[], None
 
 
 def _probe(policy: JailPolicy) -> int:
-    """Try the jail of `policy`, and print two lines.
+    """Try to build the jail for `policy`, and print the result as two lines.
 
-    The first is the level, or `no`. The second is `users` or `root` if namespaces work, with or
-    without one for users; else it has the step that failed and the number of its error.
+    The first is the isolation level, or `no`. The second is `users` if namespaces work including a
+    user namespace, `root` if they work without one, or else the failed step and its errno.
     """
     of = confine.find()
     spaces = "" if of is None else _try_namespaces(of, policy)
@@ -212,7 +217,7 @@ def _probe(policy: JailPolicy) -> int:
 
 def _try_namespaces(of: seccomp.Table, policy: JailPolicy) -> str:
     reader, writer = os.pipe()
-    child = os.fork()  # a process that fails halfway cannot be used any more
+    child = os.fork()  # a partial failure would leave this process unusable
     if child == 0:
         try:
             if policy.workspace:
@@ -230,21 +235,23 @@ def _try_namespaces(of: seccomp.Table, policy: JailPolicy) -> str:
             os._exit(0)
     os.close(writer)
     os.waitpid(child, 0)
-    return os.read(reader, WHY_BYTES_MAX).decode() or f"unshare {errno.EPERM}"  # a filter killed it
+    return os.read(reader, WHY_BYTES_MAX).decode() or f"unshare {errno.EPERM}"  # killed by seccomp
 
 
 def _require_scopes() -> None:
     if landlock.abi() < landlock.SCOPES_ABI:
-        raise CannotJail("no namespaces here, nor a landlock that keeps signals in (ABI 6)")
+        raise CannotJail(
+            "no namespaces here, and landlock is too old to scope signals (ABI 6 is required)"
+        )
 
 
 def _be_first(
     of: seccomp.Table, policy: JailPolicy, granted: list[PathGrant], status: int, heartbeat: int
 ) -> NoReturn:
-    """Run as process 1 of the namespace: adopt orphans, and kill everything at the end."""
+    """Run as PID 1 of the namespace: start the program, reap orphans, and exit when it does."""
     libc.prctl(libc.PR_SET_PDEATHSIG, signal.SIGKILL)
     ready, _, _ = select.select([heartbeat], [], [], 0)
-    if ready:  # end of file: the launcher ended before the previous line
+    if ready:  # EOF: the launcher died before the death signal was set
         os._exit(EXIT_NOT_STARTED)
     program = os.fork()
     if program == 0:
@@ -267,11 +274,11 @@ def _be_program(
     """Enter the jail, and execute the program."""
     try:
         if policy.is_agent:
-            os.setpgid(0, 0)  # it stays in the launcher's session, which has a low priority
-            os.nice(confine.BEHIND)  # the launcher must get its turn to look at the memory
+            os.setpgid(0, 0)  # stay in the launcher's low-priority session
+            os.nice(confine.BEHIND)  # the program must not starve the launcher's memory checks
         else:
             os.setsid()
-        os.umask(0o022 if policy.write or policy.workspace else 0o077)  # as the owner's files
+        os.umask(0o022 if policy.write or policy.workspace else 0o077)  # the owner shares these
         _limit(policy, level)
         for number in (signal.SIGPIPE, signal.SIGXFSZ, signal.SIGTERM, signal.SIGINT):
             signal.signal(number, signal.SIG_DFL)
@@ -281,7 +288,9 @@ def _be_program(
         confine.drop_capabilities()
         libc.prctl(libc.PR_SET_NO_NEW_PRIVS, 1)
         if not os.access(policy.cwd, os.X_OK) and os.path.isdir(policy.cwd):
-            raise PermissionError(f"its user may not read its folder; chmod -R o+rX {policy.cwd}")
+            raise PermissionError(
+                f"the jail's user cannot read the program's directory; chmod -R o+rX {policy.cwd}"
+            )
         os.chdir(policy.cwd)
         rules = [(grant.path, grant.rights) for grant in granted]
         if level == "full":
@@ -291,12 +300,13 @@ def _be_program(
             rules += [(path, landlock.READ) for path in folders]
             if policy.accelerator:  # QEMU opens each directory on the way to a file
                 rules.append(("/", landlock.READ))
-        is_wider = bool(policy.workspace)
-        rules += workroot.RULES if is_wider else ()
-        network = policy.network or policy.loopback >= 0 or is_wider
-        landlock.restrict(landlock.abi(), rules, network=network, has_unix=is_wider)
+        has_workspace = bool(policy.workspace)
+        rules += workroot.RULES if has_workspace else ()
+        network = policy.network or policy.loopback >= 0 or has_workspace
+        landlock.restrict(landlock.abi(), rules, network=network, has_unix=has_workspace)
         for channel in policy.channels:
             os.set_inheritable(channel, True)
+        # `status` is close-on-exec, so the node sees EOF on success and a message on failure.
         libc.close_all_but({0, 1, 2, status, *policy.channels})
         seccomp.install(
             of,
@@ -305,7 +315,7 @@ def _be_program(
                 network=network,
                 is_agent=policy.is_agent,
                 has_own_mounts=level == "full",
-                has_workspace=is_wider,
+                has_workspace=has_workspace,
                 sees_routes=policy.network and policy.sees_routes,
                 has_group=policy.has_group,
             ),
@@ -330,18 +340,20 @@ def _limit(policy: JailPolicy, level: Level) -> None:
         (resource.RLIMIT_MEMLOCK, 0),
         (resource.RLIMIT_MSGQUEUE, 0),
     ):
-        most = limit
+        hard_limit = limit
         if kind == resource.RLIMIT_NPROC and policy.processes_max:
-            most += policy.processes_max - policy.processes
+            hard_limit += policy.processes_max - policy.processes
             allowed = resource.getrlimit(kind)[1]
-            most = most if allowed == resource.RLIM_INFINITY else min(most, allowed)
+            hard_limit = (
+                hard_limit if allowed == resource.RLIM_INFINITY else min(hard_limit, allowed)
+            )
         if policy.workspace and (allowed := resource.getrlimit(kind)[1]) != resource.RLIM_INFINITY:
-            most = min(most, allowed)
-        resource.setrlimit(kind, (min(limit, most), most))
+            hard_limit = min(hard_limit, allowed)
+        resource.setrlimit(kind, (min(limit, hard_limit), hard_limit))
 
 
 def _let_go(nothing: int, status: int, policy: JailPolicy) -> None:
-    """Close the program's pipes, so that their readers see when the program ends."""
+    """Close our copies of the program's pipes, so that readers see EOF when it exits."""
     for descriptor in (0, 1, 2):
         os.dup2(nothing, descriptor)
     for descriptor in (nothing, status, *policy.channels):
@@ -351,9 +363,9 @@ def _let_go(nothing: int, status: int, policy: JailPolicy) -> None:
 def _outlive(
     child: int, lifeline: int, memory: TreeMemory | None, policy: JailPolicy, *, kill_orphans: bool
 ) -> int:
-    """Wait for the end of `child` or of the node, then kill all remaining processes.
+    """Wait until `child` or the node exits, kill all remaining processes, and return the code.
 
-    With `memory`, `child` and all below it may use `policy.memory_bytes` together.
+    If `memory` is given, also enforce `policy.memory_bytes` on the whole process tree.
     """
     is_over = False
     ended = libc.pidfd_open(child)
@@ -389,7 +401,7 @@ def _descendants(of: int) -> list[int]:
     for name in os.listdir("/proc"):
         if name.isdigit():
             with contextlib.suppress(OSError), open(f"/proc/{name}/stat", "rb") as stat:
-                # The name of a program may contain spaces and brackets; the last bracket ends it.
+                # The process name may contain spaces and parentheses, so split at the last one.
                 parent = int(stat.read().rpartition(b")")[2].split()[1])
                 parents.setdefault(parent, []).append(int(name))
     found: list[int] = []
@@ -422,10 +434,10 @@ def _read_whole(descriptor: int) -> bytes:
     while piece := os.pread(descriptor, 1 << 16, len(data)):
         data += piece
         if len(data) > POLICY_BYTES_MAX:
-            raise CannotJail("a policy that is too long")
+            raise CannotJail("the jail policy is too large")
     return data
 
 
-def _write_status(status: int, words: str) -> None:
-    with contextlib.suppress(BrokenPipeError):  # the node is not waiting any more
-        os.write(status, words.encode(errors="replace")[:WHY_BYTES_MAX])
+def _write_status(status: int, message: str) -> None:
+    with contextlib.suppress(BrokenPipeError):  # the node is no longer waiting
+        os.write(status, message.encode(errors="replace")[:WHY_BYTES_MAX])

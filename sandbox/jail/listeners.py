@@ -1,10 +1,10 @@
-"""The network that a native agent sees: a loopback whose other end is the node.
+"""Set up a native agent's network: a private loopback interface on which the node listens.
 
-A socket stays in the network namespace in which it was made, whoever holds it. So the launcher
-makes the listeners in the namespace of the program, and hands them to the node. Nothing of ours
-runs beside the program, and the program inherits no descriptor.
+A socket stays in the network namespace where it was created, no matter who holds it. The launcher
+therefore creates the listeners in the program's namespace, and passes them to the node. No proxy
+runs inside the jail, and the program inherits no descriptors.
 
-Import this module before the root directory changes: Python's library is gone after that.
+Import this module before changing the root directory, which hides the standard library.
 """
 
 import array  # noqa: F401 - `send_fds` of Python 3.14 imports it when it is called
@@ -22,19 +22,17 @@ _IFF_UP: Final = 1
 
 
 def hand_out(channel: int, ports: Sequence[int]) -> None:
-    """Send the sockets of this network in one message.
+    """Bring up loopback, create the node's sockets, and send them over the Unix socket `channel`.
 
-    These are a UDP socket for names, a TCP socket that can connect to the program, and a listener
-    for each of `ports`.
-
-    Needs the capabilities of this network namespace. Closes the unix socket `channel`.
+    They are a UDP socket for DNS, a TCP socket for connecting to the program, and a listener for
+    each of `ports`. This needs capabilities in the network namespace, and closes `channel`.
     """
-    made = [socket.socket(socket.AF_INET, socket.SOCK_DGRAM)]
-    fcntl.ioctl(made[0], _SIOCSIFFLAGS, struct.pack("16sH22x", b"lo", _IFF_UP))
-    made[0].bind((NAME_SERVER, NAME_PORT))
-    made.append(socket.socket(socket.AF_INET, socket.SOCK_STREAM))
-    made += [socket.create_server(("0.0.0.0", port), backlog=_BACKLOG) for port in ports]  # noqa: S104 - all of an own loopback
+    sockets = [socket.socket(socket.AF_INET, socket.SOCK_DGRAM)]
+    fcntl.ioctl(sockets[0], _SIOCSIFFLAGS, struct.pack("16sH22x", b"lo", _IFF_UP))
+    sockets[0].bind((NAME_SERVER, NAME_PORT))
+    sockets.append(socket.socket(socket.AF_INET, socket.SOCK_STREAM))
+    sockets += [socket.create_server(("0.0.0.0", port), backlog=_BACKLOG) for port in ports]  # noqa: S104 - all of an own loopback
     with socket.socket(fileno=channel) as out:
-        socket.send_fds(out, [b"s"], [one.fileno() for one in made])
-    for one in made:
-        one.close()
+        socket.send_fds(out, [b"s"], [sock.fileno() for sock in sockets])
+    for sock in sockets:
+        sock.close()

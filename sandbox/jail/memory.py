@@ -1,14 +1,14 @@
-"""The memory of a program and all its processes together, with its buffers in the kernel.
+"""Measure the total memory of a process tree, including its kernel buffers.
 
-The kernel limits each process; only a control group could limit all of them, and few nodes may make
-one. So the launcher adds up their memory, and ends the program if it is too much.
+Rlimits are per process. Only a cgroup can limit a whole tree, and few nodes may create one, so the
+launcher adds up the memory itself and kills a program that exceeds its limit.
 
-The kernel does not say how full the buffers of a process are. So each socket and each descriptor
-counts as if its buffer were full, and `sandbox.jail.calls` keeps the program from enlarging one.
-`PinnedPages` covers what TCP holds beyond the size of its buffers.
+The kernel does not report how full a process's buffers are. Every socket and descriptor therefore
+counts as full, and `sandbox.jail.calls` prevents enlarging them. `PinnedPages` covers what TCP
+retains in excess of its buffer sizes.
 
-A watch of epoll needs only 200 bytes, but counts as a page: all programs of a user, and so the
-node, share a quota for them of 4 % of the memory (epoll(7)).
+An epoll watch uses only 200 bytes but is charged as a page, because all of a user's processes,
+including the node, share a watch quota of 4% of memory (epoll(7)).
 """
 
 import contextlib
@@ -20,32 +20,34 @@ from typing import Final
 
 _PAGE_BYTES: Final = resource.getpagesize()
 _PIPE_BYTES: Final = 16 * _PAGE_BYTES  # PIPE_DEF_BUFFERS
-_SOCKET_EXTRA_BYTES: Final = 96 << 10  # beside its buffer: one more packet, options, the socket
-_SOCKET_BYTES: Final = 212_992  # the usual default, for a host that does not show its own
-# For the network of the program. Without these, the buffers of one connection grow to 36 MiB.
+_SOCKET_EXTRA_BYTES: Final = 96 << 10  # overhead: one extra packet, options, the socket itself
+_SOCKET_BYTES: Final = 212_992  # the usual default, if the sysctl is unreadable
+# Sysctls for the program's network. Without them, one connection's buffers can grow to 36 MiB.
 _SETTINGS: Final = {
     "ipv4/tcp_rmem": "4096 131072 262144",
     "ipv4/tcp_wmem": "4096 16384 262144",
     "ipv4/tcp_max_tw_buckets": "1024",
-    # Data that nobody acknowledges would outlive the program by minutes.
+    # Otherwise, unacknowledged data would outlive the program by minutes.
     "ipv4/tcp_orphan_retries": "1",
     "ipv4/tcp_rto_max_ms": "2000",
     "core/somaxconn": "128",
     "core/optmem_max": "20480",
 }
 _PACKET_PINS_BYTES: Final = 256 << 10  # one reset throws away a whole send buffer
-_PINNED_BYTES_MIN: Final = 256 << 20  # less may be the work of other programs
-# Looks in a row that are left out while no process runs. Others can change its share of pages.
+_PINNED_BYTES_MIN: Final = 256 << 20  # smaller changes may be caused by other programs
+# Consecutive polls to skip while the program is idle. This is bounded, because other processes can
+# change its share of shared pages.
 _RESTS_MAX: Final = 9
-# The memory whose use /proc/meminfo explains.
+# The /proc/meminfo fields that account for memory.
 _EXPLAINED: Final = b"MemFree Active Inactive Unevictable Slab PageTables VmallocUsed Hugetlb"
 
 
 class PinnedPages:
-    """Estimates the pages that the sockets of a program keep without being charged.
+    """Estimates the memory that a program's sockets pin without being charged for it.
 
-    One byte in a buffer of TCP keeps a page of 32 KiB: 166 MiB for one socket (measured). These
-    pages show only as memory of the machine that has no explanation, `unexplained` bytes at first.
+    One byte in a TCP buffer can pin a 32 KiB page, up to 166 MiB per socket (measured). That only
+    shows up as system memory that /proc/meminfo does not account for. `unexplained` is its initial
+    amount.
     """
 
     def __init__(self, unexplained: int) -> None:
@@ -54,7 +56,7 @@ class PinnedPages:
         self._suspected = 0  # the growth while the program sent packets
 
     def is_over(self, bytes_max: int, *, unexplained: int, packets: int, available: int) -> bool:
-        """Return whether the program seems to keep over `bytes_max`, or the machine runs short."""
+        """Return whether the program seems to pin over `bytes_max`, or memory is running out."""
         possible = (packets - self._packets) * _PACKET_PINS_BYTES
         self._suspected += min(max(unexplained - self._last, 0), possible)
         self._last = unexplained
@@ -66,15 +68,15 @@ class PinnedPages:
 
 
 class TreeMemory:
-    """Measures the memory of a process with all below it. It keeps a descriptor of /proc.
+    """Measures the memory of a process tree, through a descriptor for /proc.
 
-    Construct it in the namespaces of the host. `descriptors_max` is the limit of each process.
+    Construct it in the host's namespaces. `descriptors_max` is the per-process descriptor limit.
     """
 
     def __init__(self, descriptors_max: int = 0) -> None:
         self._proc = os.open("/proc", os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         self._descriptors_max = descriptors_max
-        defaults = (self._setting(f"core/{way}mem_default") for way in "rw")
+        defaults = (self._setting(f"core/{direction}mem_default") for direction in "rw")
         self._socket_bytes = (max(defaults) or _SOCKET_BYTES) + _SOCKET_EXTRA_BYTES
         self._tcp_bytes = 0
         self._pinned: PinnedPages | None = None
@@ -85,26 +87,26 @@ class TreeMemory:
         os.close(self._proc)
 
     def limit_network(self) -> None:
-        """Make the buffers of TCP small. Call this only in the network namespace of the program."""
+        """Shrink the TCP buffers. Only call this inside the program's network namespace."""
         for name, value in _SETTINGS.items():
-            # Containers have a read-only /proc/sys. There, the larger buffers count.
+            # /proc/sys is read-only in containers. There we charge for the larger buffers.
             with contextlib.suppress(OSError):
                 opened = os.open(f"sys/net/{name}", os.O_WRONLY | os.O_CLOEXEC, dir_fd=self._proc)
                 try:
                     os.write(opened, value.encode())
                 finally:
                     os.close(opened)
-        self._tcp_bytes = sum(self._setting(f"ipv4/tcp_{way}mem") for way in "rw")
+        self._tcp_bytes = sum(self._setting(f"ipv4/tcp_{direction}mem") for direction in "rw")
         self._pinned = PinnedPages(self._unexplained(self._read("meminfo")))
 
     def resident(self, root: int) -> int:
-        """Return the memory of the processes in bytes, with shared pages counted for each."""
+        """Return the sum of the RSS of `root` and its descendants, in bytes."""
         return sum(self._resident(thread) for thread, _ in self._tree(root))
 
     def may_have_grown(self) -> bool:
-        """Return False if no process has run since the last poll, which is then still valid.
+        """Return False if the next poll can be skipped, because no process has run.
 
-        A poll takes 0.6 ms, and this a fiftieth of that.
+        A full poll takes 0.6 ms, and this check is 50 times faster.
         """
         is_still = all(ns is not None and ns == _ran_ns(pid) for pid, ns in self._ran_ns.items())
         may_rest = is_still and bool(self._ran_ns) and self._rests < _RESTS_MAX
@@ -113,7 +115,7 @@ class TreeMemory:
 
     def is_over(self, root: int, bytes_max: int) -> bool:
         """Return whether the memory is more than `bytes_max`, with shared pages counted once."""
-        tree = self._tree(root)  # first, since whatever a process does after this is noticed
+        tree = self._tree(root)  # first, so that `may_have_grown` notices any later activity
         if self._pins_over(bytes_max):
             return True
         left = bytes_max - self._in_sockets()
@@ -124,15 +126,15 @@ class TreeMemory:
             resident[thread] = _after(b"\nVmRSS:", status) << 10
         if sum(resident.values()) <= left:
             return False
-        # This takes about 1 ms for 100 MiB.
+        # RSS overcounts shared pages. PSS is accurate but costs about 1 ms per 100 MiB.
         return sum(map(self._proportional, resident)) > left
 
     def open_files(self, root: int) -> Iterator[os.stat_result]:
-        """Yield the state of each file that one of the processes has open."""
+        """Yield the `stat` result of every file that the process tree has open."""
         ran_ns = self._ran_ns
         tree, self._ran_ns = self._tree(root), ran_ns  # this is no poll of the memory
         for thread, _ in tree:
-            with contextlib.suppress(OSError):  # it has ended
+            with contextlib.suppress(OSError):  # the process exited
                 for number in self._list(f"{thread}/fd"):
                     with contextlib.suppress(OSError):  # it was closed
                         yield os.stat(f"{thread}/fd/{number}", dir_fd=self._proc)
@@ -151,22 +153,22 @@ class TreeMemory:
 
     def _unexplained(self, machine: bytes) -> int:
         explained = sum(_after(b"\n%s:" % name, machine) for name in _EXPLAINED.split())
-        # Each processor keeps free pages of its own.
+        # The per-CPU free lists are not included in MemFree.
         lists = self._read("zoneinfo").split(b" count:")[1:]
-        free = sum(int(one.split(maxsplit=1)[0]) for one in lists) * _PAGE_BYTES
+        free = sum(int(entry.split(maxsplit=1)[0]) for entry in lists) * _PAGE_BYTES
         return ((_after(b"MemTotal:", machine) - explained) << 10) - free
 
     def _in_sockets(self) -> int:
-        """Return the most that the sockets of this network hold, also those that no process has."""
+        """Return an upper bound on socket memory in this namespace, including orphaned sockets."""
         counts = self._read("self/net/sockstat")
         sockets = _after(b"sockets: used", counts)
         tcp_of_host = _after(b" mem", counts) * _PAGE_BYTES
         return sockets * self._socket_bytes + min(sockets * self._tcp_bytes, tcp_of_host)
 
     def _tree(self, root: int) -> list[tuple[str, bytes]]:
-        """Return the directory and the status of one running thread of each process.
+        """Return the /proc directory and status of one live thread per process in the tree.
 
-        The first thread may have ended, and then shows neither memory nor descriptors.
+        The main thread may have exited, in which case it reports no memory or descriptors.
         """
         found = []
         waiting = [root]
@@ -175,7 +177,7 @@ class TreeMemory:
             pid = waiting.pop()
             status = b""
             self._ran_ns[pid] = _ran_ns(pid)  # before its children and its memory are read
-            with contextlib.suppress(OSError):  # it has ended
+            with contextlib.suppress(OSError):  # the process exited
                 for number in self._list(f"{pid}/task"):
                     thread = f"{pid}/task/{number}"
                     waiting += map(int, self._read(f"{thread}/children").split())
@@ -186,15 +188,15 @@ class TreeMemory:
     def _descriptors(self, thread: str) -> int:
         try:
             return len(self._list(f"{thread}/fd"))
-        except PermissionError:  # it hides them, or is ending
+        except PermissionError:  # hidden or exiting, so assume the worst
             return self._descriptors_max if self._resident(thread) else 0
         except OSError:
             return 0
 
     def _watches(self, thread: str, enough: int) -> int:
-        """Count the watches of epoll in a process, until there are more than `enough`."""
+        """Count a process's epoll watches, stopping once the count exceeds `enough`."""
         count = 0
-        with contextlib.suppress(OSError):  # it has ended
+        with contextlib.suppress(OSError):  # the process exited
             for number in self._list(f"{thread}/fdinfo"):
                 if count > enough:
                     break
@@ -205,12 +207,12 @@ class TreeMemory:
         return _after(b"\nVmRSS:", self._read(f"{thread}/status")) << 10
 
     def _proportional(self, thread: str) -> int:
-        """Return the memory of a process, with its part of shared pages."""
+        """Return a process's proportional set size (PSS) in bytes, falling back to its RSS."""
         shared = _after(b"\nPss:", self._read(f"{thread}/smaps_rollup")) << 10
         return shared or self._resident(thread)
 
     def _setting(self, name: str) -> int:
-        """Return the last number of a setting of this network, or 0."""
+        """Return the last number in the network sysctl `name`, or 0."""
         words = self._read(f"sys/net/{name}").split()
         return int(words[-1]) if words else 0
 
@@ -232,9 +234,9 @@ class TreeMemory:
 
 
 def _ran_ns(pid: int) -> int | None:
-    """Return the CPU time of all threads of a process; None if it has ended, or none is shown."""
+    """Return a process's total CPU time in nanoseconds, or None if unavailable."""
     try:
-        return time.clock_gettime_ns(~pid << 3 | 2) or None  # as clock_getcpuclockid(3) makes it
+        return time.clock_gettime_ns(~pid << 3 | 2) or None  # see clock_getcpuclockid(3)
     except OSError:
         return None
 

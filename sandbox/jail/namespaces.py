@@ -1,8 +1,7 @@
-"""Namespaces and a root directory in which only the granted paths exist.
+"""Create the jail's namespaces, and a root directory that contains only the granted paths.
 
-If the kernel allows it, the program gets its own namespaces for users, mounts, processes, IPC, host
-names and the network, and a root directory that consists of the granted paths. The mounts are made
-in that mount namespace and are invisible outside.
+If the kernel allows it, the program gets its own user, mount, PID, IPC, UTS, cgroup and network
+namespaces. The mounts are invisible outside the jail.
 """
 
 import contextlib
@@ -54,16 +53,16 @@ def enter(
     *,
     prepare: Callable[[], None] = lambda: None,
 ) -> bool:
-    """Move this process into new namespaces, and give up root.
+    """Move this process into new namespaces, and drop root.
 
-    Its next child is the first process of the new process namespace. `prepare` is called in the new
-    namespaces, still with all rights there. Root needs no user namespace; all other users do.
+    Its next child becomes PID 1 of the new PID namespace. `prepare` is called inside the
+    namespaces, before privileges are dropped. Only root can do this without a user namespace.
 
     Returns:
-        Whether the kernel counts the processes of this program apart from those of others.
+        Whether RLIMIT_NPROC counts this program's processes separately from all others.
 
     Raises:
-        OSError: this host does not allow it; its first note is the step. The process must end.
+        OSError: The host does not allow it. The first note names the step. The process must exit.
     """
     os.umask(0o022)
     flags = _NEWNS | _NEWPID | _NEWIPC | _NEWUTS | _NEWCGROUP | (0 if policy.network else _NEWNET)
@@ -76,7 +75,7 @@ def enter(
             _make_root(of, granted, policy, owners)
             prepare()
             if not has_users:
-                # Other programs write to directories of the host, so they keep the usual user.
+                # Programs other than agents write to host directories, so they need a stable UID.
                 confine.leave_privileges(_own_uid() if policy.is_agent else confine.UNPRIVILEGED_ID)
                 libc.prctl(libc.PR_SET_DUMPABLE, int(policy.is_agent))  # to count its memory
                 return policy.is_agent
@@ -100,10 +99,11 @@ def fork_wider(
     prepare: Callable[[], None] = lambda: None,
     in_child: Callable[[], None] = lambda: None,
 ) -> tuple[int, bool]:
-    """Do as `enter` and `os.fork` for the wider jail; return the results of both.
+    """Enter the workspace jail's namespaces and fork. Return the results of `fork` and `enter`.
 
-    The child makes the root, after `in_child`, because only it can mount its own /proc. The parent
-    keeps its rights, with which it reads directories of any mode. Both may raise, as in `enter`.
+    The child builds the root, after calling `in_child`, because only it can mount its own /proc.
+    The parent keeps its privileges, so that it can scan directories with any mode. Both processes
+    may raise `OSError`.
     """
     os.umask(0o022)
     is_root = os.geteuid() == 0
@@ -132,7 +132,7 @@ def fork_wider(
 
 @contextlib.contextmanager
 def _own_directory() -> Iterator[int]:
-    """Open the directory of this process in the /proc of the host."""
+    """Open /proc/self on the host, as a descriptor that survives the change of root."""
     own = os.open("/proc/self", os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         yield own
@@ -141,9 +141,9 @@ def _own_directory() -> Iterator[int]:
 
 
 def _has_user_namespaces(of: Table) -> bool:
-    """Return whether root can use a user namespace after it has given up its rights.
+    """Return whether user namespaces still work after dropping root.
 
-    Ubuntu lets everybody make one, and then denies the mapping of ids.
+    Ubuntu lets anyone create one but then denies the ID mapping, so try it in a child process.
     """
     child = os.fork()
     if child == 0:
@@ -158,13 +158,13 @@ def _has_user_namespaces(of: Table) -> bool:
 
 
 def _own_uid() -> int:
-    """Return a user id for this launcher alone, from a range that systemd leaves unused."""
+    """Return a UID unique to this launcher, from a range that systemd leaves unused."""
     return 0x7000_0000 + os.getpid()
 
 
 @contextlib.contextmanager
 def _step(name: str) -> Iterator[None]:
-    """Add the note `name` to an error of the block."""
+    """Tag any `OSError` from the block with the step `name`, for diagnostics."""
     try:
         yield
     except OSError as failure:
@@ -179,7 +179,7 @@ def _unshare(of: Table, flags: int) -> None:
 
 @_step("uid_map")
 def _enter_users(of: Table, own: int, flags: int = 0) -> None:
-    """Enter a user namespace, and those of `flags`, keeping the user and group ids."""
+    """Unshare the user namespace and the namespaces in `flags`, keeping the same UID and GID."""
     uid, gid = os.getuid(), os.getgid()  # inside, all ids are 65534 until they are mapped
     _unshare(of, _NEWUSER | flags)
     # After the change of user, our /proc files belong to root; this makes them ours again.
@@ -202,6 +202,7 @@ def _make_root(
     of: Table, granted: list[PathGrant], policy: JailPolicy, owners: dict[str, int]
 ) -> None:
     mount = calls.number_of("mount", of)
+    # Stop mount propagation first, so that none of the mounts below reach the host.
     libc.syscall(mount, None, b"/", None, _MS_REC | _MS_PRIVATE, None)
     fresh = _MS_NOSUID | _MS_NODEV
     libc.syscall(mount, b"tmpfs", _STAGE.encode(), b"tmpfs", fresh, _ROOT_BYTES.encode())
@@ -212,11 +213,11 @@ def _make_root(
         libc.syscall(mount, b"tmpfs", place.encode(), b"tmpfs", no_exec, _TMP_BYTES.encode())
     if policy.workspace:
         workroot.add_directories(of, _STAGE, policy.workspace, "tmp")
-    shown: list[PathGrant] = []
+    mounted: list[PathGrant] = []
     for grant in granted:
-        if not is_covered(grant, shown):
+        if not is_covered(grant, mounted):
             _show(of, grant, as_owner=owners.get(grant.path))
-            shown.append(grant)
+            mounted.append(grant)
     for number, (path, text) in enumerate(own_files(policy).items()):
         _place(of, path, text, kept_as=f"{_STAGE}/.file{number}")
     if policy.workspace:
@@ -233,7 +234,8 @@ def _make_root(
     os.chdir("/")
     libc.syscall(calls.number_of("umount2", of), b"/.old", _MNT_DETACH)
     os.rmdir("/.old")
-    # Only now: the author of the program chose these names, and ".." would lead to the host.
+    # Create links only after pivot_root. The program's author chose their names, so ".." could
+    # otherwise escape to the host.
     for grant in granted:
         for link in grant.links:
             _link(link, grant.path)
@@ -242,30 +244,32 @@ def _make_root(
 
 
 def own_directories(policy: JailPolicy) -> tuple[str, ...]:
-    """Return the directories in which the program finds an empty file system of its own."""
+    """Return the directories where the program gets a private, empty tmpfs."""
     if policy.workspace:
         return ("/dev/shm",)  # noqa: S108 - in the new root
     return ("/tmp", "/dev/shm") if policy.is_agent else ("/tmp",)  # noqa: S108 - in the new root
 
 
 def own_files(policy: JailPolicy) -> dict[str, str]:
-    """Return the files of the policy, and for an agent those with the name of its user."""
+    """Return the files to create in the jail: the policy's, plus passwd and group for agents."""
     if not policy.is_agent:
         return dict(policy.files)
     uid = os.getuid() or confine.UNPRIVILEGED_ID
     gid = os.getgid() or confine.UNPRIVILEGED_ID
-    place = "/tmp:/bin/sh"  # noqa: S108 - in the new root
+    home_and_shell = "/tmp:/bin/sh"  # noqa: S108 - in the new root
     if policy.workspace:
-        place = f"{WORK_DIRECTORIES['home']}:{dict(policy.env).get('SHELL', '/bin/sh')}"
+        home_and_shell = f"{WORK_DIRECTORIES['home']}:{dict(policy.env).get('SHELL', '/bin/sh')}"
     accounts = {
-        "/etc/passwd": "".join(f"agent:x:{one}:{gid}::{place}\n" for one in (uid, _own_uid())),
+        "/etc/passwd": "".join(
+            f"agent:x:{user}:{gid}::{home_and_shell}\n" for user in (uid, _own_uid())
+        ),
         "/etc/group": f"agent:x:{gid}:\n",
     }
     return accounts | dict(policy.files)
 
 
 def _place(of: Table, path: str, text: str, *, kept_as: str) -> None:
-    """Let the program read `text` at `path`, also below a mounted directory."""
+    """Bind-mount a file containing `text` at `path`, which may be inside another mount."""
     with open(kept_as, "w", encoding="utf-8", errors="surrogateescape") as file:
         file.write(text)
     os.chmod(kept_as, 0o444)
@@ -278,7 +282,7 @@ def _place(of: Table, path: str, text: str, *, kept_as: str) -> None:
 
 
 def _show(of: Table, grant: PathGrant, *, as_owner: int | None) -> None:
-    """Mount a granted path at the same path below the new root; `as_owner` is from `ownership`."""
+    """Mount a granted path in the new root. `as_owner` is a user namespace for ID mapping."""
     target = _STAGE + grant.path
     if os.path.isdir(grant.path):
         os.makedirs(target, mode=0o755, exist_ok=True)
@@ -300,7 +304,7 @@ def _show(of: Table, grant: PathGrant, *, as_owner: int | None) -> None:
 
 
 def _copy_device(path: str, copy: str) -> bool:
-    """Make a device file for the user that root becomes. Other users cannot, and need none."""
+    """Copy a device node for `nobody`. Return False if not root, when no copy is needed."""
     try:
         os.mknod(copy, stat.S_IFCHR | 0o600, os.stat(path).st_rdev)
     except PermissionError:

@@ -1,8 +1,8 @@
-"""Let the program of a node that runs as root use the paths that it was given.
+"""ID-mapped mounts, which let a jailed program use its paths when the node runs as root.
 
-Such a program runs as `nobody`. Where that user would be locked out, the path is mounted so that
-its owner and `nobody` change places: the program finds the files as its own, and its new files
-belong to the owner of the path. Nothing changes on the host.
+Such a program runs as `nobody`. If that user cannot access a granted path, the path is mounted with
+its owner and `nobody` swapped. The program then sees the files as its own, and new files belong to
+the path's owner. Ownership on the host does not change.
 
 Source: the kernel's Documentation/filesystems/idmappings.rst, and mount_setattr(2).
 """
@@ -29,9 +29,9 @@ _ATTR_IDMAP = 0x10_0000
 
 
 def mappings(of: Table, granted: list[PathGrant], policy: JailPolicy) -> dict[str, int]:
-    """Return a user namespace, as a descriptor, for each path that `nobody` could not use.
+    """Return a user namespace descriptor for each granted path that `nobody` cannot access.
 
-    Call it as root, before the process has namespaces of its own.
+    Call this as root, before entering any namespace.
     """
     if policy.is_agent:
         return {}
@@ -42,13 +42,13 @@ def mappings(of: Table, granted: list[PathGrant], policy: JailPolicy) -> dict[st
             state = os.stat(grant.path)
             needed = stat.S_IWOTH if grant.may_write else stat.S_IROTH
             if state.st_uid != UNPRIVILEGED_ID and not _has_right(state, needed):
-                with contextlib.suppress(OSError):  # then the modes of the files decide
+                with contextlib.suppress(OSError):  # fall back to normal file permissions
                     found[grant.path] = _swapping(of, state.st_uid, state.st_gid)
     return found
 
 
 def mount(of: Table, source: str, target: str, *, users: int) -> bool:
-    """Mount `source` at `target`, and close `users`. Return False if its file system cannot."""
+    """Make an ID-mapped mount with the namespace `users`, and close it. False if unsupported."""
     flags = _OPEN_TREE_CLONE | _AT_RECURSIVE | os.O_CLOEXEC
     with contextlib.ExitStack() as stack, contextlib.suppress(OSError):
         stack.callback(os.close, users)
@@ -69,10 +69,10 @@ def _has_right(state: os.stat_result, of_others: int) -> bool:
 
 
 def _swapping(of: Table, uid: int, gid: int) -> int:
-    """Return a user namespace in which these ids and those of `nobody` have changed places."""
+    """Return a descriptor for a user namespace that swaps `uid` and `gid` with `nobody`."""
     ready, is_ready = os.pipe()
     over, is_over = os.pipe()
-    child = os.fork()  # a namespace is made by a process, and outlives it in a descriptor
+    child = os.fork()  # only a process can create a namespace; a descriptor then keeps it alive
     if child == 0:
         try:
             os.close(is_over)
@@ -84,7 +84,7 @@ def _swapping(of: Table, uid: int, gid: int) -> int:
     os.close(is_ready)
     try:
         if not os.read(ready, 1):
-            raise OSError("no user namespace")
+            raise OSError("could not create a user namespace")
         for name, owner in (("uid_map", uid), ("gid_map", gid)):
             with open(f"/proc/{child}/{name}", "w", encoding="ascii") as file:
                 file.write(_swapped(owner))
@@ -96,7 +96,7 @@ def _swapping(of: Table, uid: int, gid: int) -> int:
 
 
 def _swapped(owner: int) -> str:
-    """Return a map of ids in which all other ids below these two stay as they are."""
+    """Return an ID map that swaps `owner` with `nobody`, and preserves the other lower IDs."""
     low, high = sorted((owner, UNPRIVILEGED_ID))
     ranges = {(0, 0, low), (low, high, 1), (low + 1, low + 1, high - low - 1), (high, low, 1)}
     return "".join(f"{inner} {outer} {count}\n" for inner, outer, count in ranges if count > 0)

@@ -16,48 +16,45 @@ _LISTS: Final = ("argv", "run", "read", "write", "hidden", "trusted")
 class JailPolicy(NamedTuple):
     """The permissions of one native program. Paths are absolute, and lists are allowlists.
 
-    This is a NamedTuple, because a dataclass would add 5 ms to each start of a program.
+    This is a NamedTuple, because a dataclass would add 5 ms to every program start.
 
     Attributes:
-        argv: the program and its arguments.
-        env: the whole environment.
-        cwd: the working directory; the program must be allowed to read it.
-        run: paths whose files may be read and executed: libraries, and the program.
-        read: paths that may be read.
-        write: paths that may be changed; files below them cannot be executed. With namespaces,
-            their modes and times may be changed, too.
-        hidden: paths that must stay hidden; a policy that reveals one is refused.
-        trusted: paths from which the node takes rights or code; a policy that lets the program
+        argv: The program and its arguments.
+        env: The complete environment.
+        cwd: The working directory, which the program must be allowed to read.
+        run: Readable and executable paths, such as libraries and the program.
+        read: Readable paths.
+        write: Writable paths, which are never executable. With namespaces, modes and timestamps may
+            also be changed.
+        hidden: Paths that must stay hidden. A policy that exposes one is refused.
+        trusted: Paths from which the node loads permissions or code. A policy that lets the program
             replace one is refused.
-        network: whether TCP and UDP over IP are allowed. Other protocols never are.
-        sees_routes: with `network`, whether it may ask the kernel for addresses and routes, and
-            hear of their changes. Without capabilities, it can change none.
-        memory_bytes: private writable memory of each process.
-        file_bytes: of one written file.
-        processes: at the same time, including threads.
-        processes_max: to which the program may raise `processes` itself; 0: it may not.
-        descriptors: open at the same time in one process.
-        channels: inherited descriptors to keep, besides the first three.
-        files: paths with the text that the program reads there, instead of what the host has.
-            Bytes that are not UTF-8 are written as with `surrogateescape`.
-        is_agent: whether the program can write only to file systems of its own, `/tmp` and
-            `/dev/shm`, where it may also change modes and times. Then `memory_bytes` holds for all
-            its processes together, and it gets no memory that no process is charged for. Needs
-            namespaces.
-        loopback: a unix socket to which the launcher sends the sockets of the program's own
-            network, as in `sandbox.jail.listeners`; -1: the program has no network.
-        ports: the TCP ports on which the node listens there.
-        look_ms: between two polls of the memory of an agent, while it runs.
-        accelerator: if the program runs a microVM, "tcg" or "kvm". Then it may list all directories
-            of its own root, and with "kvm" use that device.
-        workspace: a directory with `WORK_DIRECTORIES`, whose files an agent may change and
-            execute. Then it has the wider jail, with /proc, terminals, sessions, unix sockets and
-            inotify, and memory that it only reserves does not count.
-        is_read_only: the program can change only `tmp` of the workspace, and only that counts.
-        disk_bytes: of the workspace.
-        files_max: of the workspace.
-        reserve_bytes: the program ends when the disk of its workspace has less free space.
-        has_group: whether a control group counts its memory. Only the launcher sets this.
+        network: Whether TCP and UDP over IP are allowed. Other protocols never are.
+        sees_routes: With `network`, allows read-only netlink access to addresses and routes.
+        memory_bytes: The limit on private writable memory per process.
+        file_bytes: The maximum size of a written file.
+        processes: The limit on concurrent processes and threads.
+        processes_max: The hard limit up to which the program may raise `processes`, or 0.
+        descriptors: The limit on open descriptors per process.
+        channels: Descriptors to inherit, besides stdin, stdout and stderr.
+        files: (path, content) pairs to create in the jail, shadowing any host file. Binary content
+            uses `surrogateescape`.
+        is_agent: Restricts writes to a private `/tmp` and `/dev/shm`, applies `memory_bytes` to the
+            whole process tree, and forbids unaccounted memory. Requires namespaces.
+        loopback: A Unix socket over which the launcher sends the sockets of the program's private
+            network (see `sandbox.jail.listeners`), or -1 for none.
+        ports: The TCP ports on which the node listens in that network.
+        look_ms: The interval between polls of an agent's memory.
+        accelerator: "tcg" or "kvm" if the program runs a microVM. It may then list every directory
+            in the jail and, with "kvm", use /dev/kvm.
+        workspace: A directory containing `WORK_DIRECTORIES`, which are writable and executable.
+            This selects the workspace jail, which adds /proc, terminals, sessions, Unix sockets and
+            inotify, and does not count memory that is only reserved.
+        is_read_only: Only the workspace's `tmp` is writable and counted.
+        disk_bytes: The workspace's size limit.
+        files_max: The workspace's file count limit.
+        reserve_bytes: The program is killed if free space on the workspace's disk falls below this.
+        has_group: Whether a cgroup accounts for its memory. Only the launcher sets this.
     """
 
     argv: tuple[str, ...]
@@ -94,7 +91,7 @@ class JailPolicy(NamedTuple):
 
     @classmethod
     def from_json(cls, data: bytes) -> Self:
-        """Return the policy in `data`, which comes only from our own node."""
+        """Parse a policy without validating it, since it only ever comes from the node."""
         values = json.loads(data)
         lists = {name: tuple(values[name]) for name in _LISTS}
         values |= lists
@@ -106,7 +103,7 @@ class JailPolicy(NamedTuple):
 
 
 class CannotJail(Exception):
-    """The launcher could not create the jail, and ends without starting the program."""
+    """The launcher could not create the jail, and exits without starting the program."""
 
     def __init__(self, why: str) -> None:
         super().__init__(why)
@@ -131,16 +128,16 @@ SYSTEM: Final = (
     "/etc/pki/tls/certs",
     "/etc/pki/tls/cert.pem",
     "/etc/pki/tls/openssl.cnf",
-    "/etc/pki/ca-trust",  # where the links of Fedora lead
-    "/etc/crypto-policies",  # which its openssl.cnf includes
-    "/etc/ca-certificates",  # where the links of Arch lead
+    "/etc/pki/ca-trust",  # symlink target on Fedora
+    "/etc/crypto-policies",  # included by Fedora's openssl.cnf
+    "/etc/ca-certificates",  # symlink target on Arch
     "/usr/share/ca-certificates",
 )
 _FOR_NETWORK: Final = ("/etc/resolv.conf", "/etc/hosts", "/etc/services", "/etc/gai.conf")
 # The directories of a workspace, with their paths in the jail.
 WORK_DIRECTORIES: Final = {"project": "/akshi/project", "home": "/akshi/home", "tmp": "/tmp"}  # noqa: S108
 KVM: Final = "/dev/kvm"
-_ZERO: Final = "/dev/zero"  # a shared mapping of it is memory that no process is charged for
+_ZERO: Final = "/dev/zero"  # mapping it shared creates memory that no process is charged for
 _DEVICES: Final = ("/dev/null", _ZERO, "/dev/full", "/dev/random", "/dev/urandom")
 
 
@@ -161,40 +158,40 @@ class PathGrant(NamedTuple):
 
 
 def grants(policy: JailPolicy) -> list[PathGrant]:
-    """Return the allowed paths, shorter ones first.
+    """Resolve the policy's allowed paths, parents first.
 
-    Paths below a writable path are left out: in an earlier run the program could have placed a link
-    there.
+    Paths inside a writable path are skipped, because the program could have planted a symlink there
+    in an earlier run.
 
     Raises:
-        CannotJail: a path does not exist, would reveal one of `policy.hidden`, or lets the program
-            replace one of `policy.trusted`.
+        CannotJail: A path does not exist, would expose one of `policy.hidden`, or would let the
+            program replace one of `policy.trusted`.
     """
-    asked = [(path, landlock.RUN) for path in SYSTEM if os.path.exists(path)]
+    requested = [(path, landlock.RUN) for path in SYSTEM if os.path.exists(path)]
     if policy.network:
-        asked += [(path, landlock.READ) for path in _FOR_NETWORK if os.path.exists(path)]
+        requested += [(path, landlock.READ) for path in _FOR_NETWORK if os.path.exists(path)]
     devices = [path for path in _DEVICES if not (policy.is_agent and path == _ZERO)]
-    asked += [(path, landlock.CHANGE) for path in devices if os.path.exists(path)]
+    requested += [(path, landlock.CHANGE) for path in devices if os.path.exists(path)]
     if policy.workspace and os.path.exists("/dev/tty"):
-        asked.append(("/dev/tty", landlock.CONTROL))  # the terminal of the caller's own session
+        requested.append(("/dev/tty", landlock.CONTROL))  # the terminal of the caller's own session
     if policy.accelerator == "kvm":
-        asked.append((KVM, landlock.CONTROL))
-    asked += [(path, landlock.RUN) for path in policy.run]
-    asked += [(path, landlock.READ) for path in policy.read]
-    asked += [(path, landlock.CHANGE) for path in policy.write]
+        requested.append((KVM, landlock.CONTROL))
+    requested += [(path, landlock.RUN) for path in policy.run]
+    requested += [(path, landlock.READ) for path in policy.read]
+    requested += [(path, landlock.CHANGE) for path in policy.write]
     hidden = [os.path.realpath(path) for path in policy.hidden]
     writable = [os.path.realpath(path) for path in policy.write]
     for path in policy.trusted:
         real = os.path.realpath(path)
         if any(_is_below(real, above) for above in writable) or _passes_through(path, writable):
-            raise CannotJail(f"it could replace {path}, and so change its own rights")
+            raise CannotJail(f"the program could replace {path}, and so change its own permissions")
     found: dict[str, PathGrant] = {}
-    for path, rights in asked:
+    for path, rights in requested:
         if _passes_through(path, writable):
             continue
         real = _resolve(path)
         if any(_is_below(real, secret) or _is_below(secret, real) for secret in hidden):
-            raise CannotJail(f"{path} would open what belongs to the node")
+            raise CannotJail(f"{path} would expose the node's private files")
         before = found.get(real, PathGrant(real, 0, ()))
         links = (*before.links, path) if path != real else before.links
         # A writable path is never executable, even if it is also listed as such.
@@ -206,19 +203,19 @@ def grants(policy: JailPolicy) -> list[PathGrant]:
 
 
 def _resolve(path: str) -> str:
-    """Return the real path of what the node, too, finds at `path`. Raises CannotJail.
+    """Resolve `path` to the same file that the node would see. Raises `CannotJail`.
 
-    `os.path.realpath` also finds something behind `missing/..`, and behind `/proc/self/cwd`.
+    This is stricter than `os.path.realpath`, which accepts `missing/..` and `/proc/self/cwd`.
     """
     if not os.path.exists(path):
-        raise CannotJail(f"nothing at {path}")
+        raise CannotJail(f"{path} does not exist")
     real = "/"
     names = path.split("/")
     while names:
         real = os.path.normpath(os.path.join(real, names.pop(0)))
         if os.path.islink(real):
             if _is_below(real, "/proc"):
-                raise CannotJail(f"{path} leads through {real}; name the real path")
+                raise CannotJail(f"{path} leads through the symlink {real}; use the real path")
             target = os.readlink(real)
             real = "/" if os.path.isabs(target) else os.path.dirname(real)
             names[:0] = target.split("/")
@@ -226,7 +223,7 @@ def _resolve(path: str) -> str:
 
 
 def _passes_through(path: str, writable: list[str]) -> bool:
-    """Return whether a directory on the way to `path` lies below one of `writable`."""
+    """Return whether `path` or any of its ancestors is strictly inside a `writable` path."""
     name = os.path.abspath(path)
     while name != "/":
         parent, last = os.path.split(name)
@@ -238,7 +235,7 @@ def _passes_through(path: str, writable: list[str]) -> bool:
 
 
 def is_covered(grant: PathGrant, earlier: list[PathGrant]) -> bool:
-    """Return whether one of `earlier` provides the files of `grant` with the same rights."""
+    """Return whether a mount in `earlier` already provides `grant` with enough access."""
     return any(
         _is_below(grant.path, other.path) and not (grant.may_write and not other.may_write)
         for other in earlier

@@ -1,7 +1,7 @@
-"""The files of /etc that the system's tool chains need, and that hold no secret.
+"""The allowlist of non-secret files in /etc that toolchains need in the workspace jail.
 
-This is an allowlist for the wider jail. Of a folder that may hold a password, it names only the
-other files: Maven's `settings.xml`, Java's `management` and `net.properties` stay out.
+Where a directory may contain passwords, only its safe files are listed. Maven's `settings.xml` and
+Java's `management` and `net.properties` are deliberately excluded.
 """
 
 import os
@@ -9,7 +9,7 @@ import stat
 from pathlib import Path
 from typing import Final
 
-ETC = Path("/etc")  # tests describe other machines below a folder
+ETC = Path("/etc")  # tests point this at a fake directory
 _JAVA: Final = "java*openjdk"  # as Debian and Arch name it
 _PATTERNS: Final = (
     *("os-release", "debian_version", "lsb-release", "timezone", "locale.alias", "shells"),
@@ -21,12 +21,12 @@ _PATTERNS: Final = (
 
 
 def public_files() -> list[str]:
-    """Return those of these paths that exist here, and that each user may read. Blocks."""
+    """Return the allowlisted /etc paths that exist and are world-readable. Does blocking I/O."""
     return [str(path) for pattern in _PATTERNS for path in ETC.glob(pattern) if _is_public(path)]
 
 
 def _is_public(path: Path) -> bool:
-    """Return whether each user may read `path`, and each file below it that is no link."""
+    """Return whether `path` and everything under it is world-readable."""
     try:
         modes = [path.stat().st_mode]
         for folder, folders, files in os.walk(path):

@@ -1,8 +1,8 @@
-"""What the root directory of the wider jail has in addition: its workspace, /proc and terminals.
+"""The extra mounts of the workspace jail: the workspace, /proc and pseudoterminals.
 
-Each function takes `stage`, where the new root is built. No mount point may lie below a directory
-that an agent has written: the launcher, perhaps as root, would follow its links. So `tmp` is new
-at each start, and the directories that are kept are mounted after all else.
+Each function takes `stage`, where the new root is being built. No mount point may be inside an
+agent-written directory, because the launcher, possibly as root, would follow symlinks there. That
+is why `tmp` is recreated on every start, and persistent directories are mounted last.
 """
 
 import os
@@ -20,9 +20,9 @@ RULES: Final = (
     ("/dev/pts", landlock.CONTROL | landlock.READ),
     ("/", landlock.LIST),  # tools search the directories above the project for their settings
 )
-_RDONLY, _NOSUID, _NODEV, _NOEXEC, _BIND = 1, 2, 4, 8, 4_096  # as MS_* and as MOUNT_ATTR_*
+_RDONLY, _NOSUID, _NODEV, _NOEXEC, _BIND = 1, 2, 4, 8, 4_096  # MS_* and MOUNT_ATTR_* values
 _AT_FDCWD: Final = -100 & 0xFFFF_FFFF_FFFF_FFFF
-# What tool chains read in /proc besides their processes. The rest is about the host, and empty.
+# The /proc entries that toolchains need. The others describe the host, and are masked.
 _SHOWN: Final = frozenset(
     {"self", "thread-self", "mounts", "net"}  # links into the directory of the process
     | {"cpuinfo", "filesystems", "loadavg", "meminfo", "stat", "sys", "uptime", "version"}
@@ -33,7 +33,7 @@ _LINKS: Final = {
     "stdin": "fd/0",
     "stdout": "fd/1",
     "stderr": "fd/2",
-    "zero": "full",  # it gives zeros too, but no shared memory that nobody is charged for
+    "zero": "full",  # also reads as zeros, but cannot be mapped as unaccounted shared memory
 }
 _TERMINALS: Final = b"newinstance,ptmxmode=0666,max=64"
 
@@ -41,7 +41,7 @@ _TERMINALS: Final = b"newinstance,ptmxmode=0666,max=64"
 def add_directories(
     of: Table, stage: str, workspace: str, *names: str, is_read_only: bool = False
 ) -> None:
-    """Mount these directories of `workspace`, for changing and executing their files."""
+    """Bind-mount the workspace subdirectories `names` into the jail, allowing execution."""
     packed = struct.pack("=4Q", _NOSUID | _NODEV | (_RDONLY if is_read_only else 0), 0, 0, 0)
     for name in names:
         where = stage + WORK_DIRECTORIES[name]
@@ -52,7 +52,7 @@ def add_directories(
 
 
 def add_proc(of: Table, stage: str) -> None:
-    """Mount the /proc of this process namespace, which only a process in it can do."""
+    """Mount a masked /proc. The caller must be inside the new PID namespace."""
     proc = f"{stage}/proc"
     empty = f"{stage}/.empty"
     os.mkdir(proc)
@@ -66,7 +66,7 @@ def add_proc(of: Table, stage: str) -> None:
 
 
 def add_terminals(of: Table, stage: str) -> None:
-    """Mount terminals of its own, and make the usual links in /dev."""
+    """Mount a private devpts instance, and create the usual symlinks in /dev."""
     os.makedirs(f"{stage}/dev/pts")
     _mount(of, "devpts", f"{stage}/dev/pts", _NOSUID | _NOEXEC, _TERMINALS)
     for name, target in _LINKS.items():
@@ -74,6 +74,6 @@ def add_terminals(of: Table, stage: str) -> None:
 
 
 def _mount(of: Table, source: str, where: str, flags: int, options: bytes | None = None) -> None:
-    """Mount the path `source`, or a new file system of the kind `source`."""
+    """Bind-mount the path `source`, or mount a new file system of the type `source`."""
     name = os.fsencode(source)
     libc.syscall(calls.number_of("mount", of), name, os.fsencode(where), name, flags, options)

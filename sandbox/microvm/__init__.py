@@ -1,9 +1,10 @@
-"""Tier 3: a native program in a virtual machine, which the node sees as a program of tier 2.
+"""Tier 3: runs a native program in a microVM, which looks like a tier 2 program to the node.
 
     node ◀─ pipes, loopback ─▶ host.py ◀─ relay.py ─▶ guest.py ◀─ pipes, loopback ─▶ program
                                │            └─ QEMU, with the kernel of image.py ─── in a jail ┘│
-                               └──────────────────── the jail of tier 2 ────────────────────────┘
+                               └───────────────────── the tier 2 jail ──────────────────────────┘
 
-Nothing that a guest writes is parsed in the node. These files load little, and never trio, because
-they start anew for each machine. `sandbox.runtimes.native.microvm` is the node's part.
+Start with `host.py`. The VM's channel is parsed there, inside the jail, and never in the node.
+These modules start up for every VM, so they avoid slow imports such as trio. The node's side is
+`sandbox.runtimes.native.microvm`.
 """

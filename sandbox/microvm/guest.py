@@ -1,6 +1,6 @@
-"""Process 1 of a microVM: starts the program in its jail, and acts towards it as the node would.
+"""PID 1 of a microVM: starts the program in its jail, and proxies the node for it.
 
-The jail is that of tier 2, so a program finds the same files, limits and refusals in both tiers.
+It uses the tier 2 jail, so a program sees the same files, limits and errors in both tiers.
 """
 
 import contextlib
@@ -16,14 +16,14 @@ from sandbox.microvm.plan import LOOPBACK_DESCRIPTOR, POLICY_PATH, MachinePlan
 from sandbox.microvm.relay import LOOPBACK, Opcode, StreamRelay
 from sandbox.worker.confine import UNPRIVILEGED_ID
 
-_CHANNEL: Final = 3  # opened by the image's first script
+_CHANNEL: Final = 3  # opened by the image's init script
 _SIOCGSKNS: Final = 0x894C  # opens the network namespace of a socket
 _ALIVE_S: Final = 2.0
-_POLL_S: Final = 0.1  # between two attempts to connect to a program that does not listen yet
+_POLL_S: Final = 0.1  # retry interval while the program is not listening yet
 
 
 def main(plan: MachinePlan) -> int:
-    """Serve the program until the host ends the machine."""
+    """Run the program and relay its I/O until the host stops the VM."""
 
     def answer(_kind: Opcode, port: int, message: bytes) -> None:
         with contextlib.suppress(OSError):  # datagrams may be lost
@@ -41,10 +41,11 @@ def main(plan: MachinePlan) -> int:
     launcher, sockets = _start(relay, sockets_max=2 + len(plan.ports))
     ended = libc.pidfd_open(launcher)
     relay.readers[ended] = report_exit
-    if sockets:  # else the launcher has failed, and says why
-        names, way_in, *relay.listeners = sockets
+    if sockets:  # otherwise the launcher failed, and reports why
+        names, connector, *relay.listeners = sockets
         relay.readers[names.fileno()] = ask
-        network = fcntl.ioctl(way_in, _SIOCGSKNS)
+        # Join the program's network namespace, so that we can connect to its A2A port.
+        network = fcntl.ioctl(connector, _SIOCGSKNS)
         libc.syscall(calls.number_of("setns", seccomp.X86_64), network, 0)
     os.nice(-20)  # a busy program must not look like a hung guest
     is_awaited = bool(plan.a2a_port)
@@ -64,7 +65,7 @@ def _listens(port: int) -> bool:
 
 
 def _start(relay: StreamRelay, *, sockets_max: int) -> tuple[int, list[socket.socket]]:
-    """Start the launcher with pipes that `relay` carries; return its process id and its sockets."""
+    """Start the launcher with its stdio attached to `relay`. Return its PID and sockets."""
     theirs = []
     for number in range(3):
         reading, writing = os.pipe()
@@ -80,13 +81,14 @@ def _start(relay: StreamRelay, *, sockets_max: int) -> tuple[int, list[socket.so
         os.close(descriptor)
     with ours:
         _, descriptors, _, _ = socket.recv_fds(ours, 1, sockets_max)
-    return launcher, [socket.socket(fileno=one) for one in descriptors]
+    return launcher, [socket.socket(fileno=fd) for fd in descriptors]
 
 
 def _be_launcher(pipes: list[int], lifeline: int) -> NoReturn:
     for number, descriptor in enumerate(pipes):
         os.dup2(descriptor, number)
-    # The user of QEMU. Files of all other groups appear with this group; the host decides on them.
+    # Run as QEMU's user. Files of all other groups appear with this group, and the host enforces
+    # access to them.
     os.setgroups([UNPRIVILEGED_ID])
     os.setgid(int(os.environ["AGENT_GID"]))
     os.setuid(int(os.environ["AGENT_UID"]))

@@ -1,7 +1,7 @@
-"""The host's end of a microVM: starts QEMU, and acts towards the node as the program would.
+"""The host side of a microVM: starts QEMU, and proxies the program for the node.
 
-It runs in the jail of tier 2. So a guest that takes over QEMU or this process has become a program
-of tier 2. When this process ends, the kernel kills QEMU.
+It runs in the tier 2 jail, so a guest that compromises QEMU or this process is still confined like
+a tier 2 program. When this process exits, the kernel kills QEMU.
 """
 
 import contextlib
@@ -19,8 +19,8 @@ from sandbox.jail.listeners import NAME_PORT, NAME_SERVER
 from sandbox.microvm.plan import INITRD, KERNEL, MachinePlan
 from sandbox.microvm.relay import LOOPBACK, MachineLost, Opcode, StreamRelay
 
-QUESTIONS_MAX: Final = 256  # to the name server, without an answer; then the oldest is forgotten
-_CONSOLE_BYTES_MAX: Final = 2_000  # the last ones are kept
+QUESTIONS_MAX: Final = 256  # pending DNS queries; over this, the oldest is dropped
+_CONSOLE_BYTES_MAX: Final = 2_000  # only the tail is kept
 _TRANSLATED_MB: Final = 96  # the emulator's cache of translated code; its default is 1 GiB
 _READ_TSC: Final = bytes.fromhex("0f31 48c1e220 4809d0 c3")  # rdtsc; shl rdx,32; or rax,rdx; ret
 _KERNEL_WORDS: Final = (
@@ -30,7 +30,7 @@ _KERNEL_WORDS: Final = (
 
 
 def main(plan: MachinePlan) -> int:
-    """Run the machine until its program ends; return the program's exit code."""
+    """Run the VM until its program exits, and return the program's exit code."""
     ours, theirs = socket.socketpair()
     with theirs:
         qemu = subprocess.Popen(
@@ -47,7 +47,7 @@ def main(plan: MachinePlan) -> int:
         return end.run()
     except MachineLost as lost:
         with contextlib.suppress(subprocess.TimeoutExpired):
-            qemu.wait(0.2)  # its last words may follow the end of the channel
+            qemu.wait(0.2)  # error output may arrive after the channel closes
         qemu.kill()
         console = (end.console + qemu.stdout.read(1 << 16))[-_CONSOLE_BYTES_MAX:]
         os.set_blocking(2, True)
@@ -56,13 +56,13 @@ def main(plan: MachinePlan) -> int:
 
 
 def qemu_command(plan: MachinePlan, channel: int) -> list[str]:
-    """Return the command for a machine with a console, `channel`, and the jail's files to read."""
-    words = f"{_KERNEL_WORDS} AGENT_UID={os.getuid()} AGENT_GID={os.getgid()}"
+    """Build the QEMU command: a console, `channel`, and read-only access to the jail's files."""
+    cmdline = f"{_KERNEL_WORDS} AGENT_UID={os.getuid()} AGENT_GID={os.getgid()}"
     if plan.accelerator == "kvm":
         processor = "-accel kvm -cpu host"
     else:
         processor = f"-accel tcg,tb-size={_TRANSLATED_MB} -cpu max,la57=off"
-        words += f" tsc=reliable tsc_early_khz={_tsc_khz()}"
+        cmdline += f" tsc=reliable tsc_early_khz={_tsc_khz()}"
     options = f"""
         -machine microvm,rtc=on {processor} -smp 1 -m {plan.memory_mb}
         -nodefaults -no-user-config -display none -nic none -no-reboot -serial stdio
@@ -73,13 +73,14 @@ def qemu_command(plan: MachinePlan, channel: int) -> list[str]:
         -device virtio-9p-device,fsdev=files,mount_tag=files
     """
     image = ("-kernel", f"{plan.image}/{KERNEL}", "-initrd", f"{plan.image}/{INITRD}")
-    return [plan.qemu, *options.split(), *image, "-append", words]
+    return [plan.qemu, *options.split(), *image, "-append", cmdline]
 
 
 def _tsc_khz() -> int:
-    """Measure the rate of the time stamp counter, which is the clock of an emulated guest.
+    """Measure the TSC frequency in kHz, which an emulated guest needs for its clock.
 
-    Linux tells no program this rate, and half of the guests that measure it themselves hang.
+    Linux does not expose it to user space, and half of the guests that calibrate it themselves
+    hang.
     """
     rights = mmap.PROT_READ | mmap.PROT_WRITE | mmap.PROT_EXEC
     code = mmap.mmap(-1, mmap.PAGESIZE, mmap.MAP_PRIVATE, rights)
@@ -88,7 +89,7 @@ def _tsc_khz() -> int:
 
     def sample() -> tuple[int, int]:
         tries = [(time.monotonic_ns(), read(), time.monotonic_ns()) for _ in range(50)]
-        return min(tries, key=lambda one: one[2] - one[0])[:2]  # one that nothing interrupted
+        return min(tries, key=lambda attempt: attempt[2] - attempt[0])[:2]  # least interrupted
 
     began_ns, first = sample()
     time.sleep(0.02)
@@ -97,7 +98,7 @@ def _tsc_khz() -> int:
 
 
 class HostEnd:
-    """Serves the `channel` of one guest. `pipes` are the standard input, output and error."""
+    """The host's end of a guest's `channel`. `pipes` are stdin, stdout and stderr."""
 
     def __init__(self, plan: MachinePlan, channel: int, *, pipes: tuple[int, int, int]) -> None:
         self.console = b""
@@ -114,10 +115,10 @@ class HostEnd:
         self._plan = plan
         self._code: int | None = None
         self._deadline = time.monotonic() + plan.boot_s_max
-        self._if_late = f"it did not boot within {plan.boot_s_max:g} s"
+        self._if_late = f"the guest did not boot within {plan.boot_s_max:g} s"
 
     def watch_console(self, descriptor: int) -> None:
-        """Keep the last words of QEMU and of the guest's kernel in `console`."""
+        """Keep the tail of the QEMU and guest kernel output in `console`."""
 
         def read() -> None:
             piece = os.read(descriptor, 1 << 16)
@@ -128,7 +129,7 @@ class HostEnd:
         self.relay.readers[descriptor] = read
 
     def run(self) -> int:
-        """Return the program's exit code when its output is delivered. Raises MachineLost."""
+        """Relay until the program exits, and return its exit code. Raises `MachineLost`."""
         while self._code is None or self.relay.has_output:
             if time.monotonic() >= self._deadline:
                 raise MachineLost(self._if_late)
@@ -142,7 +143,7 @@ class HostEnd:
             self._code = min(number, 255)
         else:
             self._deadline = time.monotonic() + self._plan.silence_s_max
-            self._if_late = f"it hung for {self._plan.silence_s_max:g} s"
+            self._if_late = f"the guest hung for {self._plan.silence_s_max:g} s"
             if number and self._plan.a2a_port and not self.relay.listeners:
                 self._listen()
 
@@ -153,7 +154,7 @@ class HostEnd:
             raise MachineLost(f"a2a_port cannot be used: {refused.strerror}") from refused
 
     def _ask(self, port: int, query: bytes) -> None:
-        """Pass on a DNS query under an id of ours, since two clients may choose the same one."""
+        """Forward a DNS query with a new ID, since two clients may have chosen the same one."""
         self._asked = (self._asked + 1) % (1 << 16)
         self._questions[self._asked] = (port, query[:2])
         if len(self._questions) > QUESTIONS_MAX:
@@ -164,5 +165,5 @@ class HostEnd:
     def _answer(self) -> None:
         with contextlib.suppress(OSError, KeyError):
             answer = self.names.recv(1_024)
-            port, its_id = self._questions.pop(int.from_bytes(answer[:2]))
-            self.relay.send(Opcode.NAME, port, its_id + answer[2:])
+            port, client_id = self._questions.pop(int.from_bytes(answer[:2]))
+            self.relay.send(Opcode.NAME, port, client_id + answer[2:])

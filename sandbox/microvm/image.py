@@ -1,7 +1,7 @@
-"""Build the image of microVMs from two Debian packages, which are unpacked and never installed.
+"""Build the microVM image from two Debian packages, which are unpacked but never installed.
 
-The image is a kernel and an initial file system with BusyBox and a dozen modules. It holds nothing
-of an agent. The same packages give the same bytes.
+The image is a kernel and an initramfs with BusyBox and a dozen modules. It contains no agent files,
+and the build is reproducible.
 """
 
 import hashlib
@@ -48,10 +48,10 @@ def manifest_of(directory: Path) -> str | None:
 
 
 def build(directory: Path, packages: Sequence[Path] = ()) -> None:
-    """Write the image to `directory`, from `packages` or else from the newest that apt knows.
+    """Build the image in `directory`, from `packages` or else the latest versions from apt.
 
     Raises:
-        SandboxError: a package cannot be fetched or unpacked, or lacks a file.
+        SandboxError: A package cannot be downloaded or unpacked, or is missing a file.
     """
     with tempfile.TemporaryDirectory(prefix="akshi-microvm-") as temporary:
         tree = Path(temporary)
@@ -64,11 +64,11 @@ def build(directory: Path, packages: Sequence[Path] = ()) -> None:
     files[MANIFEST] = json.dumps(hashes | {"recipe": RECIPE}, indent=1, sort_keys=True).encode()
     directory.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     directory.mkdir(exist_ok=True)
-    (directory / MANIFEST).unlink(missing_ok=True)  # half an image is none
+    (directory / MANIFEST).unlink(missing_ok=True)  # a partial image must not look valid
     for name, data in files.items():
         new = directory / f"{name}.new"
         new.write_bytes(data)
-        new.chmod(0o644)  # the jail of a node that root runs belongs to nobody
+        new.chmod(0o644)  # if the node runs as root, the jail runs as `nobody`
         new.replace(directory / name)
 
 
@@ -77,7 +77,7 @@ def _download(into: Path) -> list[Path]:
     depends = _run("apt-cache", "depends", "linux-image-amd64", cwd=into)
     kernel = re.search(r"linux-image-\d\S{1,99}", depends)
     if kernel is None:
-        raise _not_built("apt does not know Debian's linux-image-amd64")
+        raise _not_built("apt could not find Debian's linux-image-amd64")
     _run("apt-get", "download", "-qq", kernel[0], "busybox-static", cwd=into)
     return sorted(into.glob("*.deb"))
 
@@ -101,7 +101,7 @@ def _read(tree: Path, pattern: str) -> bytes:
 
 
 def _kernel(tree: Path) -> bytes:
-    """Return the kernel, unpacked if it is in xz: an emulated guest would need seconds for that."""
+    """Return the kernel, decompressing xz here because an emulated guest would take seconds."""
     packed = _read(tree, "boot/vmlinuz-*")
     # setup_sects and payload_offset, of the kernel's Documentation/arch/x86/boot.rst
     start = (int.from_bytes(packed[0x1F1:0x1F2]) + 1) * 512
@@ -111,7 +111,7 @@ def _kernel(tree: Path) -> bytes:
 
 def _initrd(tree: Path) -> bytes:
     built_in = _read(tree, "modules.builtin")
-    modules: dict[str, bytes] = {}  # each after those that it needs
+    modules: dict[str, bytes] = {}  # in dependency order
 
     def add(name: str) -> None:
         if name and name not in modules and f"/{name}.ko".encode() not in built_in:
@@ -128,7 +128,7 @@ def _initrd(tree: Path) -> bytes:
 
 
 def _cpio(files: Mapping[str, bytes | None]) -> bytes:
-    """Return an archive without times or owners; None is a directory.
+    """Build a cpio archive without timestamps or owners. A value of None is a directory.
 
     Source: the kernel's Documentation/driver-api/early-userspace/buffer-format.rst.
     """
@@ -143,5 +143,7 @@ def _cpio(files: Mapping[str, bytes | None]) -> bytes:
 
 
 def _not_built(why: str) -> SandboxError:
-    hint = "apt-get update; or name Debian's packages: akshi-node microvm KERNEL.deb BUSYBOX.deb"
-    return SandboxError(f"no image for microVMs: {why}", hint=hint)
+    hint = (
+        "run apt-get update, or pass the Debian packages: akshi-node microvm KERNEL.deb BUSYBOX.deb"
+    )
+    return SandboxError(f"could not build the microVM image: {why}", hint=hint)

@@ -7,7 +7,7 @@ Accelerator = Literal["kvm", "tcg"]  # QEMU's names; tcg is its emulator
 
 PLAN_PATH: Final = "/run/microvm/plan.json"
 POLICY_PATH: Final = "/run/microvm/policy.json"  # the `JailPolicy` of the program in the guest
-START_PATH: Final = "/run/microvm/start"  # for the shell: sets its arguments to the first command
+START_PATH: Final = "/run/microvm/start"  # sourced by init; sets "$@" to the command to run
 LOOPBACK_DESCRIPTOR: Final = 100  # `JailPolicy.loopback` in the guest
 KERNEL: Final = "vmlinux"
 INITRD: Final = "initrd"
@@ -17,14 +17,14 @@ class MachinePlan(NamedTuple):
     """The settings of one microVM.
 
     Attributes:
-        qemu: the path of the program.
-        image: the directory with `KERNEL` and `INITRD`.
-        accelerator: what executes the guest's code.
-        memory_mb: of the whole guest.
-        ports: the TCP ports on which the node listens.
-        a2a_port: the port on which the program listens; 0 if there is none.
-        boot_s_max: the time until the guest must send its first frame.
-        silence_s_max: the time between two frames after which the guest counts as hung.
+        qemu: The path of the QEMU binary.
+        image: The directory that contains `KERNEL` and `INITRD`.
+        accelerator: The QEMU accelerator.
+        memory_mb: The guest's total memory.
+        ports: The TCP ports on which the node listens.
+        a2a_port: The port on which the program listens, or 0.
+        boot_s_max: The timeout for the guest's first heartbeat.
+        silence_s_max: The gap between heartbeats after which the guest is considered hung.
     """
 
     qemu: str
@@ -41,7 +41,7 @@ class MachinePlan(NamedTuple):
 
     @classmethod
     def read(cls) -> Self:
-        """Return the plan of this jail."""
+        """Load the settings that the node wrote to PLAN_PATH."""
         with open(PLAN_PATH, "rb") as file:
             values = json.load(file)
         return cls(**values | {"ports": tuple(values["ports"])})

@@ -1,11 +1,11 @@
-"""Carry the pipes and connections of a program over the one channel of its microVM.
+"""Multiplex a program's pipes and TCP connections over its microVM's single channel.
 
     frame = kind (1 byte) | number (4 bytes) | length (2 bytes) | payload; big-endian
 
-Streams 0, 1 and 2 are the program's pipes. Connections that the guest opens have odd numbers, those
-of the host even ones. Each direction of a stream has a window, as in HTTP/2 (RFC 9113 §5.2), so a
-slow reader holds up nobody else. The other end may be hostile: it can make this end hold
-`STREAMS_MAX` windows and `UNSENT_BYTES_MAX`, 20 MiB together.
+Streams 0, 1 and 2 are the program's stdio. The guest opens odd-numbered streams and the host
+even-numbered ones. Each direction has a flow control window, as in HTTP/2 (RFC 9113 §5.2), so a
+slow reader does not block other streams. A hostile peer can make us buffer at most `STREAMS_MAX`
+windows plus `UNSENT_BYTES_MAX`, 20 MiB in total.
 """
 
 import contextlib
@@ -21,18 +21,18 @@ HEAD: Final = struct.Struct("!BIH")
 ADDRESS: Final = struct.Struct("!4sH")
 LOOPBACK: Final = "127.0.0.1"
 WINDOW_BYTES: Final = 32 << 10
-STREAMS_MAX: Final = 512  # further connections of the other end are closed at once
-UNSENT_BYTES_MAX: Final = 4 << 20  # only an end that writes and never reads causes so much
-_PAUSE_BYTES: Final = 256 << 10  # with so much unsent, only the channel is read
+STREAMS_MAX: Final = 512  # additional connections from the peer are closed immediately
+UNSENT_BYTES_MAX: Final = 4 << 20  # only reached if the peer writes but never reads
+_PAUSE_BYTES: Final = 256 << 10  # backpressure: above this backlog, only the channel is read
 _READ_BYTES: Final = 64 << 10
 
 
 class Opcode(enum.IntEnum):
-    """The kinds of frames. In the first four, the number names a stream."""
+    """Relay frame types. For the first four, the frame's number is a stream ID."""
 
     OPEN = 1  # connect to the `ADDRESS` in the payload
     DATA = 2
-    CREDIT = 3  # so many bytes were delivered (payload: 4 bytes), and may be sent anew
+    CREDIT = 3  # a window update; the payload is a 4-byte count
     END = 4  # no more data in this direction
     NAME = 5  # a DNS message; the number is the port of the client
     ALIVE = 6  # from the guest; the number is 1 once the program listens on its A2A port
@@ -40,7 +40,7 @@ class Opcode(enum.IntEnum):
 
 
 class MachineLost(Exception):
-    """The other end of the channel has ended, hangs, or broke the protocol."""
+    """The other end of the microVM channel exited, hung, or violated the protocol."""
 
 
 class _Stream:
@@ -49,21 +49,21 @@ class _Stream:
     def __init__(self, descriptor: int, *, reads: bool, writes: bool) -> None:
         os.set_blocking(descriptor, False)
         self.descriptor = descriptor
-        self.reads = reads  # until the descriptor is at its end
-        self.writes = writes  # until the other end has ended, and all is delivered
-        self.has_ended = not writes  # the other end
+        self.reads = reads  # true until the descriptor reaches EOF
+        self.writes = writes  # true until the peer has sent END and all data is delivered
+        self.has_ended = not writes  # whether the peer has sent END
         self.credit = WINDOW_BYTES
         self.undelivered = bytearray()
 
 
 class StreamRelay:
-    """One end of the channel. Call `turn` in a loop.
+    """One end of the multiplexed microVM channel. Call `turn` in a loop.
 
     Args:
-        channel: a descriptor for reading and writing.
-        is_guest: which end this is.
-        ports: to which the other end may connect, on the loopback of this end.
-        on_frame: takes the frames that belong to no stream.
+        channel: A read-write descriptor.
+        is_guest: Whether this is the guest's end.
+        ports: The local loopback ports that the peer may connect to.
+        on_frame: Handles the frames that do not belong to a stream.
     """
 
     def __init__(
@@ -91,17 +91,17 @@ class StreamRelay:
         return 1 in self.streams or 2 in self.streams
 
     def add_pipe(self, number: int, descriptor: int, *, reads: bool) -> None:
-        """Carry a pipe as stream `number`, and close it at its end."""
+        """Relay a pipe as stream `number`. The relay closes it when the stream ends."""
         self.streams[number] = _Stream(descriptor, reads=reads, writes=not reads)
 
     def send(self, kind: Opcode, number: int, payload: bytes = b"") -> None:
         """Queue a frame. Raises MachineLost."""
         if len(self._unsent) > UNSENT_BYTES_MAX:
-            raise MachineLost("it does not read its channel")
+            raise MachineLost("the other end stopped reading the channel")
         self._unsent += HEAD.pack(kind, number, len(payload)) + payload
 
     def turn(self, timeout_s: float) -> None:
-        """Wait until something can be read or written, and do it. Raises MachineLost."""
+        """Run one iteration of the I/O loop. Raises `MachineLost`."""
         ready = self._wait(timeout_s)
         for number, stream in list(self.streams.items()):
             if stream.descriptor in ready:
@@ -124,16 +124,16 @@ class StreamRelay:
         except OSError:
             data = b""
         if not data:
-            raise MachineLost("its channel was closed")
+            raise MachineLost("the channel was closed")
         self.feed(data)
 
     def feed(self, data: bytes) -> None:
-        """Act on bytes of the other end. Raises MachineLost, and nothing else."""
+        """Process bytes received from the peer. Only raises `MachineLost`."""
         self._received += data
         while len(self._received) >= HEAD.size:
             kind, number, length = HEAD.unpack_from(self._received)
             if not Opcode.OPEN <= kind <= Opcode.EXIT or length > WINDOW_BYTES:
-                raise MachineLost("it sent a malformed frame")
+                raise MachineLost("the other end sent a malformed frame")
             end = HEAD.size + length
             if len(self._received) < end:
                 return
@@ -163,13 +163,13 @@ class StreamRelay:
         elif kind is Opcode.OPEN:
             self._connect(number, payload)
         elif (stream := self.streams.get(number)) is None:
-            return  # it was closed while the frame was on its way
+            return  # the stream was closed while the frame was in flight
         elif kind is Opcode.CREDIT:
             if (credit := stream.credit + int.from_bytes(payload)) > WINDOW_BYTES:
-                raise MachineLost("it confirmed data that nobody sent")
+                raise MachineLost("the other end acknowledged data that was never sent")
             stream.credit = credit
         elif stream.has_ended or len(stream.undelivered) + len(payload) > WINDOW_BYTES:
-            raise MachineLost("it sent more than a stream takes")
+            raise MachineLost("the other end sent more than the stream's window allows")
         else:
             stream.undelivered += payload
             stream.has_ended = kind is Opcode.END
@@ -178,14 +178,14 @@ class StreamRelay:
     def _connect(self, number: int, payload: bytes) -> None:
         is_free = number > 2 and number % 2 != self._next % 2 and number not in self.streams
         if not is_free or len(payload) != ADDRESS.size:
-            raise MachineLost("it sent a malformed frame")
+            raise MachineLost("the other end sent a malformed frame")
         address, port = ADDRESS.unpack(payload)
         if address[0] != 127 or port not in self._ports:
-            raise MachineLost("it asked for an address that is not the node")
+            raise MachineLost("the other end tried to connect to an address that is not the node")
         if len(self.streams) < STREAMS_MAX:
             with contextlib.suppress(OSError), socket.socket() as connection:
                 connection.setblocking(False)
-                connection.connect_ex((socket.inet_ntoa(address), port))  # a read shows a failure
+                connection.connect_ex((socket.inet_ntoa(address), port))  # errors surface on read
                 self._add(number, connection)
                 return
         self.send(Opcode.END, number)
@@ -234,7 +234,7 @@ class StreamRelay:
         self.send(Opcode.CREDIT, number, count.to_bytes(4))
 
     def _settle(self, number: int, stream: _Stream) -> None:
-        """Pass on the end of each direction, and close the stream after both."""
+        """Propagate a half-close, and close the stream once both directions have ended."""
         if stream.writes and stream.has_ended and not stream.undelivered:
             stream.writes = False
             if stream.reads:

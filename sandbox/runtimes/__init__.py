@@ -1,6 +1,6 @@
-"""What runs the code of an agent. Begin with `base.py`.
+"""The runtimes that execute agent code in isolation. Start with `base.py`.
 
-A runtime turns an agent's files into workers, and a worker exchanges frames with the node. Nothing
-above this seam knows whether they come from a component (`wasm/`), a Python file (`python/`) or a
-program (`native/`). `scan.py` finds out which of these this machine can jail.
+A runtime starts workers, which make host calls. The layers above do not know whether those calls
+come from a component (`wasm/`), a Python file (`python/`) or a native program (`native/`).
+`scan.py` detects which of these this machine can isolate.
 """

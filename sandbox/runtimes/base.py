@@ -23,7 +23,7 @@ class Image(Protocol):
 
     @property
     def cid(self) -> str:
-        """The identity of the agent's own files; its owner approves it."""
+        """The content ID of the agent's own files, which is what the owner approves."""
 
     @property
     def contents(self) -> str:
@@ -38,12 +38,12 @@ class ImageWithProcess(Protocol):
     """An `Image` that keeps a process, from which its workers start faster."""
 
     def end_process(self) -> None:
-        """End that process while no worker runs; the next worker starts it again."""
+        """Stop the template process while no worker is running. It restarts on demand."""
 
 
 @dataclass(frozen=True, slots=True)
 class Exit:
-    """The end of a worker: an exit code or a signal; neither if its zygote ended first."""
+    """How a worker exited: with a code or a signal, or neither if its zygote died first."""
 
     code: int | None = None
     signal: int | None = None
@@ -60,10 +60,10 @@ class Exit:
 
     @property
     def explained(self) -> str:
-        """Return the end of a process that the node has not killed, with its likely cause."""
-        # The kernel kills when memory runs out, and wasmtime aborts if it gets none.
+        """A description of an unexpected exit, with its likely cause."""
+        # The OOM killer sends SIGKILL, and wasmtime aborts if an allocation fails.
         if self.signal in (signal.SIGKILL, signal.SIGABRT):
-            return f"{self}, so the machine may lack memory; {MEMORY_REMEDY}"
+            return f"{self}, so the machine may be out of memory; {MEMORY_REMEDY}"
         return str(self)
 
     def __str__(self) -> str:
@@ -79,50 +79,50 @@ class Worker(Protocol):
     def pid(self) -> int: ...
 
     async def send(self, frame: Frame) -> None:
-        """Send one frame. If this is cancelled, kill the worker: it may have got a part.
+        """Send one frame. If cancelled, kill the worker, since the write may be partial.
 
         Raises:
-            WorkerLost: it has ended; `wait` returns the reason.
+            WorkerLost: The worker exited. `wait` returns the reason.
         """
 
     async def receive(self) -> Frame:
         """Return the next frame.
 
         Raises:
-            WorkerLost: it has ended; `wait` returns the reason.
-            ProtocolBroken: the frame is invalid; kill the worker.
+            WorkerLost: The worker exited. `wait` returns the reason.
+            ProtocolBroken: The frame is invalid. Kill the worker.
         """
 
     def kill(self) -> None:
         """Kill the worker now. May be called from any thread, and repeatedly."""
 
     async def wait(self) -> Exit:
-        """Wait until the worker has ended, without ending it, and return how it ended."""
+        """Wait for the worker to exit, and return its exit status."""
 
     def close(self) -> None:
-        """Close the channel; a worker that waits for a task then ends by itself."""
+        """Close the channel, which makes an idle worker exit."""
 
 
 @dataclass(slots=True)
 class ProcessLabel:
-    """What the tasks of one native process have read; any of them may have all of it."""
+    """The combined data flow label of all tasks in one native process, since they share memory."""
 
     label: Label = CLEAN
 
 
 @dataclass(frozen=True, slots=True)
 class Assignment:
-    """What a `ProgramWorker` must know of its next task.
+    """The context that a `ProgramWorker` needs for its next task.
 
     Attributes:
-        whose: only tasks with the same text may see what this one leaves in memory.
-        rights: only tasks with an equal value may run in its process at the same time.
-        earlier_calls: returns the hashes of the calls that earlier attempts have stored, by
-            number; None for a call with an empty answer, which may be made again.
-        store_answers: stores the answers that wait in memory. Raises PortRefused.
-        free_slot: lets the agent begin its next task.
-        join_process: called with the label of each process that gets the task.
-        workspace: the directory of its conversation, if its agent has a `workspace`.
+        whose: An isolation key. Only tasks with the same key may reuse the process.
+        rights: Only tasks with equal permissions may run in the process concurrently.
+        earlier_calls: Returns the hashes of calls from earlier attempts, by number. None marks a
+            call with an empty result, which may be made again.
+        store_answers: Flushes buffered call results to storage. Raises `PortRefused`.
+        free_slot: Lets the agent start its next task.
+        join_process: Called with the label of each process that receives the task.
+        workspace: The conversation's directory, if the agent has a workspace.
     """
 
     whose: str
@@ -136,20 +136,20 @@ class Assignment:
 
 @runtime_checkable
 class ProgramWorker(Protocol):
-    """What the `Worker` of a native program adds, since its process may serve other tasks, too."""
+    """Extra `Worker` methods for native programs, whose process may serve several tasks."""
 
     def assign(self, assignment: Assignment) -> None:
-        """Take the facts of the task in the next `Run` frame."""
+        """Set the context for the task in the next `Run` frame."""
 
     def waits(self, *, is_long: bool) -> None:
-        """Call `free_slot` when there is room for another task, because this one waits."""
+        """Note that the task is waiting, and release its slot once another task would fit."""
 
     def cancel(self) -> None:
         """Tell the program that the task is cancelled."""
 
 
 class Runtime(Protocol):
-    """A way to run agents."""
+    """An execution backend that prepares agents and starts their workers."""
 
     async def cid(self, agent: AgentSpec) -> str:
         """Return the CID that an image of `agent` would have now; this takes milliseconds.
@@ -159,26 +159,25 @@ class Runtime(Protocol):
         """
 
     async def prepare(self, agent: AgentSpec) -> Image:
-        """Create an image from the agent's current files; this may take minutes.
+        """Create an image from the agent's current files. This may take minutes.
 
         Raises:
-            InvalidAgent: this runtime cannot run it, and its author must change it.
-            StartFailed: no process could be started; try again later.
-            OSError: a file cannot be read.
+            InvalidAgent: This runtime cannot run the agent's code.
+            StartFailed: No process could be started. Try again later.
+            OSError: A file cannot be read.
         """
 
     async def start(self, image: Image, limits: AttemptLimits) -> Worker:
         """Start a worker that waits for its first task.
 
         Args:
-            image: from `prepare`; the caller still owns it.
-            limits: the maximum of the limits in later `Run` frames.
+            image: The result of `prepare`. The caller keeps ownership.
+            limits: An upper bound on the limits in later `Run` frames.
 
         Raises:
-            InvalidAgent: it cannot be loaded, and its author must change it.
-            StartFailed: no worker could be started. If `how.was_lost`, try again at once, else
-                later.
-            JailMissing: this host lacks the required isolation.
+            InvalidAgent: The agent's code cannot be loaded.
+            StartFailed: Retry immediately if `how.was_lost`, and otherwise after a delay.
+            JailMissing: This host lacks the required isolation.
         """
 
     def kill_all(self) -> None:
@@ -189,37 +188,40 @@ class Runtime(Protocol):
 
 
 class CodePort(Protocol):
-    """The code with which unfinished tasks began. A task is *pinned* if its agent lacks it now."""
+    """Tracks the code version that each unfinished task started with.
+
+    A task is *pinned* to that version if its agent's code has since changed.
+    """
 
     def change(self, agent: AgentSpec, image: Image | None, *, waiting: Collection[bytes]) -> None:
-        """Record that the new tasks of `agent` run `image`; None: its files may not run.
+        """Record that new tasks of `agent` use `image`, or None if its code may not run.
 
-        `waiting` are its tasks without a worker. They have begun only if they have made a call.
+        `waiting` lists its tasks without a worker. They only count as started if they have made a
+        host call.
 
         Raises:
-            AuditUnavailable: this could not be stored, and nothing has changed.
+            AuditUnavailable: The change could not be stored, and had no effect.
         """
 
     def is_pinned(self, task_id: bytes) -> bool:
-        """Return whether the task must run in what `image` returns."""
+        """Return whether the task must run on an older version of its agent's code."""
 
     async def image(self, agent: AgentSpec, task_id: bytes) -> Image | None:
-        """Return the code of a pinned task, for one `Runtime.start`; the caller does not close it.
+        """Return a pinned task's image, for one `Runtime.start`. The caller must not close it.
 
-        Returns:
-            None if the task is not pinned, or if its code is lost; then it is not pinned any more.
+        Return None if the task is not pinned. If its code is lost, unpin it and return None.
 
         Raises:
-            StartFailed: no process could be started; try again later.
+            StartFailed: No process could be started. Try again later.
         """
 
 
 class StartFailed(SandboxError):
-    """No worker could be started. Try again after a pause."""
+    """A worker process could not be started. Retry after a delay."""
 
     hint = "akshi-node doctor"
 
     def __init__(self, *, why: str, how: Exit | None = None) -> None:
-        super().__init__(f"no worker: {why}")
+        super().__init__(f"could not start a worker: {why}")
         self.why = why
         self.how = how

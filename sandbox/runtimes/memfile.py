@@ -1,4 +1,4 @@
-"""Anonymous, immutable files, with which the node passes data to its children."""
+"""Sealed in-memory files (memfds), used to pass data to child processes."""
 
 import fcntl
 import os
@@ -32,7 +32,7 @@ class Memfile:
 
     @classmethod
     async def written(cls, data: bytes) -> Self:
-        """Return a file that a thread has written: 50 MB can take more than 0.1 s."""
+        """Create the file in a thread, because writing 50 MB can take over 0.1 s."""
         return await trio.to_thread.run_sync(cls, data)
 
     def __enter__(self) -> Self:

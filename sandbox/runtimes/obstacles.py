@@ -1,7 +1,7 @@
-"""Explain why this machine refuses a part of the jail, and what its owner can do.
+"""Explain why part of the jail does not work on this machine, and how to fix it.
 
-The launcher tries the jail and reports the step that failed. The settings of the machine only
-explain such a failure; they never decide whether the jail works.
+The launcher tries the jail and reports the step that failed. System settings are only used to
+explain a failure, never to decide whether the jail works.
 """
 
 import errno
@@ -13,13 +13,13 @@ from typing import Final, NamedTuple
 
 from sandbox.kernel import landlock
 
-ROOT = Path("/")  # tests describe other machines below a folder
+ROOT = Path("/")  # tests point this at a fake root
 _CONTAINER_MARKS: Final = (".dockerenv", "run/.containerenv", "run/secrets/kubernetes.io")
 _LANDLOCK_LINUX: Final = (5, 13)
 
 
 class Obstacle(NamedTuple):
-    """A cause and its remedy, for people."""
+    """A human-readable reason why the jail is unavailable, and its fix."""
 
     why: str
     remedy: str
@@ -27,58 +27,62 @@ class Obstacle(NamedTuple):
 
 _DOCKER: Final = "--security-opt seccomp=unconfined --security-opt apparmor=unconfined"
 _APPARMOR: Final = Obstacle(
-    "AppArmor gives no rights in a user namespace to programs without a profile",
+    "AppArmor restricts user namespaces for programs without a profile",
     "akshi-node apparmor | sudo tee /etc/apparmor.d/akshi-node"
     " && sudo apparmor_parser -r /etc/apparmor.d/akshi-node, then start the node with akshi-node",
 )
 _SELINUX: Final = Obstacle(
     "SELinux denies namespaces to this process",
-    "sudo ausearch -m avc -ts recent names the rule; or run the node as an unconfined user",
+    "find the rule with sudo ausearch -m avc -ts recent, or run the node as an unconfined user",
 )
 _LIMIT: Final = Obstacle(
-    "the limit of namespaces is 0, or used up", "sudo sysctl user.max_user_namespaces=16384"
+    "the namespace limit is 0 or has been reached", "sudo sysctl user.max_user_namespaces=16384"
 )
 _SWITCH: Final = Obstacle(
-    "user namespaces are switched off for ordinary users",
+    "unprivileged user namespaces are disabled",
     "sudo sysctl kernel.unprivileged_userns_clone=1",
 )
 _FILTER: Final = Obstacle(
-    "a filter of system calls around the node denies namespaces",
+    "a seccomp filter on the node blocks namespaces",
     f"in Docker, start the container with {_DOCKER}; under systemd, remove RestrictNamespaces",
 )
-# The kernel gives a new /proc only to those who can see all of an old one.
+# The kernel only allows mounting a new /proc if an existing one is fully visible.
 _COVERED_IN_CONTAINER: Final = Obstacle(
-    "the container covers parts of /proc, so the kernel refuses the jail a /proc of its own",
+    "the container masks parts of /proc, so the jail cannot mount its own /proc",
     "start the container with --security-opt systempaths=unconfined (Docker) or "
     "--security-opt unmask=ALL (Podman); in Kubernetes, set procMount: Unmasked",
 )
 _COVERED: Final = Obstacle(
-    "parts of /proc are covered, so the kernel refuses the jail a /proc of its own",
+    "parts of /proc are masked, so the jail cannot mount its own /proc",
     "under systemd, remove ProtectKernelTunables, ProtectKernelLogs, ProtectHostname and "
     "ProcSubset from the unit",
 )
 
 
 def of_namespaces(step: str, number: int) -> Obstacle:
-    """Explain the error `number` at `step`, which is `unshare`, `uid_map` or `mount`.
+    """Explain the errno `number` at the setup step `unshare`, `uid_map` or `mount`.
 
-    The wider jail also has the steps `proc` and `devpts`.
+    The workspace jail also has the steps `proc` and `devpts`.
     """
     if step == "proc" and number == errno.EPERM:
         return _COVERED_IN_CONTAINER if _is_container() else _COVERED
     if step == "devpts" and number == errno.ENODEV:
-        return Obstacle("this kernel has no terminals", "boot one with CONFIG_UNIX98_PTYS")
+        return Obstacle(
+            "this kernel has no pseudoterminals", "boot a kernel with CONFIG_UNIX98_PTYS"
+        )
     is_root = os.geteuid() == 0
     is_creation = step == "unshare"
     if is_creation and number in {errno.ENOSPC, errno.EUSERS}:
         return _LIMIT
     if is_creation and number == errno.EINVAL:
-        return Obstacle("this kernel was built without namespaces", "boot one with CONFIG_USER_NS")
+        return Obstacle(
+            "this kernel was built without namespaces", "boot a kernel with CONFIG_USER_NS"
+        )
     if is_creation and not is_root and _text("proc/sys/kernel/unprivileged_userns_clone") == "0":
         return _SWITCH
     if _is_container():
         return _of_container(is_root=is_root)
-    # A filter answers EPERM. AppArmor and SELinux answer EACCES, or let a later step fail.
+    # Seccomp filters return EPERM. AppArmor and SELinux return EACCES, or fail a later step.
     is_filtered = re.search(r"^Seccomp:\s*2", _text("proc/self/status"), re.MULTILINE)
     if is_creation and number != errno.EACCES and is_filtered:
         return _FILTER
@@ -89,23 +93,23 @@ def of_namespaces(step: str, number: int) -> Obstacle:
     failed = f"{step} fails: {os.strerror(number).lower()}"
     if is_root and is_creation:
         return Obstacle(f"root lacks CAP_SYS_ADMIN ({failed})", "run the node as an ordinary user")
-    remedy = "see whether AppArmor or SELinux denies it: sudo journalctl -k -g denied"
+    remedy = "check for AppArmor or SELinux denials: sudo journalctl -k -g denied"
     return Obstacle(f"namespaces cannot be used ({failed})", remedy)
 
 
 def of_landlock() -> Obstacle:
-    """Explain why this process has no landlock."""
+    """Explain why Landlock is unavailable to this process."""
     number = landlock.failure()
     if number == errno.EOPNOTSUPP:
         return Obstacle(
-            "no landlock: it is switched off at boot",
-            "add landlock to lsm= on the command line of the kernel, and boot again",
+            "no landlock: it was disabled at boot",
+            "add landlock to lsm= on the kernel command line, and reboot",
         )
     if tuple(map(int, re.findall(r"\d+", platform.release())[:2])) < _LANDLOCK_LINUX:
         return Obstacle("no landlock: this kernel is too old", "boot Linux 5.13 or newer")
     if number == errno.EPERM:
         return Obstacle(
-            "no landlock: a filter of system calls around the node denies it",
+            "no landlock: a seccomp filter on the node blocks it",
             "update the container engine, or allow the landlock calls in its seccomp profile",
         )
     engine = ", and an engine that lets containers use it" * _is_container()

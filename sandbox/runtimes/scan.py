@@ -16,7 +16,7 @@ from sandbox.runtimes.native.program import NativeJail, probe
 
 Level = Literal["jail", "process", "wasm"]
 ELSEWHERE: Final = "run agents in a container or on another node, and send them tasks from here"
-WASM_ONLY: Final = "WebAssembly is the only barrier, and no kernel jail stands behind it"
+WASM_ONLY: Final = "WebAssembly is the only barrier, with no kernel jail behind it"
 CHOOSE_WASM: Final = "akshi-node wasm-only"
 
 
@@ -33,19 +33,19 @@ class HostReport:
     kernel: str
     machine: str
     level: Level
-    why: str  # the reason for `level`, for people
+    why: str  # a human-readable explanation of `level`
     seccomp: bool
     landlock_abi: int  # 0: not supported by this kernel
     user_namespaces: bool
     kvm: bool
     wasmtime: str  # the version of the Python package
-    engine: str  # the version of the engine in it, which advisories name
-    advisories: str  # the ids of those that reach this node, with spaces between them
-    advisories_as_of: str  # the date of their list; empty if it cannot be read
+    engine: str  # the version of the bundled engine, which advisories refer to
+    advisories: str  # space-separated IDs of the advisories that affect this node
+    advisories_as_of: str  # the catalog's date; empty if it cannot be read
     programs: NativeJail  # the jail of native programs
 
     def facts(self) -> dict[str, str | int]:
-        """Return the facts for the log, without `level`, which the log uses for its own level."""
+        """Return the report as log fields. `level` is renamed, since the logger reserves it."""
         facts = asdict(self)
         del facts["programs"]
         return {"isolation": facts.pop("level"), **facts}
@@ -69,10 +69,10 @@ class HostReport:
 
 
 def trial_needs_jail(minimum: Level) -> bool:
-    """Return whether a command needs the jail to try an agent; on Linux it always does.
+    """Return whether a test run of an agent requires the jail. On Linux it always does.
 
     Raises:
-        JailMissing: this is macOS, and `minimum` is not "wasm".
+        JailMissing: This is macOS, and `minimum` is not "wasm".
     """
     if libc.MACOS and minimum != "wasm":
         raise _wasm_not_chosen()
@@ -87,9 +87,9 @@ def _wasm_not_chosen() -> JailMissing:
 
 
 def scan(advisories: Path | None = None) -> HostReport:
-    """Try the features without changing anything. Blocks for about 30 ms, to try the jail.
+    """Detect this host's isolation features. Blocks for about 30 ms to probe the jail.
 
-    `advisories` is the list of a home, which adds to that of the package.
+    `advisories` is the path of a home's advisory catalog, which extends the bundled one.
     """
     reaching, as_of = _advisories(advisories)
     programs = probe()
@@ -116,19 +116,19 @@ def scan(advisories: Path | None = None) -> HostReport:
 def _advisories(own: Path | None) -> tuple[str, str]:
     try:
         status = compare(read_catalog(own), installed_engine())
-    except MalformedInput:  # `doctor` says why; the list of the package still counts
+    except MalformedInput:  # `doctor` reports the error; fall back to the bundled catalog
         return "" if own is None else _advisories(None)[0], ""
-    return " ".join(one.id for one in status.reaching), status.as_of.isoformat()
+    return " ".join(exposure.id for exposure in status.reaching), status.as_of.isoformat()
 
 
 def _why(*, jailed: bool, abi: int) -> str:
     if jailed:
-        behind = f"landlock ABI {abi}" if abi else obstacles.of_landlock().why
-        return f"seccomp allowlist, {behind}, resource limits"
+        landlock_status = f"landlock ABI {abi}" if abi else obstacles.of_landlock().why
+        return f"seccomp allowlist, {landlock_status}, resource limits"
     if libc.MACOS:
         return f"{WASM_ONLY}; macOS is experimental"
     if platform.system() != "Linux":
         return f"no jail on {platform.system()}"
     if seccomp.table() is None:
-        return f"no list of system calls for {platform.machine()}"
+        return f"no system call table for {platform.machine()}"
     return "this kernel or container does not allow seccomp filters"

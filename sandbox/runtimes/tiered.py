@@ -1,4 +1,4 @@
-"""The runtime of a node, which gives each agent to that of its tier."""
+"""Dispatch each agent to the runtime for its isolation tier."""
 
 from sandbox.agent_spec import AgentSpec
 from sandbox.hostcall import AttemptLimits

@@ -1,7 +1,7 @@
-"""The folder of a native program, and the identity of its files, which the agent's owner approves.
+"""A native agent's directory, and the content hash that its owner approves.
 
-All files count, also those of a virtual environment and compiled bytecode, since each can be
-executed. What lies outside of the folder does not, such as the system's Python.
+The hash covers every file, including virtual environments and bytecode, since any of them could be
+executed. It does not cover anything outside the directory, such as the system Python.
 """
 
 import hashlib
@@ -17,7 +17,7 @@ from identity.cid import wasm_cid
 from sandbox.errors import InvalidAgent
 
 FILES_MAX: Final = 200_000  # a large virtual environment has 50,000
-# Where a program without a slash in its name is looked up: in the folder, then in the system.
+# The search path for bare program names: first in the agent's directory, then on the system.
 _OWN_PROGRAMS: Final = (".venv/bin", "venv/bin", "node_modules/.bin")
 _PROGRAMS: Final = ("/usr/local/bin", "/usr/bin", "/bin")
 CREDENTIALS_MAX: Final = 1_000  # each is a mount in the jail
@@ -30,18 +30,18 @@ _CREDENTIALS: Final = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class ProgramFolder:
-    """The folder in which a native program runs."""
+    """The directory that contains a native agent's files."""
 
     path: Path
 
     def cid(self, command: Sequence[str]) -> str:
-        """Return the identity of `command` and of all files; reads all of them.
+        """Return the content ID of `command` and the directory. This reads every file.
 
         Raises:
-            InvalidAgent: too many files, or one that is not a file, directory or link.
-            OSError: a file cannot be read.
+            InvalidAgent: There are too many files, or a special file such as a socket.
+            OSError: A file cannot be read.
         """
-        whole = hashlib.sha256(repr(tuple(command)).encode())
+        digest = hashlib.sha256(repr(tuple(command)).encode())
         for name, state in self._files():
             if stat.S_ISLNK(state.st_mode):
                 content = os.fsencode((self.path / name).readlink())
@@ -50,28 +50,25 @@ class ProgramFolder:
             else:
                 content = b""
             kind = stat.S_IFMT(state.st_mode) | (state.st_mode & stat.S_IXUSR)
-            whole.update(repr((name, kind, content)).encode(errors="surrogateescape"))
-        return wasm_cid(whole.digest())
+            digest.update(repr((name, kind, content)).encode(errors="surrogateescape"))
+        return wasm_cid(digest.digest())
 
     def stamp(self) -> bytes:
-        """Return a hash that changes with each file, from names, sizes and times.
+        """Return a cheap hash of file metadata, which changes whenever any file does.
 
-        This takes about 3 ms for 1,000 files. Nobody can set the time of the last change (ctime).
-
-        Raises:
-            InvalidAgent, OSError: as `cid`.
+        It includes the ctime, which cannot be forged. This takes about 3 ms per 1,000 files, and
+        raises the same errors as `cid`.
         """
-        whole = hashlib.sha256()
+        digest = hashlib.sha256()
         for name, state in self._files():
-            facts = (name, state.st_ino, state.st_mode, state.st_size, state.st_ctime_ns)
-            whole.update(repr(facts).encode(errors="surrogateescape"))
-        return whole.digest()
+            metadata = (name, state.st_ino, state.st_mode, state.st_size, state.st_ctime_ns)
+            digest.update(repr(metadata).encode(errors="surrogateescape"))
+        return digest.digest()
 
     def credentials(self) -> tuple[str, ...]:
-        """Return the real paths of the files in the folder that often hold credentials.
+        """Return the real paths of likely credential files, such as `.env`, in the directory.
 
-        Raises:
-            InvalidAgent, OSError: as `cid`, or there are too many.
+        Raises the same errors as `cid`, and `InvalidAgent` if there are too many.
         """
         root = self.path.resolve()
         named = (root / name for name, _ in self._files() if _CREDENTIALS.search(f"/{name}"))
@@ -100,7 +97,7 @@ class ProgramFolder:
         raise InvalidAgent(str(paths[0] if "/" in name else self.path), why=why)
 
     def _files(self) -> Iterator[tuple[str, os.stat_result]]:
-        """Yield all files, links and directories by name, in an order that is always the same."""
+        """Yield the relative path and `lstat` result of every entry, in a deterministic order."""
         if not self.path.is_dir():
             raise InvalidAgent(str(self.path), why="no such folder")
         count = 0
@@ -118,12 +115,12 @@ class ProgramFolder:
                 if stat.S_ISDIR(state.st_mode):
                     waiting.append(f"{name}/")
                 elif not stat.S_ISREG(state.st_mode) and not stat.S_ISLNK(state.st_mode):
-                    raise InvalidAgent(entry.path, why="no file, directory or link")
+                    raise InvalidAgent(entry.path, why="not a regular file, directory or symlink")
                 yield name, state
 
 
 def _digest(path: Path) -> bytes:
-    # Opening a pipe, which could have replaced the file, would wait for its writer.
+    # The file could have been replaced by a FIFO, which would block without O_NONBLOCK.
     flags = os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK | os.O_NOFOLLOW
     with os.fdopen(os.open(path, flags), "rb") as file:
         return hashlib.file_digest(file, "sha256").digest()

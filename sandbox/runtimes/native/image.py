@@ -1,4 +1,4 @@
-"""A native program as the owner has approved it, and what it sees in its jail."""
+"""An approved native program, and the files and environment of its jail."""
 
 import os
 import sys
@@ -17,7 +17,7 @@ from sandbox.runtimes.native.microvm import Microvm
 from sandbox.runtimes.native.program import files_of
 from sandbox.runtimes.native.tool_settings import tool_settings
 
-THREADS_MAX: Final = 512  # with processes, of a program that serves tasks side by side
+THREADS_MAX: Final = 512  # threads and processes, for a program that runs tasks concurrently
 DESCRIPTORS_MAX: Final = 1_024  # an A2A server needs two for each task
 _HOME: Final = "/tmp"  # noqa: S108 - in the jail, a file system of its own
 _OURS: Final = "/etc/akshi"  # the node's own files in the jail
@@ -32,9 +32,9 @@ _ACP_CLIENT: Final = [
     )
 ]
 _SYSTEM_PYTHON: Final = "/usr/bin/python3"
-# With these, every common client finds the node under every name, and trusts its certificates.
+# Resolve every host name through the node's DNS server.
 _FILES: Final = {
-    # A lookup waits for the program's share of the loop, and is lost if too many wait.
+    # Lookups are throttled with the program's other requests, and dropped under load.
     "/etc/resolv.conf": f"nameserver {NAME_SERVER}\noptions timeout:5 attempts:5\n",
     "/etc/hosts": "127.0.0.1 localhost\n",
     "/etc/nsswitch.conf": "passwd: files\ngroup: files\nhosts: files dns\n",
@@ -44,22 +44,22 @@ ENVIRONMENT: Final = {
     "TMPDIR": _HOME,
     "LANG": "C.UTF-8",
     "PYTHONPATH": _OURS,  # for `akshi_agent`
-    "PYTHONUNBUFFERED": "1",  # lines of the log come when they are written
+    "PYTHONUNBUFFERED": "1",  # so that log lines arrive immediately
     "PYTHONDONTWRITEBYTECODE": "1",  # the folder is read-only
     **dict.fromkeys(
         ("SSL_CERT_FILE", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE", "NODE_EXTRA_CA_CERTS"),
         _CERTIFICATE,
     ),
-    # Clients of models do not start without a key. The node adds the real one.
+    # Model SDKs refuse to start without a key. The node injects the real one.
     "OPENAI_API_KEY": "none-needed",
     "ANTHROPIC_API_KEY": "none-needed",
-    "OPENAI_AGENTS_DISABLE_TRACING": "1",  # otherwise it sends traces at its end, and waits
+    "OPENAI_AGENTS_DISABLE_TRACING": "1",  # otherwise the SDK blocks on exit to upload traces
 }
 
 
 @dataclass(frozen=True, slots=True)
 class NativeImage:
-    """A native program with its folder, as the owner has approved them."""
+    """A native program and its directory, in the version that the owner approved."""
 
     agent: str
     cid: str
@@ -69,13 +69,13 @@ class NativeImage:
     authority: Authority
     endpoints: Endpoints
     tier: int = 2
-    machine: Microvm | None = None  # of tier 3, once a worker starts
-    a2a_port: int = 0  # where the program is an A2A server; 0: it is none
-    credentials: tuple[str, ...] = ()  # files that are empty for the program
-    has_workers: bool = False  # then each process has one task at a time
+    machine: Microvm | None = None  # set for tier 3 when a worker starts
+    a2a_port: int = 0  # nonzero if the program is an A2A server
+    credentials: tuple[str, ...] = ()  # files that appear empty in the jail
+    has_workers: bool = False  # if true, each process runs one task at a time
     capabilities: frozenset[Capability] = frozenset()
-    environment: tuple[tuple[str, str], ...] = ()  # the owner's variables
-    speaks_acp: bool = False  # then each process has a workspace, to which the next two belong
+    environment: tuple[tuple[str, str], ...] = ()  # configured by the owner
+    speaks_acp: bool = False  # if true, it has a workspace, and the next two fields apply
     readable: tuple[str, ...] = ()
     disk_bytes: int = 0
 
@@ -95,10 +95,10 @@ class NativeImage:
         directory: Path | None = None,
         is_read_only: bool = False,
     ) -> JailPolicy:
-        """Return the jail of one run; `loopback` is as in `JailPolicy`. This may block.
+        """Build the jail policy for one run of the program. This may block.
 
-        `directory` belongs to the conversation, for a program that speaks ACP. If `is_read_only`,
-        the program can change only its `tmp`.
+        `directory` is the conversation's workspace, for an ACP agent. The other arguments are as in
+        `JailPolicy`.
         """
         folder = str(self.folder.path)
         own = str(Path(self.argv[0]).parent)
@@ -138,19 +138,19 @@ class NativeImage:
         return self.machine.around(program, a2a_port=self.a2a_port)
 
     def _for_tools(self, program: JailPolicy) -> JailPolicy:
-        """Return `program` with the settings that lead cargo and Maven through the node."""
+        """Add the settings that route Cargo and Maven through the node."""
         files, variables = tool_settings(dict(self.environment), self.authority.pem)
         return program._replace(
             files=(*program.files, *files.items()), env=(*program.env, *variables.items())
         )
 
     def _behind_client(self, program: JailPolicy) -> JailPolicy:
-        """Return the policy in which the client of ACP runs, and starts `program` itself."""
+        """Wrap `program` so that the jail runs the ACP client, which then starts the program."""
         python = os.path.realpath(
             _SYSTEM_PYTHON if os.access(_SYSTEM_PYTHON, os.X_OK) else sys.executable
         )
         modules = [(f"{_OURS}/{path.name}", path.read_text("utf-8")) for path in _ACP_CLIENT]
-        # With -EsS, neither the owner's variables nor the agent's home give the client modules.
+        # -EsS keeps the environment and the agent's home from injecting modules into the client.
         client = (python, "-EsS", modules[0][0], self.agent, str(self.folder.path))
         return program._replace(
             argv=(*client, str(self.disk_bytes), *program.argv),

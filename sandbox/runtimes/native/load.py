@@ -1,4 +1,4 @@
-"""Tell whether a program has room for one more task, because its limits end all its tasks."""
+"""Check whether a program has capacity for another task. Hitting a limit kills all its tasks."""
 
 from contextlib import suppress
 from pathlib import Path
@@ -6,28 +6,28 @@ from typing import Final
 
 from sandbox.runtimes.native.image import THREADS_MAX
 
-FULL: Final = 0.8  # of a limit; the tasks that wait need the rest when they go on
+FULL: Final = 0.8  # fraction of a limit; waiting tasks need the rest when they resume
 _CONNECTION_BYTES: Final = 680 << 10  # two sockets and a descriptor, as the launcher counts them
-_PROCESSES_MAX: Final = 16  # that are looked at; a program with more takes no further task
+_PROCESSES_MAX: Final = 16  # to inspect; a program with more processes counts as full
 
 
 def is_crowded(launcher: int, connections: int, memory_bytes: int) -> bool:
-    """Return whether the program below `launcher` is near its limit of memory or of threads.
+    """Return whether the program started by `launcher` is near its memory or thread limit.
 
-    Cost: about 0.1 ms for each process, however many threads it has.
+    This takes about 0.1 ms per process, regardless of the number of threads.
     """
     used = connections * _CONNECTION_BYTES
     data = 0
     threads = 0
     found = [launcher]
-    for pid in found:  # the list grows meanwhile
+    for pid in found:  # the list grows during iteration
         if len(found) > _PROCESSES_MAX:
             return True
-        with suppress(OSError):  # it has ended
+        with suppress(OSError):  # the process exited
             found += map(int, Path(f"/proc/{pid}/task/{pid}/children").read_bytes().split())
             status = Path(f"/proc/{pid}/status").read_bytes()
             used += _number(status, b"VmRSS") << 10 if pid != launcher else 0
-            data = max(data, _number(status, b"VmData") << 10)  # with the stacks of its threads
+            data = max(data, _number(status, b"VmData") << 10)  # includes thread stacks
             threads += _number(status, b"Threads")
     return max(used, data) > FULL * memory_bytes or threads > FULL * THREADS_MAX
 

@@ -1,7 +1,8 @@
-"""The node's part of tier 3: find out how this host runs microVMs, and put a program into one.
+"""The node's side of tier 3: detect microVM support, and wrap a program in a microVM.
 
-`/dev/kvm` proves nothing: on some hosts it opens, and ordinary kernels hang in it. So a guest is
-booted with each accelerator, in the real jail, and the result is kept beside the image.
+Access to `/dev/kvm` proves nothing, because on some hosts it opens but ordinary kernels hang. We
+therefore boot a test guest with each accelerator in the real jail, and cache the result next to the
+image.
 """
 
 import contextlib
@@ -37,20 +38,20 @@ from sandbox.microvm.relay import STREAMS_MAX
 from sandbox.runtimes.native.program import COMMAND, files_of, running
 
 QEMU: Final = "/usr/bin/qemu-system-x86_64"
-GUEST_MB: Final = 288  # besides the program's memory: the kernel, process 1, /tmp and /dev/shm
-QEMU_MB: Final = 512  # besides the guest's memory: translated code, buffers, and the host's end
+GUEST_MB: Final = 288  # overhead in the guest: the kernel, init, /tmp and /dev/shm
+QEMU_MB: Final = 512  # overhead on the host: translated code, buffers and the relay
 PROBE_S_MAX: Final[dict[Accelerator, float]] = {"kvm": 10.0, "tcg": 180.0}
 BUILD: Final = "akshi-node microvm"
 _LAUNCHER: Final = Path(_microvm.__file__).resolve().with_name("launch.py")
 _POLL_MS: Final = 2_000  # polls are costly when emulated, and a guest cannot exceed its memory
-_QEMU_THREADS_MAX: Final = 64  # however many the program has in its guest
+_QEMU_THREADS_MAX: Final = 64  # independent of the number of threads inside the guest
 _PROBES: Final = "probes.json"
-_GET_KVM: Final = f"give this user a {KVM} with VT-x or AMD-V, then: {BUILD}"
+_GET_KVM: Final = f"give this user access to {KVM} (needs VT-x or AMD-V), then: {BUILD}"
 
 
 @dataclass(frozen=True, slots=True)
 class MicrovmSupport:
-    """The accelerator for tier 3, or None, with the reason and the way to get more."""
+    """The usable microVM accelerator, if any, with an explanation and a suggested fix."""
 
     accelerator: Accelerator | None
     why: str
@@ -59,13 +60,13 @@ class MicrovmSupport:
 
 @dataclass(frozen=True, slots=True)
 class Microvm:
-    """A way to run programs in a microVM. `python` runs both ends of its channel."""
+    """The settings for running programs in a microVM. `python` runs both ends of the relay."""
 
     plan: MachinePlan
     python: str
 
     def around(self, program: JailPolicy, *, a2a_port: int = 0) -> JailPolicy:
-        """Return the jail of a machine in which `program` runs."""
+        """Return the jail policy for a QEMU process that runs `program` in its guest."""
         memory_mb = (program.memory_bytes >> 20) + GUEST_MB
         plan = self.plan._replace(memory_mb=memory_mb, ports=program.ports, a2a_port=a2a_port)
         inside = program._replace(loopback=LOOPBACK_DESCRIPTOR, hidden=(), look_ms=_POLL_MS)
@@ -94,14 +95,14 @@ class Microvm:
 
 
 class MicrovmHost:
-    """Finds out whether this host can run microVMs, and with which accelerator.
+    """Detects whether this host can run microVMs, and with which accelerator.
 
     Args:
-        cache: the directory for all nodes of this user.
-        allow_emulation: whether a guest may run without KVM.
-        qemu: the path of the program.
-        python: runs both ends of the channel.
-        command: the launcher of the jail.
+        cache: The cache directory shared by all of this user's nodes.
+        allow_emulation: Whether a guest may run without KVM.
+        qemu: The path of the QEMU binary.
+        python: The interpreter for both ends of the relay.
+        command: The command that starts the jail launcher.
     """
 
     def __init__(
@@ -126,7 +127,7 @@ class MicrovmHost:
         return Microvm(MachinePlan(self._qemu, str(self.image), accelerator), self._python)
 
     def known(self) -> MicrovmSupport:
-        """Return what is known without a boot; this reads two small files."""
+        """Return the cached probe result, without booting a guest. This reads two small files."""
         if (missing := self._missing()) is not None:
             return missing
         self._load()
@@ -141,7 +142,7 @@ class MicrovmHost:
             return MicrovmSupport(None, f"no KVM ({kvm}), and emulation is not allowed", remedy)
         if tcg:
             return MicrovmSupport(None, f"no KVM ({kvm}), and no emulation ({tcg})", BUILD)
-        why = f"QEMU emulates the processor, which is slow and weaker; no KVM ({kvm})"
+        why = f"QEMU emulates the CPU, which is slow and less secure; no KVM ({kvm})"
         return MicrovmSupport("tcg", why, _GET_KVM)
 
     async def probe(self, *, again: bool = False) -> MicrovmSupport:
@@ -153,7 +154,7 @@ class MicrovmHost:
                 tried = {} if again else dict(before)
                 if "kvm" not in tried:
                     tried["kvm"] = _kvm_refusal() or await self._boot("kvm")
-                # Nothing is left after emulation, so its failure is never final.
+                # Emulation is the last resort, so always retry it after a failure.
                 if tried["kvm"] and self._allow_emulation and tried.get("tcg") != "":
                     tried["tcg"] = await self._boot("tcg")
                 if tried != before:
@@ -170,14 +171,14 @@ class MicrovmHost:
         return None
 
     def _load(self) -> None:
-        """Read the results for this kernel, this build of QEMU, this image and these rights."""
+        """Load the cached results for the current kernel, QEMU, image and KVM access."""
         qemu = Path(self._qemu).stat()
-        facts = (os.uname(), qemu.st_size, qemu.st_mtime, manifest_of(self.image), _kvm_refusal())
-        key = hashlib.sha256(repr(facts).encode()).hexdigest()
+        inputs = (os.uname(), qemu.st_size, qemu.st_mtime, manifest_of(self.image), _kvm_refusal())
+        key = hashlib.sha256(repr(inputs).encode()).hexdigest()
         if key != self._key:
             self._key = key
             self._tried = {}
-        with contextlib.suppress(OSError, ValueError, LookupError, TypeError):  # then try anew
+        with contextlib.suppress(OSError, ValueError, LookupError, TypeError):  # then probe again
             self._tried = self._tried | json.loads((self.image / _PROBES).read_bytes())[key]
 
     def _store(self, tried: dict[str, str]) -> None:
@@ -186,7 +187,7 @@ class MicrovmHost:
             (self.image / _PROBES).write_text(json.dumps({self._key: tried}))
 
     async def _boot(self, accelerator: Accelerator) -> str:
-        """Run a program in a guest; return the reason for a failure, or an empty text."""
+        """Boot a test guest. Return the reason for its failure, or "" on success."""
         ours, theirs = socket.socketpair()
         program = JailPolicy(
             argv=("/bin/true",), memory_bytes=64 << 20, is_agent=True, loopback=theirs.fileno()
@@ -198,7 +199,7 @@ class MicrovmHost:
                     stderr = b"".join([piece async for piece in guest.stderr])
                     code = await guest.wait()
             except ProgramNotStarted as failure:
-                return f"no jail for QEMU: {failure.why}"
+                return f"could not jail QEMU: {failure.why}"
             why = " ".join(stderr.decode(errors="replace").split())[-300:]
             return (why or f"exit code {code}") if code else ""
         return f"a guest did not boot within {PROBE_S_MAX[accelerator]:g} s"

@@ -1,4 +1,4 @@
-"""Read what a native program prints: its log, and the answer of a program that has one task."""
+"""Read a native program's output: its log and, for a single-task program, its result."""
 
 import signal
 from typing import Final, Protocol
@@ -11,22 +11,22 @@ from sandbox.jail.life import EXIT_DISK, EXIT_MEMORY, SIGNALLED
 from sandbox.pacing.rate import LineLimit, LoopShare
 from sandbox.runtimes.native.program import Program
 
-LINE_CHARS_MAX: Final = 2_000  # of the log; the rest of a line is left out
-LINES_AT_ONCE: Final = 500  # of the log, then `LINES_PER_S`
+LINE_CHARS_MAX: Final = 2_000  # longer log lines are truncated
+LINES_AT_ONCE: Final = 500  # the burst size of the log's rate limit
 LINES_PER_S: Final = 20
 _READ_BYTES: Final = 64 << 10
-_SPLIT_BYTES: Final = 2 << 10  # of the log in one turn of the loop: 1,024 lines take 1.5 ms
+_SPLIT_BYTES: Final = 2 << 10  # per event loop step; 1,024 log lines take 1.5 ms
 _SIGNALS: Final = frozenset(signal.Signals)
 
 
 class AgentLines(Protocol):
-    """Takes the lines that an agent logs; see `sandbox.ports.GuestLog`."""
+    """Receives an agent's log lines; see `sandbox.ports.GuestLog`."""
 
     def log_guest_line(self, *, agent: str, task_id: bytes, level: str, text: str) -> None: ...
 
 
 class ProgramLog:
-    """The log of a program, with a limit for its lines; `task_id` is empty among several tasks."""
+    """A program's rate-limited log. `task_id` is empty while it runs several tasks."""
 
     def __init__(self, lines: AgentLines, agent: str) -> None:
         self.task_id = b""
@@ -49,7 +49,10 @@ class ProgramLog:
 
 
 class ProgramOutput:
-    """Reads the output of one process: its log, and its answer to a task unless it `stays`."""
+    """Reads one process's stdout and stderr.
+
+    Stdout is the task's result, unless `stays` is set because the program is a long-running server.
+    """
 
     def __init__(self, log: ProgramLog, stays: trio.Event, share: LoopShare) -> None:
         self._share = share
@@ -58,7 +61,7 @@ class ProgramOutput:
         self._stdout = bytearray()
 
     async def communicate(self, program: Program, text: str) -> int:
-        """Give the program `text`, read all that it writes, and return its exit code."""
+        """Write `text` to the program's stdin, read all its output, and return its exit code."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._write_stdin, program, text.encode())
             nursery.start_soon(self._read_answer, program)
@@ -67,23 +70,25 @@ class ProgramOutput:
         return code
 
     def outcome(self, code: int, *, memory_mb: int) -> Faulted | GuestReturned:
-        """Return the frame that ends the task."""
+        """Convert the exit code and the output into the task's final frame."""
         if len(self._stdout) > TEXT_BYTES_MAX:
-            return Faulted(FaultKind.TOO_LONG, f"its answer is over {TEXT_BYTES_MAX} bytes")
+            return Faulted(
+                FaultKind.TOO_LONG, f"the program's result exceeds {TEXT_BYTES_MAX} bytes"
+            )
         if code == 0 and self._stays.is_set():
-            return GuestReturned(ok=False, text="the program ended without an answer", fuel_used=0)
+            return GuestReturned(ok=False, text="the program exited without a result", fuel_used=0)
         if code == 0:
             try:
                 text = self._stdout.decode().removesuffix("\n")
             except UnicodeDecodeError:
-                return Faulted(FaultKind.MALFORMED_TEXT, "its answer is not UTF-8 text")
+                return Faulted(FaultKind.MALFORMED_TEXT, "the program's result is not UTF-8 text")
             return GuestReturned(ok=True, text=guest_json.write([{"text": text}]), fuel_used=0)
         if code == EXIT_DISK and "its workspace" in self._log.last_line:  # from the launcher
             return GuestReturned(ok=False, text=self._log.last_line, fuel_used=0)
         if code == EXIT_MEMORY:
-            why = f"its processes used more than {memory_mb} MiB of memory"
-        elif code - SIGNALLED in _SIGNALS:  # programs also end by themselves with such codes
-            why = f"the program was ended by {signal.Signals(code - SIGNALLED).name}"
+            why = f"the program's processes used more than {memory_mb} MiB of memory"
+        elif code - SIGNALLED in _SIGNALS:  # not every exit code above 128 is a signal
+            why = f"the program was killed by {signal.Signals(code - SIGNALLED).name}"
         else:
             why = f"the program ended with exit code {code}"
         if self._log.last_line:
@@ -95,7 +100,7 @@ class ProgramOutput:
             await program.stdin.send_all(text)
             await program.stdin.aclose()
         except (trio.BrokenResourceError, trio.ClosedResourceError):
-            return  # it does not read
+            return  # the program closed stdin
 
     async def _read_answer(self, program: Program) -> None:
         lines = _LogLines(self._log, self._share)
@@ -112,7 +117,7 @@ class ProgramOutput:
             nursery.cancel_scope.cancel()
 
     async def _log_answer(self, lines: "_LogLines") -> None:
-        """Log the output from before the program asked for its task, which is not an answer."""
+        """Move the buffered stdout to the log, once the program turns out to be a server."""
         await self._stays.wait()
         await lines.feed(bytes(self._stdout))
 
@@ -124,7 +129,7 @@ class ProgramOutput:
 
 
 class _LogLines:
-    """Splits what a program writes into lines of its log."""
+    """Splits a program's output into log lines."""
 
     def __init__(self, log: ProgramLog, share: LoopShare) -> None:
         self._log = log
@@ -133,7 +138,7 @@ class _LogLines:
         self._begun = b""
 
     async def feed(self, data: bytes) -> None:
-        """Log the lines that `data` completes. Other tasks get their turns in between."""
+        """Log the lines that `data` completes, yielding to the event loop between chunks."""
         async with self._turn:
             for at in range(0, len(data), _SPLIT_BYTES):
                 await self._share.settle()
@@ -148,7 +153,7 @@ class _LogLines:
 
 
 async def _piece(stream: trio.abc.ReceiveStream, share: LoopShare) -> bytes:
-    """Return what a program has written; nothing at the end. Other tasks get their turn before."""
+    """Wait for the program's share of the event loop, then read a chunk. Return b"" at EOF."""
     await share.settle()
     try:
         return bytes(await stream.receive_some(_READ_BYTES))

@@ -1,22 +1,23 @@
-"""One running native program, with the tasks that it has.
+"""One running native program and its tasks.
 
-    a task ──▶ its text on standard input ──▶ the program ──▶ its answer on standard output
+    a task ──▶ its text on standard input ──▶ the program ──▶ its result on standard output
                                                │      ▲
-                          HTTP, to any name    ▼      │
-                                         host call, answer ──▶ the gate
+                          HTTP, to any host    ▼      │
+                                         host call, result ──▶ the gate
 
-A program gets one task and ends, with everything that it has started. Its exit code says whether it
-has succeeded, and its standard error is the agent's log.
+By default a program handles one task and exits, along with all its children. Its exit code reports
+success, and its stderr is the agent's log.
 
-But if it asks for its task with `akshi_agent.serve`, or is an A2A server, it stays for the next
-ones of the same originator, and takes further ones with the same rights while those wait. Then its
-standard output is a part of the log. It is ended after `IDLE_S` without a task, since it can
-compute in that time.
+A program that calls `akshi_agent.serve` or is an A2A server keeps running instead. It is reused for
+later tasks from the same originator, and accepts more tasks with the same permissions while others
+wait. Its stdout then also goes to the log. It is killed after `IDLE_S` without a task, since it
+could otherwise use the CPU indefinitely.
 
-With a workspace, the process has the tasks of one conversation, and no network between them. One
-that starts for `task checkout` only reads the workspace, which may be full.
+With a workspace, a process serves one conversation, and has no network between tasks. A process
+started for `task checkout` mounts the workspace read-only, so that it works even when full.
 
-A task that the node kills loses its calls at once. The process ends when no other task needs it.
+When the node kills a task, its calls fail immediately. The process is killed once no other task
+needs it.
 """
 
 import math
@@ -65,27 +66,28 @@ from sandbox.runtimes.native.program import Program, running
 
 log = structlog.get_logger()
 
-IDLE_S: Final = 600.0  # guess; a new start takes seconds, so at most 1 % of this
-TASKS_MAX: Final = 256  # of one process at the same time
-TASKS_IN_MICROVM_MAX: Final = 32  # the node does not see the memory of a guest's processes
-# The node leaves an A2A server this time for the first request of a task, so that it can tell
-# whose request it is. Then the next task may begin.
+IDLE_S: Final = 600.0  # an estimate: a restart takes seconds, about 1% of this
+TASKS_MAX: Final = 256  # concurrent tasks per process
+TASKS_IN_MICROVM_MAX: Final = 32  # lower, because the node cannot see memory use in the guest
+# How long to wait for an A2A server's first request for a task before sending it the next task.
+# This lets the node attribute the request to the right task.
 TIMEOUT_S: Final = 1.0
 _BETWEEN_TASKS: Final = Fault(
-    FaultCode.NOT_ALLOWED, "the agent has answered, and has no network until the next message"
+    FaultCode.NOT_ALLOWED,
+    "the agent has finished its turn, and has no network until the next message",
 )
 _TIED_TO_TASKS: Final = frozenset({Capability.DATABASE, Capability.JOURNAL, Capability.A2A})
 
 
 @dataclass(frozen=True, slots=True)
 class Jailer:
-    """The settings with which the node starts native programs in a jail.
+    """The node's settings for starting jailed native programs.
 
     Attributes:
-        command: the launcher.
-        hidden: directories that no program may see, such as the node's home.
-        lines: takes what the programs log.
-        on_card: called with an agent that is an A2A server, and what its card says.
+        command: The command that starts the launcher.
+        hidden: Directories that no program may see, such as the node's home.
+        lines: Receives the programs' log lines.
+        on_card: Called with an A2A server agent's name and the profile from its card.
     """
 
     command: tuple[str, ...]
@@ -95,17 +97,17 @@ class Jailer:
 
 
 class ProgramProcess:
-    """A program for the tasks of one originator: construct, `add` a task, then `run`.
+    """A process that serves one originator's tasks. Construct it, `add` a task, then `run` it.
 
     Args:
-        image: the program.
-        memory_bytes: for all its processes together.
-        jailer: starts the program.
-        whose, workspace: as in `Assignment`.
-        on_room: called when a task has left.
+        image: The program.
+        memory_bytes: The memory limit for its whole process tree.
+        jailer: The settings for starting it.
+        whose, workspace: As in `Assignment`.
+        on_room: Called when a task finishes.
 
     Attributes:
-        workers: the number of those that keep it for later tasks.
+        workers: The number of workers that are keeping this process for later tasks.
     """
 
     def __init__(
@@ -137,8 +139,8 @@ class ProgramProcess:
         self._share = LoopShare(takes_idle_time=lambda: len(self._table.tasks) > 1)
         self._network = ProgramNetwork(image.authority, self._respond, self._share)
         self._idle = trio.CancelScope()  # has a deadline between two tasks
-        self._is_read_only = False  # its workspace
-        self._has_left = False  # the program has ended by itself
+        self._is_read_only = False  # whether the workspace is mounted read-only
+        self._has_left = False  # the program exited on its own
 
     @property
     def pid(self) -> int:
@@ -151,11 +153,12 @@ class ProgramProcess:
 
     @property
     def is_serial(self) -> bool:
-        """True if the program stays, and wants one task of its agent after the other."""
+        """Whether the program is a server that requires its agent's tasks to run one by one."""
         return self._table.stays.is_set() and not (self._table.overlaps or self.workspace)
 
     def takes(self, image: NativeImage, task: ProgramTask) -> bool:
-        """Return whether the process may get `task` now."""
+        """Return whether this process can accept `task` now."""
+        # Each prepared image has its own CA, so this also rejects tasks for a reloaded agent.
         if image.authority is not self.image.authority or task.assignment.whose != self._whose:
             return False
         is_ending = self.is_killed or self._has_left or self._idle.cancel_called
@@ -170,21 +173,25 @@ class ProgramProcess:
         return is_equal and (self._finder.names_tasks or not _has_files(task)) and self.has_room()
 
     def has_room(self) -> bool:
-        """Return whether one more task with the same rights may overlap with those here."""
+        """Return whether another task with the same permissions could run concurrently."""
         image = self.image
-        here = self._table.tasks.values()
+        running = self._table.tasks.values()
         if image.has_workers or self.workspace or not self._table.overlaps or self._finder.is_worn:
             return False
-        if any(task.is_killed or task.blocks for task in here):
+        if any(task.is_killed or task.blocks for task in running):
             return False
+        # If the program does not identify the task behind each request, per-task state could be
+        # attributed to the wrong task.
         if not self._finder.names_tasks and (
-            image.capabilities & _TIED_TO_TASKS or any(map(_has_files, here))
+            image.capabilities & _TIED_TO_TASKS or any(map(_has_files, running))
         ):
             return False
         if image.machine is not None:
-            return len(here) < TASKS_IN_MICROVM_MAX
-        connections = self._network.connections + (len(here) if image.a2a_port else 0)
-        return len(here) < TASKS_MAX and not is_crowded(self.pid, connections, self._memory_bytes)
+            return len(running) < TASKS_IN_MICROVM_MAX
+        connections = self._network.connections + (len(running) if image.a2a_port else 0)
+        return len(running) < TASKS_MAX and not is_crowded(
+            self.pid, connections, self._memory_bytes
+        )
 
     def add(self, task: ProgramTask) -> None:
         self._idle.deadline = math.inf
@@ -204,12 +211,12 @@ class ProgramProcess:
 
     def kill_if_needless(self) -> None:
         """Kill the program if all its tasks are killed. May be called from any thread."""
-        here = list(self._table.tasks.values())
-        if here and all(task.is_killed for task in here):
+        running = list(self._table.tasks.values())
+        if running and all(task.is_killed for task in running):
             self.kill()
 
     async def run(self) -> list[ProgramTask]:
-        """Run the program until it ends; return the later tasks that it has not taken."""
+        """Run the program until it exits. Return the queued tasks that it never accepted."""
         first = next(iter(self._table.tasks.values()))
         self._is_read_only = self.workspace is not None and is_fetch(first.facts["message"])
         outcome = None
@@ -221,7 +228,9 @@ class ProgramProcess:
             log.error(
                 "agent.program_broke", agent=self.image.agent, error=name, place=place_of(cause)
             )
-            outcome = Faulted(FaultKind.WORKER, f"the node could not serve it ({name})")
+            outcome = Faulted(
+                FaultKind.WORKER, f"internal error while serving the program ({name})"
+            )
         finally:
             self._program = None
             self._has_left = True
@@ -236,14 +245,14 @@ class ProgramProcess:
         return untaken
 
     async def _run(self, first: ProgramTask) -> Faulted | GuestReturned | None:
-        """Return the outcome of the tasks that are left, or None if the program was killed."""
+        """Return the outcome for the remaining tasks, or None if the program was killed."""
         image = self.image
         try:
             has_changed = await trio.to_thread.run_sync(image.folder.stamp) != image.stamp
         except (InvalidAgent, OSError) as failure:
             return Faulted(FaultKind.REFUSED, str(failure))
         if has_changed:
-            why = f"its files have changed; akshi-node agents reload {image.agent}"
+            why = f"the agent's files have changed; akshi-node agents reload {image.agent}"
             return Faulted(FaultKind.REFUSED, why)
         output = ProgramOutput(self._log, self._table.stays, self._share)
         ours, theirs = socket.socketpair()
@@ -257,7 +266,7 @@ class ProgramProcess:
                     directory=self.workspace,
                     is_read_only=self._is_read_only,
                 )
-                policy = await trio.to_thread.run_sync(make_policy)  # it follows hostile links
+                policy = await trio.to_thread.run_sync(make_policy)  # follows untrusted symlinks
                 async with running(policy, "full", command=self._jailer.command) as program:
                     self._program = program
                     if self.is_killed:
@@ -272,7 +281,7 @@ class ProgramProcess:
                             self._has_left = True
                             self._nursery.cancel_scope.cancel()
         except (ProgramNotStarted, InvalidAgent) as failure:
-            if self.workspace:  # a full one must not stop the agent for other conversations
+            if self.workspace:  # a full workspace must not stop the agent's other conversations
                 return GuestReturned(ok=False, text=failure.why, fuel_used=0)
             return Faulted(FaultKind.REFUSED, failure.why)
         if self._idle.cancelled_caught:
@@ -282,12 +291,13 @@ class ProgramProcess:
             self.is_killed = True
             return None
         outcome = output.outcome(code, memory_mb=self._memory_bytes >> 20)
-        # As by the kernel for lack of memory; in a microVM, that is the memory of the agent itself.
+        # SIGKILL is probably the host's OOM killer, and so not the agent's fault. In a microVM, it
+        # means that the agent exhausted its own memory.
         was_killed = code == SIGNALLED + signal.SIGKILL and image.machine is None
         return None if was_killed and isinstance(outcome, GuestReturned) else outcome
 
     async def _ask_all(self, sockets: JailSockets) -> None:
-        """Give each task to the A2A server that the program is."""
+        """Forward each task to the program's A2A server."""
         image = self.image
         new_socket = partial(self._network.new_socket, sockets)
         link = A2ALink(new_socket, image.a2a_port, partial(self._jailer.on_card, image.agent))
@@ -301,14 +311,14 @@ class ProgramProcess:
             async with trio.open_nursery() as nursery:
                 while True:
                     task = await self._table.next()
-                    assert isinstance(task, ProgramTask), "it has not asked for cancels"
+                    assert isinstance(task, ProgramTask), "cancellations were not requested"
                     task.on_resume = self._table.notify
                     nursery.start_soon(ask, task)
 
     async def _respond(self, request: WebRequest) -> WebResponse:
         if request.host == tasks.HOST and request.path in tasks.PATHS:
             return await self._table.respond(request)
-        if self.workspace and not self._table.tasks:  # or it would hang, and bill the next task
+        if self.workspace and not self._table.tasks:  # else it would be billed to the next task
             return refusal(_BETWEEN_TASKS)
         try:
             if request.host == tasks.HOST and request.path.startswith(conversation.PREFIX):
@@ -322,7 +332,7 @@ class ProgramProcess:
             return refusal(refused.fault)
 
     def _finish(self, task: ProgramTask, outcome: GuestReturned) -> None:
-        """Take the program's answer to `task`."""
+        """Complete `task` with the outcome that the program reported."""
         assert self._nursery is not None, "the program runs"
         self._table.remove(task)
         if task.cancelled.is_set() or task.is_killed:
@@ -340,14 +350,14 @@ class ProgramProcess:
         self._on_room()
 
     def _count_tasks(self) -> None:
-        here = self._table.tasks
-        self._network.make_room(len(here))
-        if here:
-            self._log.task_id = bytes.fromhex(next(iter(here))) if len(here) == 1 else b""
+        running = self._table.tasks
+        self._network.make_room(len(running))
+        if running:
+            self._log.task_id = bytes.fromhex(next(iter(running))) if len(running) == 1 else b""
 
 
 async def _end_after_carried(task: ProgramTask, outcome: GuestReturned) -> None:
-    """End `task` after the calls that it carries, because other tasks may wait for them."""
+    """End `task` once the shared calls made through it finish, since other tasks may need them."""
     try:
         for call in task.carried:
             await call.ended.wait()

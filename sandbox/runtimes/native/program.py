@@ -28,27 +28,27 @@ from sandbox.runtimes.memfile import Memfile
 Level = Literal["full", "no-namespaces"]
 
 LAUNCHER: Final = Path(_jail.__file__).with_name("launch.py")
-START_S_MAX: Final = 60.0  # usually 30 ms (measured); 10 s were too few on a busy machine
-STOP_S_MAX: Final = 2.0  # for the launcher to end all processes; then it is killed
+START_S_MAX: Final = 60.0  # usually 30 ms; 10 s was not enough on a busy machine
+STOP_S_MAX: Final = 2.0  # the launcher's grace period for killing all processes
 USE_LINUX: Final = "run the node in a Linux container, or use another node and send it tasks"
 _STATUS_BYTES_MAX: Final = 8_192
 # -I: ignore the environment and the user's packages; -S: without site, which takes most of the
 # start time.
 COMMAND: Final = (sys.executable, "-I", "-S", str(LAUNCHER))
 _LIBRARIES: Final = ("lib", "lib64")
-_LINKS_MAX: Final = 40  # the limit of the kernel
+_LINKS_MAX: Final = 40  # the kernel's symlink limit
 _SHEBANG_BYTES_MAX: Final = 256  # the part that the kernel reads
-_SETTINGS_BYTES_MAX: Final = 8_192  # of pyvenv.cfg, which begins with `home`
-_PROGRAMS_MAX: Final = 8  # a script, its Python, and the installation of that one make three
+_SETTINGS_BYTES_MAX: Final = 8_192  # read from pyvenv.cfg, which starts with `home`
+_PROGRAMS_MAX: Final = 8  # typically three: a script, its venv's Python, and the base Python
 
 
 @dataclass(frozen=True, slots=True)
 class NativeJail:
-    """The ability of this host to jail native programs, with the reason."""
+    """The level at which this host can jail native programs, with an explanation."""
 
     level: Level | None
     why: str
-    is_known: bool = True  # False: the test itself has failed, as on a machine short of memory
+    is_known: bool = True  # False if the probe itself failed, for example from lack of memory
     remedy: str = ""  # how to get a better level
     has_user_namespaces: bool = False
 
@@ -60,12 +60,14 @@ def probe(command: Sequence[str] = COMMAND) -> NativeJail:
     try:
         level, spaces = probe_lines(command)
     except OSError as failure:
-        return NativeJail(None, f"the launcher does not start: {failure}"[:300], is_known=False)
+        return NativeJail(
+            None, f"could not start the jail launcher: {failure}"[:300], is_known=False
+        )
     return replace(_explained(level, spaces), has_user_namespaces=spaces == "users")
 
 
 def probe_lines(command: Sequence[str], *arguments: str) -> tuple[str, str]:
-    """Return the two lines of the launcher's probe. Blocks, and raises OSError."""
+    """Run the launcher's probe, and return its two output lines. Blocks, and raises `OSError`."""
     try:
         done = subprocess.run(
             [*command, "probe", *arguments],
@@ -83,11 +85,13 @@ def probe_lines(command: Sequence[str], *arguments: str) -> tuple[str, str]:
 
 
 def _explained(level: str, spaces: str) -> NativeJail:
-    """Return the result for the two lines of the launcher's probe."""
+    """Interpret the output of the launcher's probe."""
     if level == "full":
         return NativeJail("full", "namespaces, landlock, seccomp, resource limits")
     if not spaces:
-        return NativeJail(None, "no seccomp here" if level else "the launcher said nothing")
+        return NativeJail(
+            None, "no seccomp here" if level else "the jail launcher produced no output"
+        )
     abi = landlock.abi()
     step, _, number = spaces.partition(" ")
     if not abi or not number.isdigit():
@@ -97,7 +101,7 @@ def _explained(level: str, spaces: str) -> NativeJail:
     if level == "no-namespaces":
         why = f"landlock, seccomp, resource limits; no namespaces here: {why}"
         return NativeJail("no-namespaces", why, remedy=remedy)
-    why += f", and landlock ABI {abi} cannot stand in for them (that takes ABI 6, of Linux 6.12)"
+    why += f", and landlock ABI {abi} cannot replace them (that needs ABI 6, from Linux 6.12)"
     return NativeJail(None, f"no namespaces here: {why}", remedy=remedy)
 
 
@@ -113,7 +117,7 @@ class Program:
         self.stderr = trio.lowlevel.FdStream(os.dup(process.stderr.fileno()))
         for pipe in (process.stdin, process.stdout, process.stderr):
             pipe.close()
-        self.pid = process.pid  # of the launcher
+        self.pid = process.pid  # the launcher's PID
         self._process = process
         self._lifeline = lifeline
         self._closing = threading.Lock()
@@ -131,6 +135,7 @@ class Program:
         """Kill the program and its children, without waiting. May be called from any thread."""
         with self._closing:
             if self._lifeline >= 0:
+                # The launcher sees EOF on the lifeline, and kills everything in the jail.
                 os.close(self._lifeline)
                 self._lifeline = -1
 
@@ -155,15 +160,15 @@ class Program:
 async def running(
     policy: JailPolicy, level: Level, *, command: Sequence[str] = COMMAND
 ) -> AsyncIterator[Program]:
-    """Run the program of `policy` within the block; afterwards, kill all its processes.
+    """Run the program in `policy` for the duration of the block, then kill all its processes.
 
     Args:
-        policy: the program, its permissions and its limits.
-        level: from `probe`.
-        command: the launcher.
+        policy: The program, its permissions and its limits.
+        level: The isolation level, from `probe`.
+        command: The command that starts the launcher.
 
     Raises:
-        ProgramNotStarted: the launcher or the kernel refused it.
+        ProgramNotStarted: The launcher or the kernel refused to start it.
     """
     program, status = _execute(policy, level, command)
     try:
@@ -180,7 +185,7 @@ async def running(
 
 @contextlib.asynccontextmanager
 async def without_jail(jail: JailPolicy) -> AsyncIterator[Any]:
-    """Run the program of `jail` as a child. If the node dies, the end of its input ends it."""
+    """Run the policy's program unconfined. It must exit on stdin EOF, in case the node dies."""
     pipe = subprocess.PIPE
     process = await trio.lowlevel.open_process(
         jail.argv,
@@ -190,7 +195,7 @@ async def without_jail(jail: JailPolicy) -> AsyncIterator[Any]:
         stdout=pipe,
         stderr=pipe,
         pass_fds=jail.channels,
-        start_new_session=True,  # Ctrl-C is for the node
+        start_new_session=True,  # so that Ctrl-C only reaches the node
     )
     try:
         yield process
@@ -246,7 +251,7 @@ def _execute(policy: JailPolicy, level: Level, command: Sequence[str]) -> tuple[
 
 
 async def _read_status(descriptor: int) -> str | None:
-    """Return the reason why the program did not start; None if it runs and has closed the pipe."""
+    """Read the launcher's status pipe. Return the error, or None if the program started."""
     received = b""
     with trio.move_on_after(START_S_MAX):
         while len(received) < _STATUS_BYTES_MAX:
@@ -260,17 +265,17 @@ async def _read_status(descriptor: int) -> str | None:
 
 
 def files_of(program: str) -> tuple[str, ...]:
-    """Return the paths that `program` needs for its execution, besides those of the system.
+    """Return the non-system paths that `program` needs in order to run.
 
-    These are the program, its interpreter, and the interpreter's installation. A wider guess could
-    expose a home directory that contains the program, so a policy must name all other paths.
+    These are the program, its interpreter, and the interpreter's installation. A broader guess
+    could expose the surrounding home directory, so a policy must list any other paths explicitly.
 
-    Whoever wrote the program chose the names in its files, and its links. So they lead only to
-    binaries, and to libraries that lie in the installation itself.
+    Shebangs, pyvenv.cfg and symlinks are controlled by the program's author. We only follow them to
+    binaries, and to libraries inside the same installation.
     """
     found: list[Path] = []
     waiting = [Path(program)]
-    for executable in islice(waiting, _PROGRAMS_MAX):  # the list grows meanwhile
+    for executable in islice(waiting, _PROGRAMS_MAX):  # the list grows during iteration
         if executable in found:
             continue
         found += _names(executable)
@@ -282,7 +287,7 @@ def files_of(program: str) -> tuple[str, ...]:
 
 
 def files_outside(program: str, folder: Path) -> list[str]:
-    """Return the real paths of `files_of` that lie neither in `folder` nor in the system."""
+    """Return the real paths from `files_of` that are outside `folder` and system directories."""
     covered = [Path(os.path.realpath(path)) for path in (folder, *SYSTEM)]
     outside = []
     for path in sorted({Path(os.path.realpath(path)) for path in files_of(program)}):
@@ -293,14 +298,14 @@ def files_outside(program: str, folder: Path) -> list[str]:
 
 
 def _is_binary(path: Path) -> bool:
-    """Return whether `path` is a compiled program. Scripts of the user may hold passwords."""
+    """Return whether `path` is an ELF executable. Scripts may contain passwords, so fail this."""
     return path.is_absolute() and _start_of(path, 4) == b"\x7fELF" and os.access(path, os.X_OK)
 
 
 def _start_of(path: Path, count: int) -> bytes:
-    """Return the first bytes of a regular file; nothing if there is none to read."""
+    """Return the first `count` bytes of a regular file, or b"" if it cannot be read."""
     with contextlib.suppress(OSError):
-        if path.is_file() and path.stat().st_size:  # /proc/kmsg has no size, and no end
+        if path.is_file() and path.stat().st_size:  # /proc/kmsg has size 0, and blocks forever
             with path.open("rb") as file:
                 return file.read(count)
     return b""
@@ -336,7 +341,7 @@ def _libraries(executable: Path) -> list[Path]:
 
 
 def _home_of(executable: Path) -> list[Path]:
-    """Return the Python of which `executable` is a virtual environment."""
+    """Return the base Python of the virtual environment that contains `executable`, if any."""
     settings = executable.parent.parent / "pyvenv.cfg"
     if executable.parent.name != "bin":
         return []
@@ -348,7 +353,7 @@ def _home_of(executable: Path) -> list[Path]:
 
 
 def _interpreter(executable: Path) -> list[Path]:
-    """Return the interpreter in the first line of a script."""
+    """Return the interpreter from a script's shebang line, if any."""
     start = _start_of(executable, _SHEBANG_BYTES_MAX)
     if not start.startswith(b"#!"):
         return []

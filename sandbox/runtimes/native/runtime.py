@@ -1,4 +1,4 @@
-"""The runtime for native programs (tiers 2 and 3): any program in a jail of its own, unchanged."""
+"""The runtime for tiers 2 and 3, which runs unmodified native programs in a jail."""
 
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
@@ -26,15 +26,15 @@ from sandbox.runtimes.native.worker import NativeWorker, ProcessTable
 
 
 class NativeRuntime:
-    """The `Runtime` for agents with a `command`: construct, then ``nursery.start(native.run)``.
+    """The `Runtime` for agents with a `command`. Start it with ``nursery.start(native.run)``.
 
     Args:
-        lines: takes the standard error of the programs.
-        hidden: directories that no program may see, such as the node's home.
-        routes: returns the names of the node's models.
-        find_jail: tests how this host can jail programs.
-        command: the launcher.
-        microvms: finds the machine for agents of tier 3.
+        lines: Receives the programs' log lines.
+        hidden: Directories that no program may see, such as the node's home.
+        routes: Returns the names of the node's model routes.
+        find_jail: Probes this host's jail support.
+        command: The command that starts the launcher.
+        microvms: Provides microVMs for tier 3 agents.
     """
 
     def __init__(
@@ -96,10 +96,7 @@ class NativeRuntime:
         )
 
     def _identity(self, agent: AgentSpec) -> tuple[bytes, str]:
-        """Return the stamp and the CID of an agent's files; reads them only if they have changed.
-
-        Called in a thread.
-        """
+        """Return the metadata hash and the cached CID of an agent's files. Call in a thread."""
         folder = ProgramFolder(Path(agent.source))
         stamp = folder.stamp()
         key = (folder.path, agent.command)
@@ -107,14 +104,16 @@ class NativeRuntime:
         if known is None or known[0] != stamp:
             known = self._cids[key] = (stamp, folder.cid(agent.command))
             if folder.stamp() != stamp:
-                raise InvalidAgent(str(folder.path), why="its files are being changed; try again")
+                raise InvalidAgent(
+                    str(folder.path), why="the agent's files are being changed; try again"
+                )
         return known
 
     async def start(self, image: Image, limits: AttemptLimits) -> NativeWorker:
         """Return a worker for `image`; its program starts with the first task."""
         assert isinstance(image, NativeImage)
         await trio.lowlevel.checkpoint()  # the caller tries again until it is cancelled
-        if self._jail is None or self._jail.level != "full":  # a failure may pass
+        if self._jail is None or self._jail.level != "full":  # a failure may be transient
             self._jail = await trio.to_thread.run_sync(self._find_jail)
         if not self._jail.is_known:
             raise StartFailed(why=self._jail.why)
@@ -127,7 +126,7 @@ class NativeRuntime:
             raise JailMissing(why=why)
         if image.speaks_acp and not self._has_wider_jail:
             if obstacle := await trio.to_thread.run_sync(wider.probe, self._jailer.command):
-                why = f"a workspace needs the wider jail; here: {obstacle.why}; {obstacle.remedy}"
+                why = f"the workspace jail is unavailable: {obstacle.why}; {obstacle.remedy}"
                 raise JailMissing(why=why)
             self._has_wider_jail = True
         if image.tier == 3:
@@ -143,7 +142,7 @@ class NativeRuntime:
         return self._microvms.machine(found.accelerator)
 
     async def end_in(self, workspace: Path) -> None:
-        """End the program that has the directory of a conversation, and wait for that."""
+        """Kill any program that is using `workspace`, and wait for it to exit."""
         if self._processes is not None:
             await self._processes.end_in(workspace)
 

@@ -1,7 +1,7 @@
-"""Start a side process: a module of the node that runs a large library in a jail.
+"""Start a helper process, which runs one of the node's large dependencies in a jail.
 
-On a host without the jail of native programs it is an ordinary child with the environment of its
-policy: its code is a dependency of the node, and no guest's. A caller can forbid that.
+If the host has no jail, the helper runs as an ordinary child with the policy's environment. That is
+acceptable because its code is a trusted dependency, but a caller can forbid it.
 """
 
 import sys
@@ -18,7 +18,8 @@ from sandbox.errors import JailMissing, ProgramNotStarted
 from sandbox.jail.policy import JailPolicy
 from sandbox.runtimes.native.program import files_of, probe, require, running, without_jail
 
-# Python would list the folder above a package to find it, and that may be the owner's project.
+# Load the package by path. A normal import would need to list its parent directory, which may be
+# the owner's project.
 _START: Final = """
 import importlib.util, sys
 spec = importlib.util.spec_from_file_location("{package}", sys.argv[1])
@@ -29,9 +30,9 @@ main()
 
 
 def side_policy(module: str, *, library: str, hidden: Sequence[str]) -> JailPolicy:
-    """Return a jail that runs `main` of `module`, and sees Python, its libraries and its package.
+    """Return a policy that runs `module.main()`, with only Python, `library` and its package.
 
-    This reads the disk: call it in a thread.
+    This reads the disk, so call it in a thread.
     """
     package = module.partition(".")[0]
     origin = str(import_module(package).__file__)
@@ -51,11 +52,11 @@ def side_policy(module: str, *, library: str, hidden: Sequence[str]) -> JailPoli
 async def running_side(
     jail: JailPolicy, *, needs_jail: bool = False
 ) -> AsyncIterator[tuple[Any, str]]:
-    """Yield the running program, and the reason why it has no jail, if so.
+    """Start a helper process. Yield it, and the reason it is unjailed ("" if it is jailed).
 
     Raises:
-        JailMissing: it `needs_jail`, and cannot start in one.
-        OSError: it cannot start.
+        JailMissing: `needs_jail` is set, and it cannot start in a jail.
+        OSError: It cannot start at all.
     """
     async with AsyncExitStack() as stack:
         try:

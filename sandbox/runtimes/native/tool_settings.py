@@ -1,7 +1,7 @@
-"""The settings of cargo and Maven in the wider jail, which these tools take only from files.
+"""Generate Cargo and Maven configuration files for the workspace jail.
 
-The owner names a mirror in a variable of the agent's `environment`. The files lie outside the
-agent's home, so its own settings there still count.
+The owner sets a mirror in the agent's `environment`, but these tools only read mirrors from files.
+The files are outside the agent's home, so the agent's own settings still apply.
 """
 
 import html
@@ -19,9 +19,9 @@ _TRUST_STORE: Final = "/etc/akshi/node.p12"
 def tool_settings(
     environment: Mapping[str, str], certificate: str
 ) -> tuple[dict[str, str], dict[str, str]]:
-    """Return the files and the variables for an agent with the owner's `environment`.
+    """Return the files and environment variables that configure Cargo and Maven.
 
-    `certificate` is that of the agent's authority, as PEM.
+    `certificate` is the agent's CA certificate, in PEM format.
     """
     files = {_TRUST_STORE: _trust_store(certificate)}
     variables = {"MAVEN_OPTS": f"-Djavax.net.ssl.trustStore={_TRUST_STORE}"}
@@ -40,7 +40,7 @@ def tool_settings(
 
 
 def _trust_store(certificate: str) -> str:
-    """Return a store of Java with `certificate`, as the text of a file of `JailPolicy`."""
+    """Return a Java trust store containing `certificate`, encoded for `JailPolicy.files`."""
     from cryptography import x509
     from cryptography.hazmat.primitives.serialization import NoEncryption, pkcs12
 

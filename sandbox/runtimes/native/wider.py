@@ -1,8 +1,8 @@
-"""The wider jail, in which tool chains work. Only an agent with a workspace gets it.
+"""The workspace jail: a more permissive jail in which coding agents can run toolchains.
 
-A place is the directory of one conversation. The agent sees three directories in it: `project` and
-`home`, which the caller makes, and `tmp`, which is new at each start. All that lies in these is
-hostile: a name may be a link or a FIFO, and a directory may have any mode and any depth.
+Each conversation has a directory with three subdirectories: `project` and `home`, which the caller
+creates, and `tmp`, which is recreated on every start. Treat their contents as hostile: any entry
+may be a symlink or a FIFO, and directories may have any mode and depth.
 """
 
 import contextlib
@@ -27,15 +27,16 @@ from sandbox.worker.confine import UNPRIVILEGED_ID
 PROJECT: Final = WORK_DIRECTORIES["project"]
 HOME: Final = WORK_DIRECTORIES["home"]
 FILES_MAX: Final = 500_000  # a large node_modules has 100,000, and npm's cache as many again
-SCRATCH_BYTES: Final = 512 << 20  # in `tmp` of a read-only workspace: uncommitted files, and a pack
-PROCESSES_MAX: Final = 512  # with threads
-_DESCRIPTORS_MAX: Final = 4_096  # of each process; installers open many files at once
+# `tmp` limit when read-only; fits uncommitted files and a git pack
+SCRATCH_BYTES: Final = 512 << 20
+PROCESSES_MAX: Final = 512  # including threads
+_DESCRIPTORS_MAX: Final = 4_096  # per process; installers open many files at once
 _ENVIRONMENT: Final = {
     "HOME": HOME,
     "SHELL": "/bin/bash" if Path("/bin/bash").exists() else "/bin/sh",
     "UV_LINK_MODE": "copy",  # the cache and the project are two mounts
     "NPM_CONFIG_UPDATE_NOTIFIER": "false",
-    "NPM_CONFIG_AUDIT": "false",  # it would post the list of packages, and an index is only read
+    "NPM_CONFIG_AUDIT": "false",  # auditing needs a POST, but package indexes are read-only
     "PIP_DISABLE_PIP_VERSION_CHECK": "1",
     "ASAN_OPTIONS": "detect_leaks=0",  # that check needs ptrace
     **dict.fromkeys(("GIT_AUTHOR_NAME", "GIT_COMMITTER_NAME"), "agent"),
@@ -43,7 +44,7 @@ _ENVIRONMENT: Final = {
 }
 _CERTIFICATE_VARIABLES: Final = ("GIT_SSL_CAINFO", "PIP_CERT", "CARGO_HTTP_CAINFO")
 _OF_THE_JAIL: Final = ("/proc", "/sys", "/dev", "/run", PROJECT, HOME)
-# Directories and files in which people keep keys, by the end of their path.
+# Path suffixes of common credential stores.
 _KEYS: Final = re.compile(
     r"/(\.ssh|\.gnupg|\.aws|\.azure|\.kube|\.docker|\.password-store|\.netrc|\.git-credentials"
     r"|\.pypirc|\.config/gcloud|\.config/gh|\.cargo/credentials\.toml|\.cargo/credentials)\Z"
@@ -58,17 +59,17 @@ def widen(
     readable: Sequence[str] = (),
     files_max: int = FILES_MAX,
 ) -> JailPolicy:
-    """Return `policy` with the wider jail around `directory`, in which no program may run. Blocks.
+    """Convert `policy` to a workspace jail, and prepare `directory`. Does blocking I/O.
 
     Args:
-        policy: of an agent of tier 2.
-        directory: a directory with `project` and `home`.
-        disk_bytes: of all that the agent can change.
-        readable: further paths whose files the agent may read and execute.
-        files_max: of all that the agent can change, with directories and links.
+        policy: The policy of a tier 2 agent.
+        directory: The workspace, containing `project` and `home`. No program may be using it.
+        disk_bytes: The size limit for everything that the agent can write.
+        readable: Additional paths that the agent may read and execute.
+        files_max: The limit on files, directories and links in the workspace.
 
     Raises:
-        InvalidAgent: a path may not be shown to the agent.
+        InvalidAgent: A path must not be exposed to the agent.
         OSError: `directory` cannot be prepared.
     """
     for path in readable:
@@ -100,31 +101,31 @@ def widen(
 
 
 def read_only(policy: JailPolicy) -> JailPolicy:
-    """Return the wider jail in which only `tmp` can change and counts, for a full workspace."""
+    """Make only `tmp` writable and counted, so that a program can run in a full workspace."""
     return policy._replace(is_read_only=True, disk_bytes=SCRATCH_BYTES, file_bytes=SCRATCH_BYTES)
 
 
 def why_not_readable(path: str, hidden: Sequence[str]) -> str:
-    """Return why an agent may not read `path`, or nothing. Blocks: it lists all below `path`."""
+    """Return why `path` must not be exposed to an agent, or "". Blocks while scanning it."""
     real = Path(os.path.realpath(path))
     if not Path(path).is_absolute() or not os.path.exists(path):  # noqa: PTH110 - never raises
-        return "there is nothing at this path; name the whole path of a file or directory"
-    if any(_overlap(real, Path(os.path.realpath(one))) for one in hidden):
-        return "it would show what belongs to the node; name only the folder of the tool"
+        return "there is nothing at this path; use the absolute path of a file or directory"
+    if any(_overlap(real, Path(os.path.realpath(secret))) for secret in hidden):
+        return "this would expose the node's private files; list only the tool's directory"
     home = Path(os.path.realpath(os.path.expanduser("~")))  # noqa: PTH111 - never raises
     if home.is_relative_to(real):
-        return "it would show the whole home directory; name only the folder of the tool"
+        return "this would expose the whole home directory; list only the tool's directory"
     if real == Path(WORK_DIRECTORIES["tmp"]) or any(_overlap(real, Path(p)) for p in _OF_THE_JAIL):
-        return "the jail has its own, or none; name only the folder of the tool"
-    if any(_KEYS.search(str(one)) for one in (real, *real.parents)):
-        return "keys are kept there, and an agent gets none"
+        return "this path is reserved by the jail; list only the tool's directory"
+    if any(_KEYS.search(str(ancestor)) for ancestor in (real, *real.parents)):
+        return "this path stores credentials, which agents must not read"
     return _why_not_shown(real, refuses_keys=True)
 
 
 def probe(command: Sequence[str] = COMMAND) -> Obstacle | None:
-    """Try the wider jail; return why this host refuses it, or None. Blocks for about 50 ms."""
+    """Return why the workspace jail fails on this host, or None. Blocks for about 50 ms."""
     if not libc.LINUX:
-        return Obstacle("it needs Linux", USE_LINUX)
+        return Obstacle("the jail needs Linux", USE_LINUX)
     try:
         with tempfile.TemporaryDirectory() as directory:
             Path(directory).chmod(0o755)  # it is empty; `command` may change the user
@@ -132,7 +133,7 @@ def probe(command: Sequence[str] = COMMAND) -> Obstacle | None:
                 Path(directory, name).mkdir()
             level, spaces = probe_lines(command, directory)
     except OSError as failure:
-        return Obstacle(f"the jail cannot be tried: {failure}"[:300], "akshi-node doctor")
+        return Obstacle(f"could not test the jail: {failure}"[:300], "akshi-node doctor")
     if level == "full":
         return None
     step, _, number = spaces.partition(" ")
@@ -142,7 +143,7 @@ def probe(command: Sequence[str] = COMMAND) -> Obstacle | None:
 
 
 def size_of(directory: Path) -> tuple[int, int]:
-    """Return the bytes on disk and the files of the agent in `directory`, as far as readable."""
+    """Return a workspace's (bytes on disk, file count), stopping at anything unreadable."""
     tally = Tally()
     with contextlib.suppress(OSError, Uncountable):
         opened = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
@@ -155,18 +156,18 @@ def size_of(directory: Path) -> tuple[int, int]:
 
 
 def remove(top: Path) -> None:
-    """Remove a directory that an agent has had, if it exists; follow no link. Raises OSError.
+    """Recursively delete an agent's directory, without following symlinks. Raises `OSError`.
 
-    Each directory is first moved up into `top`, so that any depth takes only two descriptors.
+    Each subdirectory is first moved up into `top`, so deep nesting cannot exhaust our descriptors.
     """
     if not os.path.lexists(top):
         return
     with _opened(str(top), None) as first:
         waiting = ["."]
-        for name in waiting:  # the list grows meanwhile
+        for name in waiting:  # the list grows during iteration
             with _opened(name, first) as directory:
                 with os.scandir(directory) as listing:
-                    entries = [(one.name, one.is_dir(follow_symlinks=False)) for one in listing]
+                    entries = [(item.name, item.is_dir(follow_symlinks=False)) for item in listing]
                 for entry, is_directory in entries:
                     if not is_directory:
                         os.unlink(entry, dir_fd=directory)
@@ -181,7 +182,7 @@ def remove(top: Path) -> None:
 
 @contextlib.contextmanager
 def _opened(name: str, above: int | None) -> Iterator[int]:
-    """Open a directory whatever its mode is, and let its owner change it."""
+    """Open a directory regardless of its mode, after setting the mode to 0700."""
     with contextlib.ExitStack() as stack:
         flags = os.O_DIRECTORY | os.O_CLOEXEC
         directory = os.open(name, flags | os.O_PATH | os.O_NOFOLLOW, dir_fd=above)
@@ -193,34 +194,37 @@ def _opened(name: str, above: int | None) -> Iterator[int]:
 
 
 def _give_away(directory: Path) -> None:
-    """Give the files to the user that root becomes in the jail, unless it has them."""
+    """Chown the workspace to the jail's unprivileged user, unless that was already done."""
     os.chown(directory / "tmp", UNPRIVILEGED_ID, UNPRIVILEGED_ID)
     for name in ("project", "home"):
         if (directory / name).lstat().st_uid != UNPRIVILEGED_ID:
             for _, directories, files, above in os.fwalk(directory / name):
-                for one in (*directories, *files):
+                for entry in (*directories, *files):
                     os.chown(
-                        one, UNPRIVILEGED_ID, UNPRIVILEGED_ID, dir_fd=above, follow_symlinks=False
+                        entry, UNPRIVILEGED_ID, UNPRIVILEGED_ID, dir_fd=above, follow_symlinks=False
                     )
-            os.lchown(directory / name, UNPRIVILEGED_ID, UNPRIVILEGED_ID)  # last: it marks the end
+            os.lchown(directory / name, UNPRIVILEGED_ID, UNPRIVILEGED_ID)  # last, to mark it done
 
 
 def _why_not_shown(top: Path, *, refuses_keys: bool) -> str:
-    """Search `top` for sockets and FIFOs: a read-only mount does not keep a program from them."""
+    """Return why `top` is unsafe to expose, or "". Sockets and FIFOs bypass read-only mounts."""
     if any(map(top.is_relative_to, SYSTEM)):
         return ""
     waiting = [str(top)]
     while waiting:
         path = waiting.pop()
         if refuses_keys and _KEYS.search(path):
-            return f"keys are kept in {path}; name only folders beside it"
+            return f"{path} stores credentials; list only directories that do not contain it"
         with contextlib.suppress(OSError):  # what the node cannot read, the agent cannot either
             mode = os.lstat(path).st_mode
             if stat.S_ISSOCK(mode) or stat.S_ISFIFO(mode):
-                return f"{path} leads to a program outside the jail; name only folders beside it"
+                return (
+                    f"{path} leads to a program outside the jail; list only directories that do "
+                    "not contain it"
+                )
             if stat.S_ISDIR(mode):
                 with os.scandir(path) as entries:
-                    waiting += [one.path for one in entries if _needs_look(one)]
+                    waiting += [entry.path for entry in entries if _needs_look(entry)]
     return ""
 
 
@@ -228,5 +232,5 @@ def _needs_look(entry: os.DirEntry[str]) -> bool:
     return not entry.is_file(follow_symlinks=False) or _KEYS.search(entry.path) is not None
 
 
-def _overlap(one: Path, other: Path) -> bool:
-    return one.is_relative_to(other) or other.is_relative_to(one)
+def _overlap(path: Path, other: Path) -> bool:
+    return path.is_relative_to(other) or other.is_relative_to(path)

@@ -1,11 +1,12 @@
-"""The worker of a native agent: one task at a time, in a process that others may use, too.
+"""Workers for native agents. Each runs one task at a time, in a process that may be shared.
 
-    Run ──▶ a process that takes the task, or a new one ──▶ host calls ──▶ the outcome
+    Run ──▶ an existing or new process ──▶ host calls ──▶ the outcome
 
-A worker keeps its last process for later tasks. A process that no worker keeps is ended.
+A worker keeps its last process for later tasks. A process is killed when no worker keeps it.
 
-A task holds the agent's slot while the program computes. When it waits, the next task may begin if
-its process has room. A wait for a person or a reply is also worth another process.
+A task occupies the agent's slot while the program computes. While it waits, the next task may start
+if the process has capacity. A long wait, for an approval or a reply, also justifies starting
+another process.
 """
 
 import json
@@ -24,14 +25,14 @@ from sandbox.runtimes.native.image import NativeImage
 from sandbox.runtimes.native.loopback.tasks import ProgramTask
 from sandbox.runtimes.native.process import Jailer, ProgramProcess
 
-BUSY_PROCESSES_MAX: Final = 8  # of one agent, as with the most `workers`; further tasks wait
+BUSY_PROCESSES_MAX: Final = 8  # per agent, matching the maximum of `workers`; more tasks wait
 
 
 class ProcessTable:
-    """The native programs that run on a node, in `nursery`.
+    """Tracks the native programs that are running on a node.
 
     Attributes:
-        waiting: the workers that give up their slot when there is room; one for each agent.
+        waiting: Workers that will release their slot once there is capacity; one per agent.
     """
 
     def __init__(self, jailer: Jailer, nursery: trio.Nursery) -> None:
@@ -42,9 +43,11 @@ class ProcessTable:
         self._workers: dict[ProgramTask, NativeWorker] = {}
 
     def place(self, task: ProgramTask, worker: "NativeWorker") -> ProgramProcess:
-        """Give `task` to a process that takes it, or to a new one; return that process."""
+        """Assign `task` to a suitable process, starting one if needed, and return the process."""
         image = worker.image
-        process = next((one for one in self.running if one.takes(image, task)), None)
+        process = next(
+            (candidate for candidate in self.running if candidate.takes(image, task)), None
+        )
         if process is None:
             process = ProgramProcess(
                 image,
@@ -61,16 +64,16 @@ class ProcessTable:
         return process
 
     def forget(self, task: ProgramTask) -> None:
-        """Note that the worker of `task` does not wait for it any more."""
+        """Stop tracking `task`, because its worker no longer waits for it."""
         self.waiting.discard(self._workers.pop(task))
 
     def has_room(self, agent: str) -> bool:
-        """Return whether `agent` may have one more process at work."""
-        busy = sum(one.is_busy for one in self.running if one.image.agent == agent)
+        """Return whether `agent` is below its limit of busy processes."""
+        busy = sum(process.is_busy for process in self.running if process.image.agent == agent)
         return busy < BUSY_PROCESSES_MAX
 
     async def end_in(self, workspace: Path, *, before: ProgramProcess | None = None) -> None:
-        """End the processes that have `workspace`, or those of them that began `before` one."""
+        """Kill the processes that use `workspace`; only those older than `before`, if given."""
         earlier = self.running[: self.running.index(before) if before else None]
         for process in earlier:
             if process.workspace == workspace:
@@ -80,6 +83,7 @@ class ProcessTable:
     async def _run(self, process: ProgramProcess) -> None:
         try:
             if process.workspace:
+                # Two processes must never use a workspace at the same time.
                 await self.end_in(process.workspace, before=process)
             untaken = await process.run()
         finally:
@@ -95,7 +99,7 @@ class ProcessTable:
 
 
 class NativeWorker:
-    """The `Worker` and `ProgramWorker` of `image`; `memory_bytes` is for one of its processes."""
+    """Runs a native agent's tasks. `memory_bytes` applies to each instance of the program."""
 
     def __init__(self, image: NativeImage, memory_bytes: int, processes: ProcessTable) -> None:
         self.image = image
@@ -119,21 +123,21 @@ class NativeWorker:
         self._waits_long = False
 
     async def send(self, frame: Frame) -> None:
-        """Begin the task of a `Run` frame, or hand over the answer to a call."""
+        """Start the task in a `Run` frame, or deliver the result of a host call."""
         await trio.lowlevel.checkpoint()
         if self._is_killed:
-            raise WorkerLost(why="it was killed")
+            raise WorkerLost(why="the worker was killed")
         if isinstance(frame, Answer):
             assert self._task is not None, "it has made the call"
             self._task.calls.answered(frame)
             return
         assert isinstance(frame, Run), "nothing else is sent to a worker"
         assert self._assignment is not None, "`assign` comes first"
-        facts = json.loads(frame.task)  # checked on arrival; deeper than a guest may write
-        task = ProgramTask(facts, self._assignment, partial(self.waits, is_long=False))
+        task_data = json.loads(frame.task)  # already validated; may exceed the guest nesting limit
+        task = ProgramTask(task_data, self._assignment, partial(self.waits, is_long=False))
         self.keep(self._processes.place(task, self))
         self._task = task
-        self._end_task_if_killed()  # by another thread, in the meantime
+        self._end_task_if_killed()  # another thread may have killed us since the check above
 
     async def receive(self) -> Frame:
         """Return the next host call, or the outcome of the task."""
@@ -141,7 +145,7 @@ class NativeWorker:
         try:
             return await self._task.frames.receive()
         except trio.EndOfChannel as ended:
-            raise WorkerLost(why="its program was ended") from ended
+            raise WorkerLost(why="the program was killed") from ended
 
     def waits(self, *, is_long: bool) -> None:
         if self._has_slot and not self.image.has_workers:
@@ -150,7 +154,7 @@ class NativeWorker:
             self.offer_slot()
 
     def offer_slot(self) -> None:
-        """Let the agent begin its next task, if there is room for that."""
+        """Release this worker's slot to the agent's next task, if there is capacity."""
         task = self._task
         process = self._process
         if task is None or process is None or task.calls.has_ended:
@@ -180,7 +184,7 @@ class NativeWorker:
                 self._loop.run_sync_soon(_end_killed, task, process)
 
     async def wait(self) -> Exit:
-        """Return how the process has ended; at once if it goes on for other tasks."""
+        """Return the process's exit status, without waiting if it still serves other tasks."""
         if self._process is None:
             return Exit(signal=signal.SIGKILL)
         process = self._process
@@ -194,7 +198,7 @@ class NativeWorker:
         self.keep(None)
 
     def keep(self, process: ProgramProcess | None) -> None:
-        """Keep `process` instead of the last one."""
+        """Switch to `process`, killing the previous one if no other worker keeps it."""
         before = self._process
         self._process = process
         if process is not None:

@@ -1,6 +1,6 @@
-"""Agents that are Python files. Begin with `source.py`.
+"""Agents written as Python files, which run in WebAssembly. Start with `source.py`.
 
-One component with CPython serves all of them, and comes with the node (`build.py` makes it). An
-agent's modules, the SDK and the files of `guest/` reach it as data, so nothing is compiled for a
-new agent.
+All of them share one CPython component, which ships with the node (see `build.py`). An agent's
+modules, the SDK and the files in `guest/` are passed to it as data, so a new agent needs no wasm
+build.
 """

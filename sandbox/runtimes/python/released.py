@@ -1,7 +1,7 @@
-"""What the release 0.1.0 (commit 0ab1d61e) gave its Python agents.
+"""Compatibility with Python agents from release 0.1.0 (commit 0ab1d61e).
 
-Its CIDs covered its runtime and SDK, and it kept no code for its unfinished tasks. `released.zlib`
-has the texts of its SDK and of its guest for A2A servers, unchanged, as JSON.
+That release included the runtime and SDK in its CIDs, and did not store the code of unfinished
+tasks. `released.zlib` contains the unmodified source of its SDK and its A2A proxy agent, as JSON.
 """
 
 import json
@@ -10,11 +10,13 @@ from functools import cache
 from pathlib import Path
 from typing import Any, Final
 
-# Of its runtime, SDK and time zones. Each CID is made with it, so that its approvals stay valid.
+# The hash of the 0.1.0 runtime, SDK and time zones. Every CID still includes this constant, so
+# approvals stay valid when the SDK changes.
 SHARED_DIGEST: Final = bytes.fromhex(
     "6993481e6df230bd2bf949abdb4e1fd900a70047b12a580338a17724377b67b6"
 )
-# Its runtime drew these bytes before the SDK began, and passed the task with the modules.
+# The 0.1.0 runtime drew these random bytes before starting the SDK, and passed the task along with
+# the modules. Replay needs the same sequence of host calls.
 _AS_ITS_RUNTIME: Final = (
     "import os, akshi_hash; os.urandom(2496); akshi_hash.begin(os.urandom(24))\n"
 )
@@ -22,7 +24,7 @@ _TASK_IN_ORDER: Final = ("order[end + 1 :]", "_task.get()")
 
 
 def sdk_order() -> bytes:
-    """Return the order to compile its SDK for today's runtime; its tasks make the same calls."""
+    """Return the compile request for the 0.1.0 SDK, adapted to the current runtime."""
     modules = dict(_texts()["sdk"])
     is_package, file, text = modules["akshi_main"]
     modules["akshi_main"] = (is_package, file, _AS_ITS_RUNTIME + text.replace(*_TASK_IN_ORDER))
@@ -30,7 +32,7 @@ def sdk_order() -> bytes:
 
 
 def a2a_guest(url: str) -> dict[str, tuple[bool, str, str]]:
-    """Return the modules of its agent that asks the A2A server at `url`."""
+    """Return the modules of the 0.1.0 proxy agent for the A2A server at `url`."""
     return {
         "a2a_server": (False, "a2a_server.py", _texts()["a2a_server"]),
         "server": (False, "server.py", f"URL = {url!r}\n"),

@@ -1,7 +1,7 @@
-"""Read the source of a Python agent, and name it by a CID.
+"""Read a Python agent's source, and compute its CID.
 
-The CID covers the agent's own files, which its owner approves. The runtime and the SDK come with
-the node. The guest gets the modules as data, so nothing here runs or parses them.
+The CID only covers the agent's own files, which its owner approves. The runtime and the SDK ship
+with the node. The guest receives the modules as data, so nothing here runs or parses them.
 """
 
 import hashlib
@@ -20,13 +20,13 @@ from sandbox.runtimes.files import read_file, walk_folder
 from sandbox.runtimes.python import released
 
 RUNTIME: Final = Path(__file__).with_name("runtime.wasm.xz")
-GUEST: Final = Path(__file__).with_name("guest")  # its akshi_*.py come as data, too
+GUEST: Final = Path(__file__).with_name("guest")  # its akshi_*.py are also passed as data
 SDK: Final = Path(__file__).parents[2] / "sdk"
-MAIN_NAMES: Final = ("agent.py", "main.py")  # what answers tasks, in a folder
-LIBRARIES: Final = "site-packages"  # beside a file, or in a folder: modules that come along
-SOURCE_BYTES_MAX: Final = 16 << 20  # of all modules; a large library has 2 MiB
+MAIN_NAMES: Final = ("agent.py", "main.py")  # the entry point of a directory agent
+LIBRARIES: Final = "site-packages"  # bundled dependencies, next to the agent's main file
+SOURCE_BYTES_MAX: Final = 16 << 20  # total for all modules; a large library is 2 MiB
 FILES_MAX: Final = 4_096
-HOME_MARK: Final = "security/node_key.pem"  # a folder with this file is the home of a node
+HOME_MARK: Final = "security/node_key.pem"  # identifies a directory as a node's home
 NATIVE: Final = (".so", ".pyd", ".dylib")
 TIME_ZONES: Final = "time_zones.zlib"  # from the package tzdata 2026.6
 _UNREAD: Final = frozenset({"__pycache__", "node_modules", LIBRARIES})
@@ -37,14 +37,15 @@ _NOTHING_PREPARED: Final = {"akshi_main": (False, "akshi_main.py", "def prepared
 _GUEST_DEFAULTS: Final = ("overlaps", "text_has_all", "reads_attachments")
 
 
-Module = tuple[bool, str, str]  # whether it is a package, its file, its text
+Module = tuple[bool, str, str]  # (is a package, file name, source text)
 
 
 @dataclass(frozen=True, slots=True)
 class Source:
-    """The own modules of one agent, as an order to the runtime to compile them.
+    """A Python agent's modules.
 
-    `own` is the SHA-256 of its own files.
+    `order` is the JSON request for the runtime to compile them, and `own` is the SHA-256 of the
+    agent's files.
     """
 
     order: bytes
@@ -70,7 +71,7 @@ def agent_source(agent: AgentSpec) -> Source:
 
 
 def _settings(assistant: AgentSpec) -> str:
-    """Return the lines that the built-in assistant gets at the end of its `settings.py`."""
+    """Return the assignments to append to the built-in assistant's `settings.py`."""
     has_python = builtin.PYTHON_ADDRESS in assistant.peers_allowed
     values = {
         "INSTRUCTIONS": assistant.instructions,
@@ -83,14 +84,14 @@ def _settings(assistant: AgentSpec) -> str:
 def read_source(
     path: Path, *, url: str = "", defaults: ReleaseDefaults = TODAY, settings: str = ""
 ) -> Source:
-    """Read a file, or all modules of a folder, and its libraries; this takes milliseconds.
+    """Read an agent's file or directory, and its bundled libraries. This takes milliseconds.
 
-    `url` is the A2A server that this source asks. `defaults` do not change the CID.
-    `settings` are lines for the module of this name in a built-in agent.
+    `url` is the A2A server, for a proxy agent. `settings` is appended to a built-in agent's
+    `settings` module. `defaults` do not affect the CID.
 
     Raises:
-        InvalidAgent: too large or deep, not UTF-8, or nothing in it can answer tasks.
-        OSError: a file cannot be read.
+        InvalidAgent: The source is too large, too deeply nested, not UTF-8, or has no entry point.
+        OSError: A file cannot be read.
     """
     main: str | None
     if path.parent == builtin.FOLDER and path.name in builtin.BUILTINS:
@@ -103,7 +104,9 @@ def read_source(
         own = _modules_in(path)
         main = next((name for name in MAIN_NAMES if (path / name).is_file()), None)
         if main is None:
-            raise InvalidAgent(str(path), why=f"no file {' or '.join(MAIN_NAMES)} in it")
+            raise InvalidAgent(
+                str(path), why=f"the directory has no file {' or '.join(MAIN_NAMES)}"
+            )
     else:
         own = {path.stem: (False, path.name, _text(path))}
         main = path.name
@@ -115,12 +118,12 @@ def read_source(
         own = _modules_in(libraries) | own
     taken = sorted(own.keys() & _sdk().keys())
     if taken:
-        raise InvalidAgent(str(path), why=f"{taken[0]} is the name of a module of the SDK")
-    # The guest for a `url` comes with the node, so its text of today is no part of the CID.
+        raise InvalidAgent(str(path), why=f"the module name {taken[0]} is reserved by the SDK")
+    # The proxy agent ships with the node, so hash its 0.1.0 source to keep the CID stable.
     parts = json.dumps({"main": main, "modules": released.a2a_guest(url) if url else own}).encode()
-    if any("zoneinfo" in text for _, _, text in own.values()):  # the zones are as large as the SDK
+    if any("zoneinfo" in text for _, _, text in own.values()):  # only if needed, as it is large
         own |= [_data(TIME_ZONES, (GUEST / TIME_ZONES).read_bytes())]
-    if defaults != TODAY:  # a module is part of the code that a task keeps to its end
+    if defaults != TODAY:  # stored as a module, so that a task keeps the defaults it started with
         text = "".join(f"{name} = {getattr(defaults, name)}\n" for name in _GUEST_DEFAULTS)
         own["akshi_kept_defaults"] = False, "akshi_kept_defaults.py", text
     order = json.dumps({"main": main.removesuffix(".py"), "modules": own | _NOTHING_PREPARED})
@@ -128,7 +131,7 @@ def read_source(
 
 
 def released_a2a_order(url: str) -> bytes:
-    """Return the order for the agent that asked the A2A server at `url` in the release 0.1.0."""
+    """Return the compile request for the 0.1.0 proxy agent for the A2A server at `url`."""
     modules = released.a2a_guest(url) | _NOTHING_PREPARED
     return json.dumps({"main": "a2a_server", "modules": modules}).encode()
 
@@ -165,7 +168,7 @@ def _sdk() -> dict[str, Module]:
 
 @cache
 def _a2a_format() -> dict[str, Module]:
-    """Return the package `sandbox.formats.a2a`, for the guest that asks A2A servers."""
+    """Return the `sandbox.formats.a2a` modules that the A2A proxy agent imports."""
     package = "sandbox.formats.a2a"
     found: dict[str, Module] = {
         name: (True, f"{name.replace('.', '/')}/__init__.py", "")
@@ -179,8 +182,10 @@ def _a2a_format() -> dict[str, Module]:
 
 @cache
 def _builtin(name: str) -> dict[str, Module]:
-    """Return the modules of one of the node's own agents."""
-    modules = {one: (True, f"{one}/__init__.py", "") for one in ("sandbox", builtin.__name__)}
+    """Return the modules of the built-in agent `name`."""
+    modules = {
+        package: (True, f"{package}/__init__.py", "") for package in ("sandbox", builtin.__name__)
+    }
     for path in sorted((builtin.FOLDER / name).rglob("*.py")):
         within = Path(*builtin.__name__.split("."), path.relative_to(builtin.FOLDER))
         is_package = path.name == "__init__.py"
@@ -190,9 +195,9 @@ def _builtin(name: str) -> dict[str, Module]:
 
 
 def _modules_in(folder: Path) -> dict[str, Module]:
-    """Return the modules and data files below `folder`, without hidden ones and links.
+    """Return the modules and data files under `folder`, skipping dotfiles and symlinks.
 
-    The data files of a node's home are not read: they are its keys and databases.
+    Data files inside a node's home are also skipped, because they are its keys and databases.
     """
     modules: dict[str, Module] = {}
     size = 0
@@ -217,12 +222,13 @@ def _modules_in(folder: Path) -> dict[str, Module]:
             size += len(module[2])
             if size > SOURCE_BYTES_MAX or len(modules) == FILES_MAX:
                 raise InvalidAgent(
-                    str(folder), why=f"over {SOURCE_BYTES_MAX >> 20} MiB or {FILES_MAX} files"
+                    str(folder),
+                    why=f"the source is over {SOURCE_BYTES_MAX >> 20} MiB or {FILES_MAX} files",
                 )
             if name:
                 modules[name] = module
     for name in [name for name in modules if ":" not in name]:
-        while name := name.rpartition(".")[0]:  # folders need no __init__.py in Python
+        while name := name.rpartition(".")[0]:  # namespace packages have no __init__.py
             modules.setdefault(name, (True, f"{name.replace('.', '/')}/__init__.py", ""))
     return modules
 
@@ -239,9 +245,9 @@ def _is_data(path: Path) -> bool:
 
 
 def _data(name: str, data: bytes) -> tuple[str, Module]:
-    """Return a file as a module that is never compiled, because it begins with a zero byte."""
+    """Wrap a data file as a pseudo-module. The leading NUL tells the runtime not to compile it."""
     if name.endswith(NATIVE):
-        data = b""  # its name is enough to say why it cannot be imported
+        data = b""  # only the name is needed, to explain why it cannot be imported
     return f"file:{name}", (False, name, "\0" + data.decode("latin-1"))
 
 

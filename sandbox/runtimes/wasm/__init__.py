@@ -1,5 +1,6 @@
-"""Tier 1: agents that are WebAssembly components. Begin with `WasmRuntime` in `runtime.py`.
+"""Tier 1: agents that are WebAssembly components. Start with `WasmRuntime` in `runtime.py`.
 
-The node never loads wasmtime. It asks the zygote (`zygote.py`) for a jailed process that compiles
-a component, and for jailed workers that run it. Their side is in `sandbox/worker/`.
+The node process never loads wasmtime. It asks the zygote (`zygote.py`) for a jailed process to
+compile a component, and for jailed workers to run it. The code of those processes is in
+`sandbox/worker/`.
 """

@@ -1,6 +1,7 @@
-"""The node's side of templates: each task of a Python agent gets a process of its own.
+"""Fork a fresh process for each Python task from a template that has already done the imports.
 
-A `ForkedWorker` has no process between its tasks, so it costs nothing to start or to keep one.
+This is the node's side. A `ForkedWorker` has no process between tasks, so it is free to create and
+keep.
 """
 
 import contextlib
@@ -18,11 +19,11 @@ from sandbox.runtimes.memfile import Memfile
 from sandbox.runtimes.wasm.zygote import WorkerProcess, Zygote
 from sandbox.worker.control import Purpose
 
-# Of all agents of a node; a further task waits. Each has about 3 MB of its own, and two open files.
+# Per node; additional tasks wait. Each fork uses about 3 MB of private memory and two descriptors.
 FORKS_MAX: Final = 512
-FORK_S_MAX: Final = 30.0  # it takes milliseconds
-IMPORTS_S_MIN: Final = 10.0  # the imports get the wall clock of a task, but at least this
-_REQUESTS_MAX: Final = 8  # open requests of one template; its socket holds only some hundred
+FORK_S_MAX: Final = 30.0  # a fork normally takes milliseconds
+IMPORTS_S_MIN: Final = 10.0  # imports get a task's wall-clock limit, but at least this
+_REQUESTS_MAX: Final = 8  # pending requests per template; its socket only buffers a few hundred
 
 # Called with the limits and a purpose; starts a template, or a worker that imports for each task.
 Start = Callable[[AttemptLimits, Purpose], Awaitable[WorkerProcess]]
@@ -30,11 +31,13 @@ Start = Callable[[AttemptLimits, Purpose], Awaitable[WorkerProcess]]
 
 @dataclass(eq=False, repr=False)
 class Template:
-    """The template of one image. It owns `modules`, until it is closed and has no worker left.
+    """Manages the pre-initialized process from which a Python agent's tasks are forked.
+
+    It owns `modules` until the image and all workers have released it.
 
     Attributes:
-        room: has a token for each fork of the node.
-        imports_s: the time for the imports; after that, each task does them itself.
+        room: The node-wide limit on forks.
+        imports_s: The import timeout. If it is exceeded, each task runs the imports itself.
     """
 
     zygote: Zygote
@@ -53,7 +56,7 @@ class Template:
         self._requesting = trio.CapacityLimiter(_REQUESTS_MAX)
 
     async def worker(self, limits: AttemptLimits) -> Worker:
-        """Return a worker. Raises as `Runtime.start`, and ZygoteLost."""
+        """Return a worker. Raises `ZygoteLost` and the same errors as `Runtime.start`."""
         self._limits = self._limits or limits
         self._users += 1
         try:
@@ -65,7 +68,7 @@ class Template:
             self.release()
 
     async def fork(self) -> WorkerProcess:
-        """Return a process that waits for one task. Raises as `worker`."""
+        """Fork a process for one task. Raises the same errors as `worker`."""
         template = await self._running()
         if template is None:
             assert self._limits is not None, "`worker` came first"
@@ -78,24 +81,24 @@ class Template:
                 )
         finally:
             self._requesting.release_on_behalf_of(task)
-        template.kill()  # the zygote then ends what it may have forked without telling
-        raise StartFailed(why="its template did not fork", how=Exit())
+        template.kill()  # the zygote then kills any fork that was not reported
+        raise StartFailed(why="the agent's template process did not fork", how=Exit())
 
     def release(self) -> None:
-        """Count one user less; end the template after the last one."""
+        """Drop one reference, and stop the template when none are left."""
         self._users -= 1
         if not self._users:
             self.end_process()
             self.modules.close()
 
     def end_process(self) -> None:
-        """End the template's process; the next fork starts another one."""
+        """Kill the template process. The next fork starts a new one."""
         if self.process is not None:
             self.process.kill()
             self.process.close()
 
     async def _running(self) -> WorkerProcess | None:
-        """Return the template's process, or None if the agent has to do without one."""
+        """Start the template process if needed. Return None if the agent cannot use one."""
         if self._must_start():
             async with self._starting:
                 if self._must_start():
@@ -118,7 +121,7 @@ class ForkedWorker:
 
     def __init__(self, template: Template) -> None:
         self._template = template
-        self._process: WorkerProcess | None = None  # of the current task, or of the last one
+        self._process: WorkerProcess | None = None  # for the current or most recent task
         self._how = Exit(signal=signal.SIGKILL)  # why there is no process
         self._forking: trio.CancelScope | None = None
         self._token = trio.lowlevel.current_trio_token()
@@ -126,7 +129,7 @@ class ForkedWorker:
 
     @property
     def pid(self) -> int:
-        """The process of its task, else its template; 0 while there is neither."""
+        """The PID of the task's process, or else of the template, or 0."""
         process = self._process if self._has_room and self._process else self._template.process
         return process.pid if process else 0
 
@@ -153,7 +156,7 @@ class ForkedWorker:
         if self._process is None:
             return self._how
         how = await self._process.wait()
-        if how.violation:  # the imports may have prepared it
+        if how.violation:  # the agent's imports may have compromised the template
             self._template.end_process()
         return how
 
@@ -183,7 +186,7 @@ class ForkedWorker:
 
     def _running(self) -> WorkerProcess:
         if self._process is None:
-            raise WorkerLost(why="it has no process")
+            raise WorkerLost(why="the worker has no process")
         return self._process
 
     def _end_task(self) -> None:
@@ -196,7 +199,7 @@ class ForkedWorker:
 
 
 async def _acquire(limiter: trio.CapacityLimiter, borrower: object) -> None:
-    """Take a token; if one is free, without a turn of the loop."""
+    """Acquire a token, skipping the checkpoint if one is free."""
     try:
         limiter.acquire_on_behalf_of_nowait(borrower)
     except trio.WouldBlock:

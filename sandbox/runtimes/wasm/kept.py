@@ -1,7 +1,7 @@
-"""The code of agents, kept by content, so that a task can end with the code that it began with.
+"""A content-addressed store of agent code, so that a task finishes on the code it started with.
 
-Each file is named by its SHA-256. The id of a code is the name of its manifest, which names the
-other files: a component, or the Python runtime, the SDK and the agent's own modules.
+Each file is named by its SHA-256. A code ID is the hash of a manifest, which lists the other files:
+either a component, or the Python runtime, the SDK and the agent's modules.
 """
 
 import contextlib
@@ -20,7 +20,7 @@ from sandbox.runtimes.files import WASM_BYTES_MAX, read_file
 
 @dataclass(frozen=True, slots=True)
 class CodePart:
-    """Bytes that are read only when they are needed, and their SHA-256."""
+    """Lazily loaded bytes and their SHA-256."""
 
     digest: bytes
     _read: Callable[[], bytes]
@@ -34,15 +34,15 @@ class CodePart:
         return cls(digest, partial(_read_checked, path, digest))
 
     def read(self) -> bytes:
-        """Return the bytes. Raises OSError, or InvalidAgent if a file has other bytes now."""
+        """Return the bytes. Raises `OSError`, or `InvalidAgent` if the file has changed."""
         return self._read()
 
 
 @dataclass(frozen=True, slots=True)
 class Code:
-    """All that determines what an agent does. Its owner has approved `cid`.
+    """One version of an agent's code. `cid` is the ID that its owner approved.
 
-    `parts` has `wasm`, or `runtime`, `sdk` and `own`.
+    The keys of `parts` are either `wasm`, or `runtime`, `sdk` and `own`.
     """
 
     cid: str
@@ -55,7 +55,7 @@ class Code:
 
 
 class KeptCode:
-    """The files in `directory` (0700, created if missing). All methods block."""
+    """Stores agent code in `directory` (mode 0700, created if missing). All methods block."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -64,7 +64,10 @@ class KeptCode:
         """Store `code`, and return its id. Raises OSError, InvalidAgent."""
         self._directory.mkdir(mode=0o700, exist_ok=True)
         manifest = code.manifest
-        missing = [one for one in (*code.parts.values(), manifest) if not self._file(one).exists()]
+        # Write the manifest last, so that it never refers to a missing file.
+        missing = [
+            item for item in (*code.parts.values(), manifest) if not self._file(item).exists()
+        ]
         for part in missing:
             replace_file(self._file(part), part.read())
         return manifest.digest.hex()
@@ -76,7 +79,7 @@ class KeptCode:
         return Code(manifest["cid"], parts)
 
     def remove_others(self, code_ids: Collection[str]) -> None:
-        """Remove the files that none of these codes has. Raises OSError."""
+        """Delete every file that `code_ids` do not reference. Raises `OSError`."""
         needed = set(code_ids)
         for code_id in code_ids:
             with contextlib.suppress(FileNotFoundError, InvalidAgent):
@@ -95,5 +98,5 @@ class KeptCode:
 def _read_checked(path: Path, digest: bytes) -> bytes:
     data = read_file(path, bytes_max=WASM_BYTES_MAX)
     if hashlib.sha256(data).digest() != digest:
-        raise InvalidAgent(str(path), why="it has changed since the node first read it")
+        raise InvalidAgent(str(path), why="the file has changed since the node first read it")
     return data

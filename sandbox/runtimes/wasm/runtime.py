@@ -1,9 +1,9 @@
 """The runtime for WebAssembly components: compiles them, and runs them in jailed workers.
 
-The cache contains machine code, and wasmtime does not notice damage in it (measured: 143 of 151
-flipped bits). So each file begins with a MAC over its bytes and its name, with a key that only the
-node has. The file is read once, and the worker gets exactly the checked bytes. Code that others
-have compiled is never accepted.
+The cache contains machine code, and wasmtime does not detect corruption in it (it missed 143 of 151
+bit flips). Each file therefore starts with a MAC over its contents and name, using a key that only
+the node has. The file is read once, and the worker receives exactly the verified bytes. Precompiled
+code from anyone else is never accepted.
 """
 
 import contextlib
@@ -68,24 +68,25 @@ from sandbox.worker.control import Purpose, compiler_threads
 
 log = structlog.get_logger()
 
-CODE_BYTES_MAX: Final = 256 << 20  # of which wasmtime makes 39 MiB of machine code
+CODE_BYTES_MAX: Final = 256 << 20  # the Python runtime compiles to 39 MiB of machine code
 COMPILE_S_MAX: Final = 3_600.0  # total time limit; a compile process also has a limit for CPU time
-# For another node that compiles the Python runtime. A small machine has no memory for two at once.
+# How long to wait for another node that is compiling the Python runtime. A small machine lacks the
+# memory to compile it twice concurrently.
 LOCK_WAIT_S_MAX: Final = COMPILE_S_MAX
 LOCK_POLL_S: Final = 0.2
 COMPILE_MEMORY_BYTES: Final = 2 << 30
 RUNTIME_CPU_S: Final = 28.0  # for compiling the Python runtime (measured)
 PROGRESS_S: Final = 5
-_THREAD_BYTES: Final = 192 << 20  # of address space: the C library reserves a heap for each thread
+_THREAD_BYTES: Final = 192 << 20  # address space; libc reserves a heap for each thread
 KEY_BYTES: Final = 32
-UNUSED_S_MAX: Final = 30 * 24 * 3600.0  # compiled code is kept so long after its last use
-KEPT_IMAGE_S: Final = 30.0  # an image of earlier code stays loaded so long after its last use
-_AS_RELEASED: Final = "@0.1.0"  # ends the id of a code whose SDK is to be that of this release
+UNUSED_S_MAX: Final = 30 * 24 * 3600.0  # how long unused compiled code stays cached
+KEPT_IMAGE_S: Final = 30.0  # how long an unused image of older code stays loaded
+_AS_RELEASED: Final = "@0.1.0"  # a code ID suffix that selects the 0.1.0 SDK
 _MAC_BYTES: Final = 32
-# A text may be as long as the guest's memory: twice as bytes, and as characters of 4 bytes.
+# A string may fill the guest's memory. We hold it twice as bytes, and once as 4-byte characters.
 _TEXT_COPIES: Final = 6
 _OVERHEAD_BYTES: Final = 64 << 20  # for wasmtime and the interpreter
-_ZYGOTE_PAUSE_S: Final = 0.05  # a new zygote needs about this time
+_ZYGOTE_PAUSE_S: Final = 0.05  # roughly the zygote's startup time
 
 
 @dataclass(frozen=True)
@@ -95,7 +96,7 @@ class WasmImage:
     sha256: bytes  # of the wasm file, computed by this node
     code: Memfile
     code_id: str = ""  # for `WasmRuntime.kept`; empty if the code is not kept
-    features: frozenset[str] = frozenset()  # the optional ones of WebAssembly that it needs
+    features: frozenset[str] = frozenset()  # the optional WebAssembly features that it needs
 
     @cached_property
     def cid(self) -> str:
@@ -116,7 +117,7 @@ class PythonImage:
     cid: str
     sha256: bytes  # of the runtime and all modules
     template: Template
-    code_id: str = ""  # as that of `WasmImage`
+    code_id: str = ""  # as in `WasmImage`
 
     @property
     def contents(self) -> str:
@@ -130,9 +131,10 @@ class PythonImage:
 
 
 class WasmRuntime:
-    """The `Runtime` for components and for Python files. It stores their code in `kept`.
+    """The `Runtime` for components and Python files. It stores their code in `kept`.
 
-    `on_features` gets each prepared agent, with the optional features of WebAssembly that it needs.
+    `on_features` is called with each prepared agent's name and the optional WebAssembly features
+    that it needs.
     """
 
     def __init__(
@@ -151,7 +153,7 @@ class WasmRuntime:
         self._early_calls: dict[str, str] = {}  # by CID
         self._keeping = trio.Lock()
         self._restoring = trio.Lock()
-        self._prepared: dict[str, str] = {}  # the id of the last code of each agent
+        self._prepared: dict[str, str] = {}  # each agent's latest code ID
         self._restored: dict[str, tuple[WasmImage | PythonImage, float]] = {}  # with its last use
 
     async def cid(self, agent: AgentSpec) -> str:
@@ -168,11 +170,11 @@ class WasmRuntime:
         return replace(image, code_id=code_id)
 
     async def kept(self, agent: AgentSpec, code_id: str) -> Image:
-        """Return an image of the code with this id, for `start`. The caller does not close it.
+        """Return an image of the stored code `code_id`. The caller must not close it.
 
         Raises:
-            InvalidAgent, OSError: the files of that code are damaged or missing.
-            StartFailed: no process could be started; try again later.
+            InvalidAgent, OSError: The stored files are corrupt or missing.
+            StartFailed: No process could be started. Try again later.
         """
         assert self._kept is not None, "only kept code has an id"
         async with self._restoring:
@@ -186,11 +188,11 @@ class WasmRuntime:
 
     @staticmethod
     def as_released(code_id: str) -> str:
-        """Return the id for a Python agent's own files with the SDK of the release 0.1.0."""
+        """Return a code ID that combines the agent's files in `code_id` with the 0.1.0 SDK."""
         return code_id + _AS_RELEASED
 
     async def keep_only(self, needed: Callable[[], Collection[str]]) -> None:
-        """Remove the code whose id `needed` does not return. Raises OSError."""
+        """Delete stored code that is neither current nor in `needed()`. Raises `OSError`."""
         assert self._kept is not None, "only kept code has an id"
         async with self._keeping:
             code_ids = needed()
@@ -198,7 +200,7 @@ class WasmRuntime:
                 if code_id not in code_ids or used_s + KEPT_IMAGE_S < trio.current_time():
                     del self._restored[code_id]
                     image.close()
-            files = {one.removesuffix(_AS_RELEASED) for one in code_ids}
+            files = {needed_id.removesuffix(_AS_RELEASED) for needed_id in code_ids}
             await trio.to_thread.run_sync(
                 self._kept.remove_others, files.union(self._prepared.values())
             )
@@ -241,9 +243,9 @@ class WasmRuntime:
         return PythonImage(code.cid, code.manifest.digest, template)
 
     def early_call(self, cid: str) -> str:
-        """Return which import of a Python agent makes a host call, in words; mostly none does.
+        """Describe the first import of a Python agent that makes a host call, or return "".
 
-        Each task repeats that import from there on, and all later ones.
+        The template stops at that call, so every task has to run the remaining imports.
         """
         return self._early_calls.get(cid, "")
 
@@ -276,12 +278,12 @@ async def start_worker(
 ) -> WorkerProcess:
     """Fork a jailed worker that has loaded `code` and waits for its first task.
 
-    `bundle`: the modules of a Python agent; then `code` is the Python runtime, and `purpose` says
-    whether the worker is a template. `features`: those with which `code` was compiled.
+    For a Python agent, `code` is the Python runtime, `bundle` contains the modules, and `purpose`
+    selects a worker or a template. `features` must match those used to compile `code`.
 
     Raises:
-        InvalidAgent, StartFailed, JailMissing: as `Runtime.start`.
-        ZygoteLost: the zygote has ended; try again.
+        InvalidAgent, StartFailed, JailMissing: See `Runtime.start`.
+        ZygoteLost: The zygote exited. Try again.
     """
     worker = await zygote.fork(
         purpose,
@@ -302,9 +304,9 @@ async def start_worker(
             case Faulted(_, why):
                 raise StartFailed(why=why)
             case frame:
-                raise StartFailed(why=f"{type(frame).__name__} instead of Ready")
+                raise StartFailed(why=f"the worker sent {type(frame).__name__} instead of Ready")
         if zygote.jail_required and not worker.jailed:
-            raise JailMissing(why="a worker could not be locked in")
+            raise JailMissing(why="a worker could not enter its jail")
     except WorkerLost as lost:
         was_ended_by_node = worker.is_killed
         worker.kill()
@@ -320,14 +322,14 @@ async def start_worker(
 
 
 def worker_bytes(limits: AttemptLimits) -> int:
-    """Return the memory that a worker may map besides its code, for any guest."""
+    """Return the worst-case memory that a worker needs, excluding its code."""
     return (limits.memories + _TEXT_COPIES) * limits.memory_bytes + _OVERHEAD_BYTES
 
 
 class CodeCache:
-    """Machine code in the files of `directory` (0700, created if missing).
+    """An authenticated cache of machine code in `directory` (mode 0700, created if missing).
 
-    `key`: 32 bytes; a new key only invalidates the cache.
+    `key` is the 32-byte MAC key. Changing it merely invalidates the cache.
     """
 
     def __init__(self, directory: Path, key: bytes) -> None:
@@ -362,9 +364,9 @@ class CodeCache:
         code = data[_MAC_BYTES:]
         if hmac.compare_digest(data[:_MAC_BYTES], self._mac(digest, code)):
             with contextlib.suppress(OSError):
-                os.utime(file)  # it is used, so `_remove_old` keeps it
+                os.utime(file)  # mark it as used, so that `_remove_old` keeps it
             return code
-        log.warning("aot.forged", file=file.name, why="its MAC does not fit; compiling again")
+        log.warning("aot.forged", file=file.name, why="the MAC does not match; compiling again")
         return None
 
     def remember(self, digest: bytes, code: bytes) -> None:
@@ -380,9 +382,9 @@ class CodeCache:
 
     @contextlib.asynccontextmanager
     async def lock_if_missing(self, digest: bytes) -> AsyncIterator[None]:
-        """Wait while another process compiles `digest`; in the block, others wait for this one.
+        """Hold a cross-process compile lock, unless `digest` is or becomes cached.
 
-        The lock only saves work. If it cannot be had in LOCK_WAIT_S_MAX, the block runs without it.
+        The lock only avoids duplicate work. After LOCK_WAIT_S_MAX, the block runs without it.
         """
         with contextlib.ExitStack() as held:
             try:
@@ -401,7 +403,7 @@ class CodeCache:
             yield
 
     def _remove_old(self) -> None:
-        """Remove the code of earlier versions: each change of an agent leaves a file."""
+        """Delete cache files that have been unused for UNUSED_S_MAX."""
         before_s = time.time() - UNUSED_S_MAX
         for file in self._directory.glob("*.aot"):
             if file.stat().st_mtime < before_s:
@@ -416,11 +418,11 @@ def _log_progress(note: str) -> None:
 
 
 class Compiler:
-    """Compiles agents, and caches the results in `directory`, whose `key` only this node has.
+    """Compiles agents, and caches the results in `directory`, authenticated with `key`.
 
-    `shared`: the directory for the Python runtime and the SDK, which all nodes of a user may share;
-    its key is known, so only files of this user count. By default it is `directory`.
-    `on_progress` gets a line while the Python runtime is compiled, and an empty one at the end.
+    `shared` optionally caches the Python runtime and SDK for all of a user's nodes. Its MAC key is
+    public, so it relies on file ownership instead. `on_progress` receives status lines while the
+    Python runtime compiles, and "" when it is done.
     """
 
     def __init__(
@@ -436,7 +438,7 @@ class Compiler:
         self._on_progress = on_progress
         self._cache = CodeCache(directory, key)
         self._shared = CodeCache(shared, bytes(KEY_BYTES)) if shared else self._cache
-        # A compilation needs a whole core and much memory.
+        # Each compilation needs a whole core and a lot of memory.
         self._one_at_a_time = trio.Lock()
         self._python_lock = trio.Lock()
         self._pythons: dict[bytes, Memfile] = {}  # by the digest of the runtime
@@ -465,16 +467,16 @@ class Compiler:
     async def component(
         self, wasm: CodePart, path: Path, allowed: frozenset[str] = frozenset()
     ) -> WasmImage:
-        """Do as `compiled` with these bytes; `path` names them in errors.
+        """Like `compiled`, but for the bytes in `wasm`. `path` is only used in errors.
 
-        Of the `allowed` features of WebAssembly, only those that it is refused for are switched on.
+        The `allowed` WebAssembly features are only enabled if compilation fails without them.
         """
         features = frozenset[str]()
         while True:
             try:
                 return await self._component(wasm, path, features)
             except InvalidAgent as refusal:
-                # wasmtime does not name the feature in each refusal.
+                # If wasmtime's error does not name the feature, try all allowed ones.
                 more = settings.feature_named_in(refusal.why) & allowed or allowed
                 if more <= features:
                     raise
@@ -529,7 +531,7 @@ class Compiler:
 
     @contextlib.asynccontextmanager
     async def _with_progress(self, runtime: CodePart) -> AsyncIterator[None]:
-        """Report the progress during the block, if this or another process compiles in it."""
+        """Report progress during the block, unless the runtime is already cached."""
 
         async def report() -> None:
             threads = compiler_threads()
@@ -594,18 +596,22 @@ class Compiler:
                     if how.violation:
                         log.error("compile.violation", path=str(path))
                     if how.signal == signal.SIGXCPU:
-                        most = f"{settings.COMPILE_CPU_S_MAX} s of processor time"
-                        raise InvalidAgent(str(path), why=f"not compiled in {most}") from lost
+                        limit = f"{settings.COMPILE_CPU_S_MAX} s of CPU time"
+                        raise InvalidAgent(
+                            str(path), why=f"compilation did not finish within {limit}"
+                        ) from lost
                     why = f"the compiler ended: {how if was_ended_by_node else how.explained}"
                     raise InvalidAgent(str(path), why=why) from lost
                 except ProtocolBroken as malformed:
                     raise InvalidAgent(str(path), why=str(malformed)) from malformed
-        raise InvalidAgent(str(path), why=f"not compiled in {COMPILE_S_MAX:.0f} s")
+        raise InvalidAgent(
+            str(path), why=f"compilation did not finish within {COMPILE_S_MAX:.0f} s"
+        )
 
 
 def engine_id() -> bytes:
-    """Return a hash of all that compiled code depends on, such as settings and CPU."""
-    facts = (
+    """Hash everything that compiled code depends on, such as engine settings and the CPU."""
+    inputs = (
         metadata.version("wasmtime"),
         settings.ENGINE,
         settings.INTERFACE_VERSION,
@@ -614,11 +620,11 @@ def engine_id() -> bytes:
         platform.machine(),
         _processor_features(),
     )
-    return hashlib.sha256(repr(facts).encode()).digest()
+    return hashlib.sha256(repr(inputs).encode()).digest()
 
 
 def _processor_features() -> str:
-    """Return the features of the first CPU, so that code of another machine is never loaded."""
+    """Return the CPU's feature flags, so that code compiled for another CPU is never loaded."""
     try:
         lines = Path("/proc/cpuinfo").read_text().splitlines()
     except OSError:
@@ -627,7 +633,7 @@ def _processor_features() -> str:
 
 
 def _read_code(agent: AgentSpec) -> Code:
-    """Return the code in an agent's files, and what the node adds to it."""
+    """Read an agent's code, including the runtime and SDK for a Python agent."""
     if not agent.source:
         wasm, digest = _read_wasm(Path(agent.wasm_path))
         return Code(wasm_cid(digest), {"wasm": CodePart(digest, lambda: wasm)})
@@ -651,7 +657,7 @@ def _read_kept(kept: KeptCode, agent: AgentSpec, code_id: str) -> Code:
 
 
 def _read_wasm(path: Path) -> tuple[bytes, bytes]:
-    """Return the file and its SHA-256, if the file begins like a component or a program."""
+    """Return a wasm file's contents and SHA-256. Raise `InvalidAgent` if it is not wasm."""
     wasm = read_file(path, bytes_max=WASM_BYTES_MAX)
     problem = form_problem(wasm)
     if problem is not None:

@@ -50,7 +50,7 @@ class WorkerChannel(FastSocketStream):
     """The node's end of a worker's channel. It raises `WorkerLost` in place of trio's errors."""
 
     def close(self) -> None:
-        """Close the channel, so that the worker sees its end."""
+        """Close the channel, so that the worker sees EOF."""
         processes.hang_up(self._socket)
         super().close()
 
@@ -59,21 +59,21 @@ class WorkerChannel(FastSocketStream):
         try:
             await super().send_all(data)
         except (trio.BrokenResourceError, trio.ClosedResourceError) as lost:
-            raise WorkerLost(why="its channel is closed") from lost
+            raise WorkerLost(why="the worker's channel is closed") from lost
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
         """Return received bytes, at least one."""
         try:
             data = await super().receive_some(max_bytes)
         except (trio.BrokenResourceError, trio.ClosedResourceError) as lost:
-            raise WorkerLost(why="its channel is closed") from lost
+            raise WorkerLost(why="the worker's channel is closed") from lost
         if not data:
-            raise WorkerLost(why="it closed its channel")
+            raise WorkerLost(why="the worker closed its channel")
         return data
 
 
 class WorkerProcess:
-    """A child of the zygote, with its channel and its pidfd, or what macOS has in its place."""
+    """A handle for a child of the zygote: its channel, and its pidfd or the macOS equivalent."""
 
     def __init__(
         self,
@@ -85,9 +85,9 @@ class WorkerProcess:
         number: int = 0,
     ) -> None:
         self.pid = pid
-        self.number = number  # by which the zygote knows it
+        self.number = number  # the zygote's ID for this child
         self.jailed = False
-        self.early_call = ""  # as in its `Ready`
+        self.early_call = ""  # from the `Ready` frame
         self.is_killed = False
         self._pidfd = pidfd
         self.channel = channel
@@ -109,10 +109,10 @@ class WorkerProcess:
         self.close()
 
     async def send(self, frame: Frame) -> None:
-        """Send one frame. If this is cancelled, kill the worker: it may have got a part.
+        """Send one frame. If cancelled, kill the worker, since the write may be partial.
 
         Raises:
-            WorkerLost: it has ended; `wait` returns the reason.
+            WorkerLost: The worker exited. `wait` returns the reason.
         """
         await self.channel.send_all(encode(frame))
 
@@ -120,8 +120,8 @@ class WorkerProcess:
         """Return the next frame.
 
         Raises:
-            WorkerLost: it has ended; `wait` returns the reason.
-            ProtocolBroken: the frame is invalid; kill the worker.
+            WorkerLost: The worker exited. `wait` returns the reason.
+            ProtocolBroken: The frame is invalid. Kill the worker.
         """
         while (frame := self._parser.next()) is None:
             self._parser.feed(await self.channel.receive_some(_READ_BYTES))
@@ -145,17 +145,17 @@ class WorkerProcess:
         return self._exit is not None
 
     async def wait(self) -> Exit:
-        """Wait until the process has ended, without ending it, and return how it ended."""
+        """Wait for the process to exit, and return its exit status."""
         await self._exited.wait()
         assert self._exit is not None
         return self._exit
 
     def close(self) -> None:
-        """Close the channel; a worker that waits for a task then ends by itself."""
+        """Close the channel, which makes an idle worker exit."""
         self.channel.close()
 
     def ended(self, how: Exit) -> None:
-        """Store how the process ended. The client of the zygote calls this once."""
+        """Record the exit status. `Zygote` calls this once."""
         with self._ending:
             self._exit = how
             os.close(self._pidfd)
