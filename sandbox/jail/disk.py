@@ -143,7 +143,8 @@ class DiskWatch:
         return now >= self._ended + pause_s
 
     def _begin(self, open_files: Iterable[os.stat_result]) -> None:
-        self._began, self._tally = time.monotonic(), Tally()
+        self._began = time.monotonic()
+        self._tally = Tally()
         self._grown_bytes = self._grown_files = 0
         # Deleted files still occupy space for as long as they are open.
         removed = (file for file in open_files if not file.st_nlink and file.st_dev == self._device)
@@ -167,7 +168,8 @@ class DiskWatch:
         except Uncountable as failure:
             remedy = "remove the workspace; task checkout can still retrieve the work"
             return f"the workspace cannot be measured: {failure}; {remedy}"
-        self._counting, self._ended = None, time.monotonic()
+        self._counting = None
+        self._ended = time.monotonic()
         return ""
 
     def _why_short(self) -> str:

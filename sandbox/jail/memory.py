@@ -132,7 +132,8 @@ class TreeMemory:
     def open_files(self, root: int) -> Iterator[os.stat_result]:
         """Yield the `stat` result of every file that the process tree has open."""
         ran_ns = self._ran_ns
-        tree, self._ran_ns = self._tree(root), ran_ns  # this is no poll of the memory
+        tree = self._tree(root)
+        self._ran_ns = ran_ns  # this must not count as a memory poll
         for thread, _ in tree:
             with contextlib.suppress(OSError):  # the process exited
                 for number in self._list(f"{thread}/fd"):
@@ -182,7 +183,8 @@ class TreeMemory:
                     thread = f"{pid}/task/{number}"
                     waiting += map(int, self._read(f"{thread}/children").split())
                     if not status and b"\nVmRSS:" in (read := self._read(f"{thread}/status")):
-                        found.append((thread, status := read))
+                        status = read
+                        found.append((thread, status))
         return found
 
     def _descriptors(self, thread: str) -> int:

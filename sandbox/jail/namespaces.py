@@ -180,7 +180,9 @@ def _unshare(of: Table, flags: int) -> None:
 @_step("uid_map")
 def _enter_users(of: Table, own: int, flags: int = 0) -> None:
     """Unshare the user namespace and the namespaces in `flags`, keeping the same UID and GID."""
-    uid, gid = os.getuid(), os.getgid()  # inside, all ids are 65534 until they are mapped
+    # Read the IDs first: inside the namespace they are 65534 until mapped.
+    uid = os.getuid()
+    gid = os.getgid()
     _unshare(of, _NEWUSER | flags)
     # After the change of user, our /proc files belong to root; this makes them ours again.
     libc.prctl(libc.PR_SET_DUMPABLE, 1)

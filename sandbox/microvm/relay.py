@@ -153,7 +153,9 @@ class StreamRelay:
                 waiting.register(listener, select.POLLIN)
         for stream in self.streams.values():
             events = select.POLLOUT if stream.undelivered else 0
-            if events := events | (select.POLLIN if self._may_collect(stream) else 0):
+            if self._may_collect(stream):
+                events |= select.POLLIN
+            if events:
                 waiting.register(stream.descriptor, events)
         return dict(waiting.poll(max(timeout_s, 0) * 1_000))
 
@@ -226,9 +228,8 @@ class StreamRelay:
             count = os.write(stream.descriptor, stream.undelivered)
         except BlockingIOError:
             return
-        except (
-            OSError
-        ):  # nobody reads any more, but an answer may still wait in the other direction
+        except OSError:
+            # The reader is gone, but a response may be pending, so only discard the data.
             count = len(stream.undelivered)
         del stream.undelivered[:count]
         self.send(Opcode.CREDIT, number, count.to_bytes(4))

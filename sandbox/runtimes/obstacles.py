@@ -112,7 +112,7 @@ def of_landlock() -> Obstacle:
             "no landlock: a seccomp filter on the node blocks it",
             "update the container engine, or allow the landlock calls in its seccomp profile",
         )
-    engine = ", and an engine that lets containers use it" * _is_container()
+    engine = ", and an engine that lets containers use it" if _is_container() else ""
     return Obstacle(
         "no landlock: this kernel was built without it",
         f"use a kernel with CONFIG_SECURITY_LANDLOCK{engine}",
@@ -136,7 +136,7 @@ def _of_container(*, is_root: bool) -> Obstacle:
     elif has_apparmor_restriction():
         options = _DOCKER.replace("apparmor=unconfined", "apparmor=akshi-node")
         options += ", after installing the profile of `akshi-node apparmor` on the host"
-    user = " as an ordinary user (--user)," * is_root
+    user = " as an ordinary user (--user)," if is_root else ""
     return Obstacle("the container denies namespaces", f"start the container{user} with {options}")
 
 

@@ -26,7 +26,8 @@ def is_crowded(launcher: int, connections: int, memory_bytes: int) -> bool:
         with suppress(OSError):  # the process exited
             found += map(int, Path(f"/proc/{pid}/task/{pid}/children").read_bytes().split())
             status = Path(f"/proc/{pid}/status").read_bytes()
-            used += _number(status, b"VmRSS") << 10 if pid != launcher else 0
+            if pid != launcher:
+                used += _number(status, b"VmRSS") << 10
             data = max(data, _number(status, b"VmData") << 10)  # includes thread stacks
             threads += _number(status, b"Threads")
     return max(used, data) > FULL * memory_bytes or threads > FULL * THREADS_MAX
