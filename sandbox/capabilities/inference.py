@@ -979,7 +979,8 @@ class AskModel(CallWithoutTarget):
         facts = [("route", f"{route.name}: {route.why}")] if route.why else []
         if route.is_passed and self.prompt.original and (passed := self.prompt.original.passed):
             facts.append(("passed", passed.sha256))
-            facts += [("left_out", " ".join(passed.left_out)[:200])] if passed.left_out else []
+            if passed.left_out:
+                facts.append(("left_out", " ".join(passed.left_out)[:200]))
         if route.restrictions:
             facts.append(("restrictions", " ".join(route.restrictions)[:200]))
         if route.is_lowered:

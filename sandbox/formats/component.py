@@ -73,7 +73,8 @@ def read_sections(wasm: bytes) -> Iterator[tuple[int, int, int, bytes]]:
         began = rest.at
         kind = rest.byte()
         content = rest.take(rest.number())
-        if kind > _SECTION_MAX + wasm.startswith(CORE_MAGIC):  # modules have one more
+        is_module = wasm.startswith(CORE_MAGIC)  # modules have one more section kind
+        if kind > (_SECTION_MAX + 1 if is_module else _SECTION_MAX):
             raise MalformedInput(f"unknown section kind {kind}")
         yield kind, began, rest.at, content
 

@@ -30,7 +30,8 @@ class LineSplitter:
         found = []
         if others:
             found = [b"".join(self._begun), *others[:-1]]
-            self._begun, self._size = [others[-1]], len(others[-1])
+            self._begun = [others[-1]]
+            self._size = len(others[-1])
         if max(self._size, max(map(len, found), default=0)) > self._bytes_max:
             raise LineTooLong
         return found

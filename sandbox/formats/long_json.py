@@ -229,7 +229,8 @@ class _PieceReader:
     async def _take(self, char: str) -> bool:
         """Skip `char` if it is next, and return True if it was."""
         is_next = await self._next_char() == char
-        self._at += is_next
+        if is_next:
+            self._at += 1
         return is_next
 
     async def _next_char(self) -> str:

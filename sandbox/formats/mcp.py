@@ -88,7 +88,8 @@ class ToolServer:
                 return 202, None  # a notification or an unsolicited response
             if type(message["id"]) not in {str, int} or type(message["method"]) is not str:
                 raise RpcError(BAD_REQUEST, "expected an id and a method")
-            request_id, method = message["id"], message["method"]
+            request_id = message["id"]
+            method = message["method"]
             is_newest = _check_version(message, headers)
             if is_newest and method in OLDER_METHODS:
                 raise _no_method(method)

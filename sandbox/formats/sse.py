@@ -75,7 +75,8 @@ class Events:
         elif text.startswith(b"{"):  # ignore comments, other fields and proxy noise
             if (event := await self._object(text)) is not None:
                 return [event]
-            self._begun, self._size = [text], len(text)
+            self._begun = [text]
+            self._size = len(text)
         return []
 
     async def _object(self, text: bytes) -> dict[str, Any] | None:

@@ -122,5 +122,6 @@ def _gathered(parts: list[Json]) -> list[Json]:
     data = [part["data"] for part in parts if "data" in part]
     text = ("" if _are_pieces(parts) else "\n").join(texts)
     found: list[Json] = [{"text": text}] if text else []
-    found += [{"data": data}] if data else []
+    if data:
+        found.append({"data": data})
     return found + [part for part in parts if "text" not in part and "data" not in part]

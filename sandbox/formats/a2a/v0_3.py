@@ -159,7 +159,8 @@ def _new_part(part: Json) -> Json:
     if "data" in found and found.get("metadata", {}).get(_WRAPPED):
         found["data"] = found["data"]["value"]
         rest = {key: value for key, value in found.pop("metadata").items() if key != _WRAPPED}
-        found |= {"metadata": rest} if rest else {}
+        if rest:
+            found["metadata"] = rest
     return found
 
 
