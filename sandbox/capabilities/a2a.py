@@ -257,7 +257,7 @@ class SendTask(HostCall):
                 return Allow(f"{did}/{self.to.agent}")
         return Deny.lacking(MissingRight(agent.name, Capability.A2A, str(self.to), "peers"))
 
-    def flow(self, agent: AgentSpec, context: CallContext) -> Flow:  # noqa: ARG002 - as its base
+    def flow(self, agent: AgentSpec, context: CallContext) -> Flow:  # noqa: ARG002 - override
         node = self.to.did(me=context.me, resolve=context.resolve) or self.to.node
         labels = labels_of(context)
         name = self.to.agent
@@ -313,7 +313,7 @@ class ReplyToTask(CallWithoutTarget):
     def has_unseen_content(self) -> bool:
         return bool(blobs_in(self.parts_json))
 
-    def use(self, target: str, state: NodeState) -> Use:  # noqa: ARG002 - as its base
+    def use(self, target: str, state: NodeState) -> Use:  # noqa: ARG002 - override
         return Use(Capability.A2A, is_any=True)
 
     def flow(self, agent: AgentSpec, context: CallContext) -> Flow:
@@ -321,7 +321,7 @@ class ReplyToTask(CallWithoutTarget):
             return NO_FLOW  # `perform` refuses it
         return SendTask(address_of(context.sent[self.id]), self.parts_json).flow(agent, context)
 
-    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
+    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
         if self.id not in context.sent:
             raise ActFailed(FaultCode.INVALID, f"{self.id} was not sent by this task")
         # The agent or its requesters may have lost the permission since the subtask was sent.
@@ -366,13 +366,13 @@ class WaitForTasks(CallWithoutTarget):
             return cls(guest_json.check_ids(ids["at_work"]), 0, only_looks=True)
         return cls(guest_json.check_ids(ids), min(timeout_ms, WAIT_MS_MAX))
 
-    def use(self, target: str, state: NodeState) -> Use:  # noqa: ARG002 - as its base
+    def use(self, target: str, state: NodeState) -> Use:  # noqa: ARG002 - override
         return Use(Capability.A2A, is_any=True)
 
-    def flow(self, agent: AgentSpec, context: CallContext) -> Flow:  # noqa: ARG002 - as its base
+    def flow(self, agent: AgentSpec, context: CallContext) -> Flow:  # noqa: ARG002 - override
         return Flow(carrier=Carrier.SUBTASK)
 
-    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
+    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
         # The wait is limited by the guest's timeout and the expiry of its task.
         with context.parkable(self.waiting):
             return await context.wait_with_clock_paused(context.waited(self.first_ended(context)))
@@ -427,10 +427,10 @@ class CancelTask(CallWithoutTarget):
     def target(self) -> str:
         return self.id
 
-    def use(self, target: str, state: NodeState) -> Use:  # noqa: ARG002 - as its base
+    def use(self, target: str, state: NodeState) -> Use:  # noqa: ARG002 - override
         return Use(Capability.A2A, is_any=True)
 
-    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
+    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
         if self.id not in context.sent:
             raise ActFailed(FaultCode.INVALID, f"{self.id} was not sent by this task")
         context.ports.tasks.cancel(task_id=context.task.id, id=self.id)

@@ -526,7 +526,7 @@ def no_flow(self: HostCall, agent: AgentSpec, context: CallContext) -> Flow:  # 
 class CallWithoutTarget(HostCall):
     """Base class of functions without an allowlist: the capability is enough."""
 
-    def decide(self, agent: AgentSpec, state: NodeState) -> Allow | Deny:  # noqa: ARG002 - as its base
+    def decide(self, agent: AgentSpec, state: NodeState) -> Allow | Deny:  # noqa: ARG002 - override
         return Allow()
 
 
@@ -538,7 +538,7 @@ class Unreadable(HostCall):
 
     why: str
 
-    def decide(self, agent: AgentSpec, state: NodeState) -> Allow | Deny:  # noqa: ARG002 - as its base
+    def decide(self, agent: AgentSpec, state: NodeState) -> Allow | Deny:  # noqa: ARG002 - override
         return Deny(FaultCode.INVALID, self.why)
 
 

@@ -81,7 +81,7 @@ class UseBlob(CallWithoutTarget):
     def target(self) -> str:
         return f"{self.cid or self.size}/{self.offset}"
 
-    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
+    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
         blobs = context.ports.blobs
         task = context.task
         if blobs is None:

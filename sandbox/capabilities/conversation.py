@@ -106,10 +106,10 @@ class AskSender(CallWithoutTarget):
             raise MalformedInput(f"expected parts, and a timeout_ms from 0 to {TIMEOUT_MS_MAX}")
         return cls(guest_json.check_parts(question.get("parts")), True, timeout_ms)
 
-    def flow(self, agent: AgentSpec, context: CallContext) -> Flow:  # noqa: ARG002 - as its base
+    def flow(self, agent: AgentSpec, context: CallContext) -> Flow:  # noqa: ARG002 - override
         return Flow(carrier=Carrier.REPLY)
 
-    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
+    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
         port = conversations_of(context)
         task_id = context.task.id
         number = context.number
@@ -137,7 +137,7 @@ class AskSender(CallWithoutTarget):
             port.withdraw(task_id, number)
         return reply or NO_REPLY
 
-    def answered(self, context: CallContext, answer: str) -> None:  # noqa: ARG002 - as its base
+    def answered(self, context: CallContext, answer: str) -> None:  # noqa: ARG002 - override
         if context.ports.conversations is not None:
             context.ports.conversations.end_line(context.task, context.number)
         context.extend_deadline()
@@ -159,11 +159,11 @@ class WriteText(CallWithoutTarget):
     def read(cls, text: str) -> Self:
         return cls(entry_text(text))
 
-    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
+    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
         self.answered(context, "")  # called here so that the time is charged to the agent
         return ""
 
-    def answered(self, context: CallContext, answer: str) -> None:  # noqa: ARG002 - as its base
+    def answered(self, context: CallContext, answer: str) -> None:  # noqa: ARG002 - override
         if context.ports.conversations is not None:
             context.ports.conversations.write(context.task, context.number, self.text)
         context.extend_deadline()
@@ -184,14 +184,14 @@ class ReadHistory(CallWithoutTarget):
     def read(cls, limit: int) -> Self:
         return cls(from_one_to("limit", limit, HISTORY_MAX))
 
-    def flow(self, agent: AgentSpec, context: CallContext) -> Flow:  # noqa: ARG002 - as its base
+    def flow(self, agent: AgentSpec, context: CallContext) -> Flow:  # noqa: ARG002 - override
         return Flow(carrier=Carrier.HISTORY)
 
-    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
+    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
         port = context.ports.conversations
         return "[]" if port is None else port.history(context.task.id, self.limit)
 
-    def answered(self, context: CallContext, answer: str) -> None:  # noqa: ARG002 - as its base
+    def answered(self, context: CallContext, answer: str) -> None:  # noqa: ARG002 - override
         if context.ports.conversations is not None:
             context.ports.conversations.keep_history(context.task.id)
 

@@ -58,10 +58,10 @@ class QueryDatabase(_RunSql):
     past_tense = "read its database"
     example = ("SELECT text FROM notes WHERE id = ?", [1])
 
-    def flow(self, agent: AgentSpec, context: CallContext) -> Flow:  # noqa: ARG002 - as its base
+    def flow(self, agent: AgentSpec, context: CallContext) -> Flow:  # noqa: ARG002 - override
         return Flow(reads=DATABASE)
 
-    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
+    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
         query = _databases(context).query
         return await context.waited(query(context.task.agent, context.task.id, self.statement))
 
@@ -74,10 +74,10 @@ class ChangeDatabase(_RunSql):
     past_tense = "changed its database"
     example = ("INSERT INTO notes (text) VALUES (?)", ["buy milk"])
 
-    def flow(self, agent: AgentSpec, context: CallContext) -> Flow:  # noqa: ARG002 - as its base
+    def flow(self, agent: AgentSpec, context: CallContext) -> Flow:  # noqa: ARG002 - override
         return Flow(reads=DATABASE, writes=DATABASE)  # the row count leaks information
 
-    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
+    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
         execute = _databases(context).execute
         return await context.waited(execute(context.task.agent, context.task.id, self.statement))
 

@@ -368,7 +368,7 @@ class Fetch(HostCall):
             fields.append("http_fetch.payment")
         return tuple(fields)
 
-    def decide(self, agent: AgentSpec, state: NodeState) -> Allow | Deny:  # noqa: ARG002 - as its base
+    def decide(self, agent: AgentSpec, state: NodeState) -> Allow | Deny:  # noqa: ARG002 - override
         url = self.request.url
         method = self.request.method
         if any(rule.covers(url, method) for rule in agent.endpoints):
@@ -416,7 +416,7 @@ class Fetch(HostCall):
             if not _USUAL_HEADER.fullmatch(f"{name.lower()}: {value}")
         )
 
-    def use(self, target: str, state: NodeState) -> Use:  # noqa: ARG002 - as its base
+    def use(self, target: str, state: NodeState) -> Use:  # noqa: ARG002 - override
         return Use(Capability.HTTP_FETCH, url=self.request.url, method=self.request.method)
 
     def preview(self, agent: str, ports: "Ports") -> CallPreview:
@@ -425,7 +425,7 @@ class Fetch(HostCall):
         names = ports.secrets.names_for(agent, self.request.url, self.request.method)
         return CallPreview(fields=("http_fetch.secret",) if names else (), secrets=names)
 
-    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
+    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
         return await context.waited(self._fetch_paid(context), leaves=True)
 
     async def _fetch_paid(self, context: CallContext) -> str:

@@ -987,7 +987,7 @@ class AskModel(CallWithoutTarget):
             facts.append(("max_tokens", f"{route.max_tokens}, not {route.wanted_tokens}"))
         return CallPreview(cost=cost, target=route.name, fields=route.fields, facts=tuple(facts))
 
-    def decide(self, agent: AgentSpec, state: NodeState) -> Allow | Deny:  # noqa: ARG002 - as its base
+    def decide(self, agent: AgentSpec, state: NodeState) -> Allow | Deny:  # noqa: ARG002 - override
         return Allow(state.target)
 
     async def perform(self, context: CallContext, target: str) -> str:

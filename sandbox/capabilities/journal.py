@@ -115,7 +115,7 @@ class AppendEntry(CallWithoutTarget):
         shared = Egress(Reach.LOOKS, f"journal:{agent.name}", (self.scope(""),))
         return Flow(exit=shared, writes=JOURNAL)
 
-    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
+    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
         return context.ports.journals.stage(
             agent=context.task.agent,
             task_id=context.task.id,
@@ -151,7 +151,7 @@ class ReadEntries(_Read):
             text_up_to("after", after, CURSOR_CHARS_MAX), from_one_to("limit", limit, ENTRIES_MAX)
         )
 
-    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
+    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
         context.charge(THREAD_MS)
         agent = context.task.agent
         task_id = context.task.id
@@ -180,7 +180,7 @@ class SearchEntries(_Read):
             text_up_to("query", query, QUERY_CHARS_MAX), from_one_to("limit", limit, HITS_MAX)
         )
 
-    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
+    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
         context.charge(THREAD_MS)
         search = context.ports.journals.search
         return _fitting(
@@ -206,7 +206,7 @@ class SearchByMeaning(_Read):
     def read(cls, question: object) -> Self:
         return cls(read_find(question))
 
-    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
+    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
         context.charge(THREAD_MS)
         find = context.ports.journals.find
         return _fitting(await context.waited(find(agent=context.task.agent, search=self.question)))

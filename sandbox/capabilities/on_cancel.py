@@ -46,7 +46,7 @@ class OnCancel(CallWithoutTarget):
         read_fetch(guest_json.read(text, chars_max=REQUEST_CHARS_MAX))
         return cls(text)
 
-    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
+    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
         if not context.agent.url or context.ports.on_cancel is None:
             raise ActFailed(
                 FaultCode.NOT_ALLOWED,

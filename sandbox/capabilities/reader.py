@@ -123,7 +123,7 @@ class ReadPartText(CallWithoutTarget):
     def target(self) -> str:
         return self.blob.cid if self.blob else ""
 
-    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
+    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
         blob = self.blob
         blobs = context.ports.blobs
         holder = context.task.id if blob is None else _holder(context, blob)

@@ -161,7 +161,7 @@ class AskBalance(CallWithoutTarget):
     effect = Effect.READ
     flow = no_flow
 
-    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
+    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
         async def balance() -> str:
             return _spend(context).balance(context.task.agent)
 
@@ -189,7 +189,7 @@ class AskPrice(CallWithoutTarget):
     def target(self) -> str:
         return _named(self.cost)
 
-    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
+    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
         grants = context.grants()
 
         async def quote() -> str:
@@ -223,13 +223,13 @@ class Pay(CallWithoutTarget):
         cost = self.charge.cost
         return HostCall.scope(self, f"{cost.payee} by {cost.rail}")
 
-    def flow(self, agent: AgentSpec, context: CallContext) -> Flow:  # noqa: ARG002 - as its base
+    def flow(self, agent: AgentSpec, context: CallContext) -> Flow:  # noqa: ARG002 - override
         return Flow(exit=Egress(Reach.SENDS, f"payee:{self.charge.cost.payee}", (self.scope(""),)))
 
-    def preview(self, agent: str, ports: "Ports") -> CallPreview:  # noqa: ARG002 - as its base
+    def preview(self, agent: str, ports: "Ports") -> CallPreview:  # noqa: ARG002 - override
         return CallPreview(cost=self.charge.cost)
 
-    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
+    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
         async def pay() -> str:
             return await _spend(context).pay(
                 task_id=context.task.id,

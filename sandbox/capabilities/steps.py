@@ -36,7 +36,7 @@ class RecordStep(CallWithoutTarget):
     def read(cls, step_json: str) -> Self:
         return cls(entry_text(step_json))
 
-    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
+    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
         if not context.agent.workspace or context.ports.steps is None:
             raise ActFailed(
                 FaultCode.NOT_ALLOWED, "only an agent with a workspace can record steps"

@@ -43,11 +43,11 @@ class ReportProgress(CallWithoutTarget):
     def read(cls, text: str) -> Self:
         return cls(entry_text(text))
 
-    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
+    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
         context.ports.tasks.progress(task_id=context.task.id, text=self.text)
         return ""
 
-    def answered(self, context: CallContext, answer: str) -> None:  # noqa: ARG002 - as its base
+    def answered(self, context: CallContext, answer: str) -> None:  # noqa: ARG002 - override
         context.extend_deadline()
 
 
@@ -61,7 +61,7 @@ class AskCancelled(CallWithoutTarget):
     flow = no_flow
     is_at_once = True
 
-    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
+    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
         return "true" if context.is_cancelled else "false"
 
 
@@ -84,7 +84,7 @@ class WriteLog(CallWithoutTarget):
             raise MalformedInput(f"expected one of {', '.join(LOG_LEVELS)}")
         return cls(level, text[:LOG_CHARS_MAX])
 
-    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
+    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
         context.log(self.level, self.text)
         return ""
 
@@ -99,7 +99,7 @@ class TellTime(CallWithoutTarget):
     flow = no_flow
     is_at_once = True
 
-    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
+    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
         return str(context.wall_ms())
 
 
@@ -119,7 +119,7 @@ class DrawRandom(CallWithoutTarget):
     def read(cls, count: int) -> Self:
         return cls(from_one_to("bytes", count, RANDOM_BYTES_MAX))
 
-    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
+    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
         return context.random_bytes(self.count).hex()
 
 
@@ -138,7 +138,7 @@ class Wait(CallWithoutTarget):
     def read(cls, timeout_ms: int) -> Self:
         return cls(timeout_ms)
 
-    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
+    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
         is_long = self.timeout_ms >= LONG_WAIT_MS
         waiting = WaitTerms(
             "the end of a pause",
@@ -166,7 +166,7 @@ class Next(CallWithoutTarget):
     def read(cls, timeout_ms: int) -> Self:
         return cls(timeout_ms)
 
-    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
+    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
         is_endless = self.timeout_ms >= 1_000 * context.left_s()  # outlasts the task
         waiting = WaitTerms("its calls", timeout_ms=self.timeout_ms, is_for_person=is_endless)
         return await context.wait_until(context.next_ended, waiting) or ""

@@ -74,7 +74,7 @@ def test_its_python_runs_without_its_rights(node):
         node, "sums", "import akshi; akshi.inference.prompt('hi')"
     )
     assert "was stopped" in ask(node, "sums", "while True: pass")
-    with pytest.raises(AssertionError, match="can have no right"):
+    with pytest.raises(AssertionError, match="cannot have capabilities"):
         node.must("agents", "allow", "python", "journal")
     node.process.client.call(agents.configure, "sums", python=False)
     assert ask(node, "sums", "1 + 1").startswith("large: You are")

@@ -86,7 +86,7 @@ def test_agents_show_names_the_way_to_the_new_defaults_and_it_works(upgraded):
 
 def test_the_advisories_of_a_feature_count_while_an_agent_has_it(upgraded):
     node = upgraded.node
-    assert "agent externref has WebAssembly's gc" in node.run("doctor").stdout
+    assert "agent externref uses the WebAssembly features gc" in node.run("doctor").stdout
     for name in ("externref", "struct", "try_table"):
         node.post("agents_remove", agent=name)
     node.command("advisories", "check")  # none is about `call_ref`, and other agents need nothing

@@ -19,12 +19,12 @@ from tests.sandbox.test_gate_outside import AWAY, EUROS, HERE, PROMPT, THERE, an
 
 def test_arguments_over_the_limit_are_not_parsed():
     call = asked(0, "journal.append", ("tag", "a" * ARGUMENTS_BYTES_MAX)).call
-    assert call == Unreadable(f"arguments over {ARGUMENTS_BYTES_MAX} bytes")
+    assert call == Unreadable(f"the arguments exceed {ARGUMENTS_BYTES_MAX} bytes")
 
 
 def test_json_over_the_limit_of_its_function_is_not_parsed():
     call = asked(0, "a2a.send", ("friend/reader", json.dumps("a" * PARTS_BYTES_MAX))).call
-    assert call == Unreadable(f"JSON over {PARTS_BYTES_MAX} bytes")
+    assert call == Unreadable(f"JSON exceeds {PARTS_BYTES_MAX} bytes")
 
 
 @pytest.mark.job("long")
@@ -35,7 +35,7 @@ def test_only_images_may_use_the_room_for_images():
         return asked(0, "inference.prompt", (json.dumps(prompt),)).call
 
     assert isinstance(read("a", "A" * PROMPT_BYTES_MAX), AskModel)
-    too_long = Unreadable(f"JSON over {PROMPT_BYTES_MAX} bytes, without its images")
+    too_long = Unreadable(f"JSON exceeds {PROMPT_BYTES_MAX} bytes, excluding images")
     assert read("a" * PROMPT_BYTES_MAX, "AAAA") == too_long
 
 

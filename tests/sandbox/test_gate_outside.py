@@ -54,7 +54,7 @@ COST = Cost(Money(500_000, "EUR"), "ledger", "shop")
 PRICED = replace(STATE, cost=COST)
 BUDGET = SpendPolicy(Money(2_000_000, "EUR"), rails=("ledger",))
 UNRECORDED = Fault(FaultCode.UNAVAILABLE, "the audit log of this node cannot be written")
-LOST = Fault(FaultCode.UNKNOWN, "it was done, but its outcome could not be recorded")
+LOST = Fault(FaultCode.UNKNOWN, "the call was performed, but its outcome could not be recorded")
 
 
 def agent(**changes: object) -> AgentSpec:
@@ -144,7 +144,9 @@ def test_outside_call_needs_a_record(failure: object) -> None:
     fault = {
         AuditUnavailable: UNRECORDED,
         PortRefused: Fault(FaultCode.UNAVAILABLE, "disk full"),
-        bool: Fault(FaultCode.RATE_LIMITED, "this agent has caused too many audit records"),
+        bool: Fault(
+            FaultCode.RATE_LIMITED, "this agent has exceeded its rate limit for audit records"
+        ),
     }[type(failure)]
     kept = f"f{fault.code.value} {fault.why}".encode()
     record: Conversation = []
@@ -209,7 +211,8 @@ def test_payment_needs_a_reservation() -> None:
 
 def test_interrupted_outside_call_is_unknown_and_not_repeated() -> None:
     cut_off = Fault(
-        FaultCode.UNKNOWN, "an earlier attempt was interrupted here, and is not repeated"
+        FaultCode.UNKNOWN,
+        "an earlier attempt was interrupted during this call, so it is not retried",
     )
     heard = answer(
         FETCH,
@@ -249,7 +252,7 @@ def test_record_has_the_reason_and_the_risk() -> None:
 
 
 def test_full_log_during_a_call_makes_its_outcome_unknown() -> None:
-    untold = Fault(FaultCode.UNKNOWN, "it was interrupted: the audit log cannot be written")
+    untold = Fault(FaultCode.UNKNOWN, "the call was interrupted: the audit log cannot be written")
     heard = answer(
         FETCH,
         [
@@ -301,7 +304,7 @@ def test_failed_repetition_of_a_read_ends_the_attempt(begun_before: bool) -> Non
         (Perform(QUERY, ""), refused),
     ]
     if not begun_before:
-        with pytest.raises(Nondeterministic, match="cannot read again"):
+        with pytest.raises(Nondeterministic, match="could not repeat the read"):
             answer(QUERY, again)
         return
     end: Conversation = [
@@ -317,7 +320,7 @@ def test_failed_repetition_of_a_read_ends_the_attempt(begun_before: bool) -> Non
 @pytest.mark.parametrize("begun_before", [True, False])
 def test_read_is_not_repeated_without_a_record(begun_before: bool) -> None:
     kept = BEGUN if begun_before else b"h" + hashlib.sha256(b"rows").digest()
-    with pytest.raises(Nondeterministic, match="cannot read again"):
+    with pytest.raises(Nondeterministic, match="could not repeat the read"):
         answer(
             QUERY,
             [

@@ -137,7 +137,7 @@ def test_the_longest_texts_fit_and_longer_ones_do_not() -> None:
         parser = Parser(ANY_KIND)
         parser.feed(encode(frame))
         assert parser.next() == frame
-    with pytest.raises(ProtocolBroken, match="text over its limit"):
+    with pytest.raises(ProtocolBroken, match="exceeds its size limit"):
         decode(bytes([FrameKind.ANSWER]) + bytes(5) + b"x" * (RESULT_BYTES_MAX + 1))
 
 

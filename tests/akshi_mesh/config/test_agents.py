@@ -237,10 +237,10 @@ def test_a_remote_server_without_tools_is_noted() -> None:
         ('name = "a b"\nargv = ["/x"]', 2, "expected 1 to 64"),
         ('name = "x"', 1, "either an argv or a url"),
         ('name = "x"\nargv = ["npx -y a"]', 3, "expected the name or path of a program"),
-        ('name = "x"\nargv = ["/x"]\nenv = ["AKSHI_HOME_DIR"]', 4, "never handed"),
+        ('name = "x"\nargv = ["/x"]\nenv = ["AKSHI_HOME_DIR"]', 4, "cannot be passed"),
         ('name = "x"\nargv = ["/x"]\nread = [""]', 4, "empty"),
         ('name = "x"\nargv = ["/x"]\nreed = []', 4, "did you mean 'read'"),
-        ('name = "x"\ncommand = "x"\nargv = ["/x"]', 3, "write argv"),
+        ('name = "x"\ncommand = "x"\nargv = ["/x"]', 3, "use argv"),
         ('name = "x"\nargv = ["/x"]\ntimeout_secs = 0', 4, "0.1 to 3600"),
     ],
 )
@@ -272,7 +272,7 @@ def test_a_native_program_has_a_folder_and_other_limits() -> None:
 @pytest.mark.parametrize(
     ("text", "part"),
     [
-        ('command = ["python"]', "a native program expects tier = 2"),
+        ('command = ["python"]', "a native program requires tier = 2"),
         ("tier = 2", "tier 2 expects a command"),
         ("tier = true", "'tier' expects 1 or 2 or 3"),
         ('tier = "2"', "'tier' expects 1 or 2 or 3"),

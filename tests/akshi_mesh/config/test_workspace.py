@@ -28,24 +28,24 @@ def test_a_workspace_brings_larger_limits_and_a_name_that_a_right_can_spell():
 @pytest.mark.parametrize(
     ("text", "part"),
     [
-        (PROGRAM + 'protocol = "acp"', "expects a workspace"),
+        (PROGRAM + 'protocol = "acp"', "requires a workspace"),
         (PROGRAM + 'protocol = "mcp"', '"acp"'),
         (PROGRAM + 'workspace = "/srv/shop"', 'expects protocol = "acp"'),
         (PROGRAM + 'workspace = ""', "is empty"),
-        (PROGRAM + 'read = ["/opt/go"]', "only an agent with a workspace"),
-        (PROGRAM + "limits.disk_mb = 5", "only an agent with a workspace"),
-        (PROGRAM + "resume = true", "only an agent with a workspace"),
-        (PROGRAM + "limits.keep_days = 5", "only an agent with a workspace"),
+        (PROGRAM + 'read = ["/opt/go"]', "only applies to an agent with a workspace"),
+        (PROGRAM + "limits.disk_mb = 5", "only applies to an agent with a workspace"),
+        (PROGRAM + "resume = true", "only applies to an agent with a workspace"),
+        (PROGRAM + "limits.keep_days = 5", "only applies to an agent with a workspace"),
         (CODER.replace("tier = 2", "tier = 3"), "tier = 2"),
-        (CODER + "share_originators = true", "cannot have this"),
+        (CODER + "share_originators = true", "cannot be combined with a workspace"),
         (CODER + "limits.keep_days = 0", "expected 0.01 to"),
-        (CODER + 'environment.LD_PRELOAD = "a"', "never handed to a program"),
+        (CODER + 'environment.LD_PRELOAD = "a"', "cannot be passed to a program"),
         (
             CODER + 'environment.GITHUB_TOKEN = "ghp_0123456789abcdefghij"',
             "never passed to an agent",
         ),
         (CODER + 'environment = ["A=b"]', "expects a table"),
-        (AGENT + 'environment.A = "b"', "only a program with a command"),
+        (AGENT + 'environment.A = "b"', "only applies to an agent with a command"),
     ],
 )
 def test_a_wrong_key_names_its_remedy(text, part):

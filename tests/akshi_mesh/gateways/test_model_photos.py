@@ -191,7 +191,7 @@ def test_a_photo_hides_neither_a_secret_nor_a_long_text(served: Served) -> None:
     with served.client("sly") as client:
         with pytest.raises(openai.PermissionDeniedError, match="holds the secret"):
             chat(client, [image(f"data:image/jpeg;base64,{hidden}")])
-        with pytest.raises(openai.BadRequestError, match="over 9437184 bytes, without its images"):
+        with pytest.raises(openai.BadRequestError, match="exceeds 9437184 bytes, excluding images"):
             chat(client, [{"type": "text", "text": "x" * (9 << 20)}, image(URL)])
 
 

@@ -49,7 +49,7 @@ def test_an_assessment_ends_when_its_feature_is_switched_on(monkeypatch):
     monkeypatch.setattr(settings, "ENGINE", with_gc)
     found = compare(read_catalog(), EngineVersion("51.0.0", is_read=True))
     whys = {one.id: one.why for one in found.reaching}
-    assert whys["RUSTSEC-2026-0693"] == "gc_support is not switched off"
+    assert whys["RUSTSEC-2026-0693"] == "gc_support is not disabled"
 
 
 def test_the_engine_is_read_without_loading_wasmtime():
@@ -116,7 +116,7 @@ def test_an_empty_list_in_the_package_is_an_error(tmp_path, monkeypatch):
     empty = tmp_path / "wasmtime.json"
     empty.write_bytes(replace(read_catalog(), advisories=()).encode())
     monkeypatch.setattr(status, "SHIPPED", empty)
-    with pytest.raises(MalformedInput, match="no advisory"):
+    with pytest.raises(MalformedInput, match="catalog is empty"):
         read_catalog()
 
 
@@ -158,4 +158,4 @@ def test_an_advisory_reaches_the_node_while_an_agent_has_its_feature():
     engine, users = EngineVersion("51.0.0", is_read=True), {"a": ["function-references"], "b": []}
     assert compare(read_catalog(), engine, users).reaching == ()
     (found,) = compare(read_catalog(), engine, users | {"c": ["gc"]}).reaching
-    assert found.why == "agent c has WebAssembly's gc"
+    assert found.why == "agent c uses the WebAssembly features gc"

@@ -170,7 +170,7 @@ REFUSED = {
     "text form": (b"(component)", "text form"),
     "core module": (bytes(wat2wasm("(module)")), "no program for WASI"),
     "another version": (b"\0asm\x02\0\0\0", "unknown version"),
-    "precompiled code": (b"\x7fELF\x02\x01\x01", "compiled for a machine"),
+    "precompiled code": (b"\x7fELF\x02\x01\x01", "native machine code"),
     "nothing": (b"", "not wasm"),
     "only a header": (b"\0asm\x0d\0\x01\0", "no export named run"),
     "broken": (b"\0asm\x0d\0\x01\0\xff\xff", "offset"),

@@ -25,7 +25,7 @@ pytestmark = [
     pytest.mark.skipif(sys.platform != "linux", reason="the jail is Linux only"),
 ]
 
-REMEDY = "end other programs, or add memory or swap"
+REMEDY = "close other programs, or add memory or swap"
 
 
 @asynccontextmanager
@@ -76,7 +76,7 @@ def test_file_with_more_than_its_size_is_read_whole_and_limited():
 async def test_worker_without_memory_says_so(tmp_path, wasm):
     async with zygote_after("guest.WasmEngine.load = lambda *_: bytes(1 << 40)") as zygote:
         with (await compiler(zygote, tmp_path).compiled(wasm)).code as code:
-            with pytest.raises(StartFailed, match=f"the machine lacks memory; {REMEDY}"):
+            with pytest.raises(StartFailed, match=f"the machine is out of memory; {REMEDY}"):
                 await start_worker(zygote, code, AttemptLimits(fuel=1))
 
 

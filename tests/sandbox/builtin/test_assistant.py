@@ -61,10 +61,13 @@ def test_it_gets_its_settings_as_text_whatever_they_hold():
 @pytest.mark.parametrize(
     ("fields", "why"),
     [
-        ({"builtin": "documents", "instructions": "x"}, "only an agent with builtin"),
-        ({"model": "m"}, "only an agent with builtin"),
+        ({"builtin": "documents", "instructions": "x"}, "only applies to an agent with builtin"),
+        ({"model": "m"}, "only applies to an agent with builtin"),
         ({"builtin": "assistant", "instructions": "x" * 16_001}, "more than 16000"),
-        ({"builtin": "python", "capabilities": frozenset({Capability.JOURNAL})}, "no right"),
+        (
+            {"builtin": "python", "capabilities": frozenset({Capability.JOURNAL})},
+            "cannot have capabilities",
+        ),
     ],
 )
 def test_a_setting_that_cannot_work_is_refused(fields, why):

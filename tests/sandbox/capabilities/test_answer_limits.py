@@ -104,7 +104,7 @@ async def test_a_prompt_that_has_become_dearer_than_its_reservation_stays():
     context = TaskContext(host.agent_context(spec()), task())
     opened = context.open(asked(0, "inference.prompt", (PROMPT,)))
     opened.reserved = euros(5_000)
-    with pytest.raises(ActFailed, match="dearer than was reserved"):
+    with pytest.raises(ActFailed, match="costs more than was reserved"):
         await opened.perform("big")
 
 

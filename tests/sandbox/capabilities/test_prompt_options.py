@@ -51,11 +51,11 @@ def test_texts_to_embed_are_searched_and_judged():
 @pytest.mark.parametrize(
     ("table", "why"),
     [
-        ({"embed": ["a"], "prompt": "a"}, "embed has no key"),
-        ({"embed": "a"}, "embed is an array"),
-        ({"embed": []}, "embed is an array"),
-        ({"embed": ["a"] * 17}, "embed is an array"),
-        ({"embed": [""]}, "not empty"),
+        ({"embed": ["a"], "prompt": "a"}, "cannot be combined with embed"),
+        ({"embed": "a"}, "embed must be an array"),
+        ({"embed": []}, "embed must be an array"),
+        ({"embed": ["a"] * 17}, "embed must be an array"),
+        ({"embed": [""]}, "non-empty"),
         ({"embed": ["a"], "dimensions": 0}, "dimensions"),
         ({"messages": [{**SAID, "role": "developer"}]}, "the role of a message"),
         ({"prompt": "a", "json_object": True, "schema": {}}, "either schema or json_object"),
@@ -73,7 +73,7 @@ def test_the_images_of_all_messages_share_one_limit(monkeypatch):
     monkeypatch.setattr("sandbox.capabilities.inference.IMAGES_BYTES_MAX", len(PIXEL["raw"]))
     shown = {**SAID, "images": [PIXEL]}
     with_tools(shown)
-    with pytest.raises(MalformedInput, match="the images of a prompt"):
+    with pytest.raises(MalformedInput, match="the prompt's images"):
         with_tools(shown, shown)
 
 

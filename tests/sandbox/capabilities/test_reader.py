@@ -96,7 +96,9 @@ async def test_a_blob_is_read_only_for_its_task_or_a_later_one_of_the_conversati
             await text(call, blobs=held_by(EARLIER), conversations=conversations)
 
 
-@pytest.mark.parametrize(("port", "why"), [("blobs", "no blobs"), ("readers", "no documents")])
+@pytest.mark.parametrize(
+    ("port", "why"), [("blobs", "no blobs"), ("readers", "no document reader")]
+)
 async def test_a_node_without_the_port_says_so(port, why):
     with pytest.raises(ActFailed, match=why):
         await text(request("part", url=BLOB), **{port: None})
@@ -106,10 +108,10 @@ async def test_a_node_without_the_port_says_so(port, why):
     ("call", "why"),
     [
         (request("part", raw="?"), "expected base64"),
-        (request("part", url="https://a.example/a.pdf"), "follows no link"),
+        (request("part", url="https://a.example/a.pdf"), "links are not followed"),
         (request("part", "PUT"), "expected POST"),
-        (request("part", path="/notes/a"), "an object of texts"),
-        (request("file", path="/notes/a", after="-1"), "an earlier answer"),
+        (request("part", path="/notes/a"), "an object with string values"),
+        (request("file", path="/notes/a", after="-1"), "an earlier result"),
     ],
 )
 def test_another_request_is_invalid(call, why):

@@ -147,7 +147,7 @@ def test_nobody_is_asked_to_approve_a_part_that_they_cannot_see(to):
     asking = spec(approval={Capability.A2A: ApprovalRule("always")})
     small, large = (asked(0, "a2a.send", (to, parts)) for parts in (PARTS, LARGE))
     assert isinstance(decide(asking, small, STATE), NeedApproval)
-    assert "a person must read" in decide(asking, large, STATE).reason
+    assert "cannot be shown for review" in decide(asking, large, STATE).reason
     assert isinstance(decide(spec(), large, STATE), Allow)
     assert large.call.target == to
 
@@ -189,7 +189,7 @@ async def test_a_task_replies_to_no_subtask_of_another(node):
 )
 async def test_a_reply_needs_the_right_to_send_of_the_agent_and_its_caller(node, agent, given):
     node.given = given
-    with pytest.raises(ActFailed, match="may not be asked any more"):
+    with pytest.raises(ActFailed, match="is no longer allowed"):
         await node.call("a2a.send", SENT, PARTS, agent=agent)
     assert not node.did
 

@@ -122,5 +122,5 @@ def test_task_ids_are_64_hex_digits() -> None:
 
 
 def test_depth_check_ends_at_a_bracket_that_closes_nothing() -> None:
-    with pytest.raises(MalformedInput, match="closes nothing"):
+    with pytest.raises(MalformedInput, match="unmatched closing bracket"):
         guest_json.check_depth("[]" * 40 + "]" * 1_000)

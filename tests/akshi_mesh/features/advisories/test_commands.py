@@ -118,7 +118,7 @@ def test_rehearsal_a_critical_advisory_turns_doctor_and_the_check_red(run, osv, 
     assert (code, "2 read, 2 of them new" in text) == (5, True)
     assert osv.queries[0] == {"package": {"ecosystem": "crates.io", "name": "wasmtime"}}
     code, text = run("advisories", "check")
-    assert (code, "TEST-0001" in text, "nobody has assessed it" in text) == (5, True, True)
+    assert (code, "TEST-0001" in text, "not assessed yet" in text) == (5, True, True)
     assert not [line for line in text.splitlines() if line.startswith("ok")]
     assert (run("doctor")[0], bad_in_doctor(run)) == (5, ["advisories", "advisory TEST-0001"])
     assert scan(home / "advisories.json").facts()["advisories"] == "TEST-0001"

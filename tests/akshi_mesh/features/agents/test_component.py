@@ -114,7 +114,10 @@ def test_unknown_import_is_named(wat: str, problem: str) -> None:
         (b"(component)", "text form; expected the binary component"),
         (b" ;; a comment\n(component)", "text form; expected the binary component"),
         (b"\0asm\x63\0\x01\0", "an unknown version of wasm"),
-        (b"\x7fELF\x02\x01\x01", "compiled for a machine; expected the component it was made of"),
+        (
+            b"\x7fELF\x02\x01\x01",
+            "native machine code; expected the component it was compiled from",
+        ),
         (b"#!/bin/sh", "not wasm"),
     ],
 )
@@ -140,10 +143,10 @@ def test_truncated_component_is_reported(cut: int) -> None:
     ("section", "why"),
     [
         (b"\x0a\x05\x01\x00", "cut off"),
-        (b"\x0a\xff\xff\xff\xff\xff\x7f", "more than 32 bits"),
+        (b"\x0a\xff\xff\xff\xff\xff\x7f", "exceeds 32 bits"),
         (b"\x0b\x03\x01\x00\x7f", "cut off"),
-        (b"\x0d\x00", "unknown kind"),
-        (b"\x01\x00\x0a\x01\x00", "behind the code"),
+        (b"\x0d\x00", "unknown section kind"),
+        (b"\x01\x00\x0a\x01\x00", "follows the code"),
     ],
 )
 def test_invalid_sections_are_refused(section: bytes, why: str) -> None:
@@ -162,7 +165,7 @@ TYPES = b"\x07\x81\x80\x01" + b"\xff\x7f" + b"\x7f" * 16_383
 
 @pytest.mark.parametrize("flood", [b"\0\0" * 20_000, TYPES * 70], ids=["sections", "types"])
 def test_a_flood_of_declarations_is_left_unread(flood: bytes) -> None:
-    with pytest.raises(MalformedInput, match="more declarations than any agent has"):
+    with pytest.raises(MalformedInput, match="too many declarations"):
         read_component(MAGIC + flood)
 
 

@@ -270,7 +270,7 @@ async def test_a_count_of_the_request_pays_for_no_translation():
 
     async with provider(script, "openai", "m", *A_MICRO_A_TOKEN) as far:
         await far.ask("chat", {"messages": [LONG]})
-        with pytest.raises(ActFailed, match="than was reserved; ask again") as caught:
+        with pytest.raises(ActFailed, match="than was reserved; try again") as caught:
             await far.ask("chat", refused, Headroom(100_000, 100_000))
         assert (caught.value.code, len(far.bodies)) == (FaultCode.UNAVAILABLE, 2)
         await far.ask("chat", refused, Headroom(100_000, 100_000))
@@ -305,7 +305,7 @@ async def test_a_request_does_not_leave_if_the_price_has_risen_since_its_reserva
             still_paying=lambda: None,
         )
         await call.perform(context, "it")  # its answer states nine times the price
-        with pytest.raises(ActFailed, match="has become dearer than was reserved"):
+        with pytest.raises(ActFailed, match="now costs more than was reserved"):
             await call.perform(context, "it")
     assert len(far.bodies) == 1
 

@@ -92,7 +92,7 @@ def test_a_server_is_added_before_the_node_runs_and_removed_while_it_runs(node):
         (("--", *PROGRAM, "/usr/share"), "add --read /usr/share or --write /usr/share"),
         (("--write", "/no/such", "--", *PROGRAM), "nothing at /no/such"),
         (("--reads", "nothing", "--", *PROGRAM), "no approved tool 'nothing'"),
-        (("--env", "LD_PRELOAD=x", "--", *PROGRAM), "never handed"),
+        (("--env", "LD_PRELOAD=x", "--", *PROGRAM), "cannot be passed"),
         (('{"command": "cat", "env": {"SOME_KEY": "<YOUR_KEY>"}}',), "wants a value for SOME_KEY"),
         (("--", "uvx", "--from", "git+https://example.org/x", "x"), "outside of the jail"),
         (("--", "npx", "-y", "github:some/one"), "outside of the jail"),
