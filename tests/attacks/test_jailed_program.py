@@ -187,7 +187,7 @@ async def test_a_policy_that_opens_the_home_is_not_started(
     for opened in (home, home / "identity", home.parent, home.parent / "innocent"):
         for key in ("read", "write", "run"):
             told = policy("kernel")._replace(**{key: (str(opened),), "hidden": (str(home),)})  # type: ignore[arg-type]
-            with pytest.raises(ProgramNotStarted, match="belongs to the node"):
+            with pytest.raises(ProgramNotStarted, match="the node's private files"):
                 await attack(way, told)
 
 
@@ -208,7 +208,7 @@ async def test_a_program_that_could_replace_the_configuration_is_not_started(
         (elsewhere / "link.toml", elsewhere),
     ):
         told = policy("kernel")._replace(trusted=(str(trusted),), write=(str(writable),))
-        with pytest.raises(ProgramNotStarted, match="its own rights"):
+        with pytest.raises(ProgramNotStarted, match="its own permissions"):
             await attack(way, told)
     told = policy("kernel")
     told = told._replace(trusted=(str(config),), read=(*told.read, str(project)))

@@ -323,7 +323,7 @@ async def test_a_server_that_may_read_the_home_is_not_started() -> None:
         for opened in (home, place, home / ".." / "home"):
             spec = hostile("look", read=(*hostile("").read, str(Path(opened).resolve())))
             async with World(spec, hidden=(str(home),)).running() as world:
-                with pytest.raises(ActFailed, match="would open what belongs to the node"):
+                with pytest.raises(ActFailed, match="would expose the node's private files"):
                     await world.list()
 
 

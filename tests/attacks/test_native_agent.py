@@ -108,7 +108,7 @@ async def test_an_agent_in_the_folder_of_the_node_does_not_start(
     await clerk.start(native(folder, "print(1)"))
     failed = await clerk.run()
     assert isinstance(failed, AttemptFailed)
-    assert "belongs to the node" in failed.why
+    assert "the node's private files" in failed.why
 
 
 async def test_lines_from_before_an_agent_asks_for_its_task_are_logged_in_turns(

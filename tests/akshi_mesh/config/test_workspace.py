@@ -30,7 +30,7 @@ def test_a_workspace_brings_larger_limits_and_a_name_that_a_right_can_spell():
     [
         (PROGRAM + 'protocol = "acp"', "requires a workspace"),
         (PROGRAM + 'protocol = "mcp"', '"acp"'),
-        (PROGRAM + 'workspace = "/srv/shop"', 'expects protocol = "acp"'),
+        (PROGRAM + 'workspace = "/srv/shop"', 'requires protocol = "acp"'),
         (PROGRAM + 'workspace = ""', "is empty"),
         (PROGRAM + 'read = ["/opt/go"]', "only applies to an agent with a workspace"),
         (PROGRAM + "limits.disk_mb = 5", "only applies to an agent with a workspace"),

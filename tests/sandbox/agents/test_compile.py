@@ -221,7 +221,7 @@ async def test_a_compile_that_does_not_end_is_ended(
     )
     zygote = Zygote(command=(sys.executable, "-I", "-c", endless))
     await nursery.start(zygote.run)
-    with pytest.raises(InvalidAgent, match="not compiled in"):
+    with pytest.raises(InvalidAgent, match="did not finish within"):
         await compiler(zygote, tmp_path).compiled(wasm)
     await zygote.wait_killed()
     assert zygote.workers == []
@@ -240,7 +240,7 @@ async def test_a_compile_has_a_limit_of_processor_time_and_no_other(
     )
     zygote = Zygote(command=(sys.executable, "-I", "-c", endless))
     await nursery.start(zygote.run)
-    with pytest.raises(InvalidAgent, match="s of processor time"):
+    with pytest.raises(InvalidAgent, match="s of CPU time"):
         await compiler(zygote, tmp_path).compiled(wasm)
     nursery.cancel_scope.cancel()
 

@@ -36,7 +36,7 @@ def test_a_host_without_the_jail_refuses_unless_the_operator_says_so(
 def test_a_machine_without_a_table_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(platform, "machine", lambda: "riscv64")
     monkeypatch.setattr(platform, "system", lambda: "Linux")
-    assert scan.scan().why == "no list of system calls for riscv64"
+    assert scan.scan().why == "no system call table for riscv64"
     monkeypatch.setattr(platform, "system", lambda: "Darwin")
     assert scan.scan().why == "no jail on Darwin"
 

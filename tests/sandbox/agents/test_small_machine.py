@@ -90,7 +90,7 @@ async def test_compiler_that_the_kernel_kills_names_the_memory(tmp_path, wasm):
     async with zygote_after(endless) as zygote, trio.open_nursery() as nursery:
         nursery.start_soon(kill_compiler)
         with pytest.raises(
-            InvalidAgent, match=f"SIGKILL, so the machine may lack memory; {REMEDY}"
+            InvalidAgent, match=f"SIGKILL, so the machine may be out of memory; {REMEDY}"
         ):
             await compiler(zygote, tmp_path).compiled(wasm)
 

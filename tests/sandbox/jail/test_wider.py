@@ -151,15 +151,15 @@ def test_paths_with_keys_or_ways_out_are_not_readable(
         server.bind(str(work.top / "served" / "socket"))
     for path, why in {
         "missing": "nothing at this path",
-        "node/workspaces": "belongs to the node",
-        "link": "belongs to the node",
-        ".": "belongs to the node",
+        "node/workspaces": "the node's private files",
+        "link": "the node's private files",
+        ".": "the node's private files",
         "owner": "whole home directory",
-        "owner/.ssh": "keys are kept",
-        "backup": "keys are kept",
+        "owner/.ssh": "stores credentials",
+        "backup": "stores credentials",
         "served": "leads to a program outside",
         "piped": "leads to a program outside",
-        "/proc/sys": "the jail has its own",
+        "/proc/sys": "reserved by the jail",
     }.items():
         with pytest.raises(InvalidAgent, match=why):
             work.policy("/bin/true", readable=[str(work.top / path)])
@@ -186,7 +186,7 @@ async def test_covered_proc_is_explained(monkeypatch, tmp_path: Path, folder: Pa
     assert "ProtectKernelTunables" in wider.probe(command).remedy
     runtime = NativeRuntime(lines=FakeNode(), command=command)
     image = await runtime.prepare(native(folder, "", protocol="acp", workspace=str(tmp_path)))
-    with pytest.raises(JailMissing, match="a workspace needs the wider jail; here: parts of /proc"):
+    with pytest.raises(JailMissing, match="the workspace jail is unavailable: parts of /proc"):
         await runtime.start(image, AttemptLimits(fuel=1))
     (tmp_path / ".dockerenv").touch()
     assert "systempaths=unconfined" in obstacles.of_namespaces("proc", errno.EPERM).remedy

@@ -189,7 +189,7 @@ async def test_an_a2a_server_gets_tasks_until_its_channel_is_lost(
     await clerk.start(native(folder, SERVER, tier=3, command=command, a2a_port=9999))
     assert await clerk.run("hi") == AttemptCompleted('[{"text":"hi"}]')
     await interrupted(clerk, signal.SIGKILL)
-    await wait_said(clerk, "the microVM failed: its channel was closed")
+    await wait_said(clerk, "the microVM failed: the channel was closed")
 
 
 async def test_a_hung_guest_is_ended_and_the_next_one_keeps_the_limit_of_memory(

@@ -109,7 +109,7 @@ BREACHES = {
     "beyond the window": (frame(DATA, 1, bytes(WINDOW_BYTES)) + frame(DATA, 1, b"x"), "more than"),
     "into standard input": (frame(DATA, 0, b"x"), "more than"),
     "after the end": (frame(OPEN, 3, NODE) + frame(END, 3) + frame(DATA, 3, b"x"), "more than"),
-    "invented credit": (frame(CREDIT, 0, b"\0\0\0\1"), "nobody sent"),
+    "invented credit": (frame(CREDIT, 0, b"\0\0\0\1"), "never sent"),
     "opened twice": (frame(OPEN, 3, NODE) * 2, "malformed"),
     "a number of the host": (frame(OPEN, 4, NODE), "malformed"),
     "the number of a pipe": (frame(END, 1) + frame(OPEN, 1, NODE), "malformed"),
@@ -135,7 +135,7 @@ def test_a_guest_that_floods_and_never_reads_buys_no_memory(
     monkeypatch.setattr(relay, "STREAMS_MAX", 8)
     monkeypatch.setattr(relay, "UNSENT_BYTES_MAX", 100)
     world.feed(frame(NAME, 1, b"id") * (QUESTIONS_MAX + 1))
-    with pytest.raises(MachineLost, match="does not read"):
+    with pytest.raises(MachineLost, match="stopped reading"):
         world.feed(b"".join(frame(OPEN, number, NODE) for number in range(3, 99, 2)))
     assert (len(world.end.relay.streams), len(world.end._questions)) == (8, QUESTIONS_MAX)
 

@@ -82,7 +82,7 @@ def test_a_file_that_is_no_package_leaves_the_image_alone(
 ) -> None:
     monkeypatch.setenv("XDG_CACHE_HOME", str(cache))
     assert main(["microvm", str(cache / "x.deb"), str(cache / "qemu")]) == UsageError.exit_code
-    assert "no image for microVMs: dpkg-deb" in capsys.readouterr().err
+    assert "could not build the microVM image: dpkg-deb" in capsys.readouterr().err
     assert not (cache / "akshi").exists()
 
 

@@ -390,7 +390,7 @@ async def test_the_memory_of_all_its_processes_counts(clerk: Clerk, folder: Path
         """
     await clerk.start(native(folder, code, memory_mb=128))
     failed = await clerk.run()
-    why = "its processes used more than 128 MiB of memory"
+    why = "the program's processes used more than 128 MiB of memory"
     assert failed == AttemptFailed("guest-error", why)
     assert not _running_in(folder)
 
@@ -449,7 +449,7 @@ async def test_kernel_memory_of_a_program_counts(nursery: trio.Nursery, folder: 
     clerk = Clerk(nursery, AS_USER if IS_ROOT else COMMAND)
     await clerk.start(native(folder, HOARD, memory_mb=48))
     assert isinstance(await clerk.run(" "), AttemptCompleted)
-    over = AttemptFailed("guest-error", "its processes used more than 48 MiB of memory")
+    over = AttemptFailed("guest-error", "the program's processes used more than 48 MiB of memory")
     for number, way in enumerate(re.findall(r"^def (\w+)\(\)", HOARD, re.MULTILINE), 2):
         assert await clerk.run(way, number) == over, way
 
@@ -539,7 +539,7 @@ async def test_changed_files_do_not_run(clerk: Clerk, folder: Path) -> None:
     assert await clerk.run() == AttemptCompleted('[{"text":"1"}]')
     (folder / "agent.py").write_text("print(2)")
     failed = await clerk.run("hi", 2)
-    why = "its files have changed; akshi-node agents reload clerk"
+    why = "the agent's files have changed; akshi-node agents reload clerk"
     assert failed == AttemptFailed("worker-fault", why)
 
 
@@ -588,7 +588,7 @@ def test_the_identity_of_a_folder_is_its_files(folder: Path) -> None:
     assert len(seen) == 1 + len(changes)
     assert place.cid(("python3", "-O", "agent.py")) not in seen
     os.mkfifo(folder / "pipe")
-    with pytest.raises(InvalidAgent, match="no file, directory or link"):
+    with pytest.raises(InvalidAgent, match="not a regular file, directory or symlink"):
         place.cid(command)
 
 

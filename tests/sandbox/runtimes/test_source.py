@@ -77,7 +77,7 @@ def test_time_zones_come_with_those_who_ask_for_them(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("name", "text", "why"),
     [
-        ("akshi.py", b"", "akshi is the name of a module of the SDK"),
+        ("akshi.py", b"", "the module name akshi is reserved by the SDK"),
         ("clerk.py", b"\xff", "not UTF-8 at byte 0"),
         ("folder/clerk.py", b"", "no file agent.py or main.py in it"),
     ],

@@ -72,7 +72,7 @@ def test_ubuntu_lets_unshare_succeed_and_refuses_the_map(root: Path) -> None:
     )
     found = doctor(root / "home", *machine)
     assert "namespaces no" in found["system"]["why"]
-    assert "AppArmor gives no rights" in found["programs"]["why"]
+    assert "AppArmor restricts user namespaces" in found["programs"]["why"]
     assert "sudo apparmor_parser -r" in found["programs"]["why"]
     assert "cannot run" not in found["programs"]["why"]
 
@@ -209,7 +209,7 @@ def test_a_container_that_covers_proc_is_named_for_a_workspace(root: Path) -> No
     covered += f"wider.probe_lines = lambda *_: ('no-namespaces', 'proc {errno.EPERM}')\n"
     found = doctor(root / "home", with_settings(root, DOCKER), covered)["workspaces"]
     assert not found["ok"]
-    assert "the container covers parts of /proc" in found["why"]
+    assert "the container masks parts of /proc" in found["why"]
     assert "systempaths=unconfined" in found["remedy"]
 
 
