@@ -32,6 +32,7 @@ Level = Literal["full", "no-namespaces"]
 POLICY_BYTES_MAX: Final = 1 << 20
 WHY_BYTES_MAX: Final = 4_096
 EXIT_DISK: Final = 123  # a workspace disk limit was hit; the last line of stderr has details
+DISK_LIMIT_PREFIX: Final = "disk-limit: "  # marks that line, since a program may also exit with 123
 EXIT_MEMORY: Final = 124  # its processes used more than `JailPolicy.memory_bytes` together
 EXIT_NOT_STARTED: Final = 125
 SIGNALLED: Final = 128  # plus the signal, as in shells
@@ -161,7 +162,7 @@ def _launch_wider(
         code = code or (EXIT_MEMORY if group.has_run_out() else 0)
         group.remove()
     if why:
-        _write_status(errors, f"\n{why}\n")
+        _write_status(errors, f"\n{DISK_LIMIT_PREFIX}{why}\n")
     return code or exit_code(how)
 
 

@@ -7,7 +7,7 @@ import trio
 
 from sandbox.formats import guest_json
 from sandbox.hostcall import TEXT_BYTES_MAX, Faulted, FaultKind, GuestReturned
-from sandbox.jail.life import EXIT_DISK, EXIT_MEMORY, SIGNALLED
+from sandbox.jail.life import DISK_LIMIT_PREFIX, EXIT_DISK, EXIT_MEMORY, SIGNALLED
 from sandbox.pacing.rate import LineLimit, LoopShare
 from sandbox.runtimes.native.program import Program
 
@@ -83,8 +83,9 @@ class ProgramOutput:
             except UnicodeDecodeError:
                 return Faulted(FaultKind.MALFORMED_TEXT, "the program's result is not UTF-8 text")
             return GuestReturned(ok=True, text=guest_json.write([{"text": text}]), fuel_used=0)
-        if code == EXIT_DISK and "its workspace" in self._log.last_line:  # from the launcher
-            return GuestReturned(ok=False, text=self._log.last_line, fuel_used=0)
+        if code == EXIT_DISK and self._log.last_line.startswith(DISK_LIMIT_PREFIX):
+            why = self._log.last_line.removeprefix(DISK_LIMIT_PREFIX)
+            return GuestReturned(ok=False, text=why, fuel_used=0)
         if code == EXIT_MEMORY:
             why = f"the program's processes used more than {memory_mb} MiB of memory"
         elif code - SIGNALLED in _SIGNALS:  # not every exit code above 128 is a signal
