@@ -20,8 +20,8 @@ help: ## list these targets
 
 dev: $(DEV) ## also install the tools to change and test this repository
 
-demo: $(RUNTIME) ## start three nodes, and ask them a question about the docs
-	$(BIN)/akshi-node testnet demo --nodes 3 --corpus docs --question "What happens when an agent calls a capability it does not have?"
+demo: $(RUNTIME) ## show trust, sandboxing, approvals and crash recovery on three real nodes
+	@$(BIN)/akshi-node testnet tour
 
 lint: $(DEV) ## check the style
 	$(BIN)/ruff format --check .

@@ -154,15 +154,16 @@ def _wait_converged(testnet: Testnet) -> bool:
     """Return whether all nodes hold the same journal entries, by the roots of their logs."""
     until = time.monotonic() + CONVERGED_S
     while time.monotonic() < until:
-        views = [_entries(node) for node in testnet.nodes]
+        views = [journal_entries(node, _JOURNAL) for node in testnet.nodes]
         if views[0] and all(view == views[0] for view in views):
             return all(node.client.call(journals.verify, _JOURNAL)["ok"] for node in testnet.nodes)
         time.sleep(POLL_S)
     return False
 
 
-def _entries(node: NodeProcess) -> list[tuple[str, str, int, str]]:
-    page = node.client.call(journals.read, _JOURNAL, after=None, limit=1_000)
+def journal_entries(node: NodeProcess, journal: str) -> list[tuple[str, str, int, str]]:
+    """Return (author, epoch, sequence number, text) for a journal's first 1,000 entries."""
+    page = node.client.call(journals.read, journal, after=None, limit=1_000)
     return [(e["author"], e["epoch"], e["seq"], e["text"]) for e in page["entries"]]
 
 

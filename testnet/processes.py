@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import FrameType
-from typing import IO, ClassVar, Self
+from typing import IO, ClassVar, Self, TypeVar
 
 from akshi_mesh.api.shapes import NodeStatus, TaskCounts
 from akshi_mesh.client import Client
@@ -45,6 +45,7 @@ if os.getppid() == int(sys.argv[1]):  # else who launched it has gone already
     os.execvp(sys.argv[2], sys.argv[2:])
 """
 _HERE = Path(__file__).parent
+ResultT = TypeVar("ResultT")
 
 
 @dataclass(slots=True)
@@ -63,6 +64,7 @@ class NodeProcess:
     # Its log lines about loop turns that took too long.
     held: list[str] = field(default_factory=list)
     listener: threading.Thread | None = None
+    on_log: Callable[[str], None] | None = None  # Called in the listener thread for each line.
 
     @classmethod
     def create(cls, name: str, directory: Path, config: str) -> Self:
@@ -120,7 +122,7 @@ class NodeProcess:
             self.process.wait()
             if self.listener is not None:
                 self.listener.join(STOP_S)  # the thread may still read the last output
-            raise _failed(self, "did not start")
+            raise node_failure(self, "did not start")
         self.status = json.loads(line)
         return json.loads(line)  # type: ignore[no-any-return]
 
@@ -166,9 +168,12 @@ class NodeProcess:
     def _listen(self, stream: IO[bytes]) -> None:
         with stream:
             for line in stream:
-                self.stderr_lines.append(line.decode(errors="replace").rstrip())
-                if "loop.held" in self.stderr_lines[-1]:
-                    self.held.append(self.stderr_lines[-1])
+                text = line.decode(errors="replace").rstrip()
+                self.stderr_lines.append(text)
+                if "loop.held" in text:
+                    self.held.append(text)
+                if self.on_log is not None:
+                    self.on_log(text)
                 del self.stderr_lines[:-LOG_LINES_KEPT]
 
 
@@ -205,26 +210,14 @@ class Testnet:
     def running(self, on_step: Callable[[str], None] = lambda _: None) -> Iterator[Self]:
         """Start and connect all nodes; stop them at the end of the block, even after an error."""
         with running_nodes(self.nodes, listen=self._listen, on_step=on_step):
-            self._introduce()
-            self.wait_linked()
+            self.connect()
             on_step("all nodes are linked")
             yield self
 
-    def wait_ended(self, on_step: Callable[[str], None]) -> None:
-        """Return when every node has been stopped; `told` is called for each.
-
-        Raises:
-            CommandFailed: a node ended by itself.
-        """
-        running = list(self.nodes)
-        while running:
-            time.sleep(WATCH_S)
-            for node in [node for node in running if node.has_ended]:
-                running.remove(node)
-                assert node.process is not None, "it has ended"
-                if node.process.returncode != 0:
-                    raise _failed(node, "ended by itself")
-                on_step(f"{node.name} was stopped")
+    def connect(self) -> None:
+        """Make the running nodes trust each other, and wait until all are connected."""
+        self._introduce()
+        self.wait_linked()
 
     def wait_linked(self) -> None:
         """Return when every node has a link to every other.
@@ -264,6 +257,20 @@ class Testnet:
     def _missing(self, node: NodeProcess) -> list[str]:
         linked = {p["did"] for p in node.client.call(node_api.peers) if p["state"] == "linked"}
         return [other.name for other in self.nodes if other is not node and other.did not in linked]
+
+
+def wait_for(check: Callable[[], ResultT | None], what: str) -> ResultT:
+    """Poll `check` until it returns a truthy value, and return that value.
+
+    Raises:
+        CommandFailed: `LINKED_S` seconds passed. The message says "waiting for `what`".
+    """
+    deadline = time.monotonic() + LINKED_S
+    while not (result := check()):
+        if time.monotonic() > deadline:
+            raise CommandFailed(f"timed out after {LINKED_S:g} s waiting for {what}")
+        time.sleep(POLL_S)
+    return result
 
 
 def agent(
@@ -349,7 +356,7 @@ def leash() -> tuple[str, ...]:
     return (sys.executable, "-IS", "-c", _LEASH, str(os.getpid()))
 
 
-def _failed(node: NodeProcess, what: str) -> CommandFailed:
+def node_failure(node: NodeProcess, what: str) -> CommandFailed:
     """Return the error for a node that did not start, or ended by itself."""
     last = node.stderr_lines[-1] if node.stderr_lines else "it said nothing"
     why = _first_line(node.stderr_lines, "error") or last

@@ -25,9 +25,9 @@ LIMIT_S = 120.0
 WITH_FORKS = """
 import sys
 from akshi_mesh.program.main import main
-from testnet import commands
+from testnet import mesh
 from tests.forks import ForkedNode
-commands.NodeProcess = ForkedNode
+mesh.NodeProcess = ForkedNode
 sys.exit(main())
 """
 SIGNAL_AFTER_THE_LINES = """
@@ -92,7 +92,7 @@ def test_a_node_that_crashes_ends_all_and_is_named(folder: Path) -> None:
         assert holder is not None
         assert holder.send_signal(signal.SIGKILL)
         assert process.stderr is not None
-        assert b"node-2 ended by itself" in process.stderr.read()
+        assert b"node-2 exited unexpectedly" in process.stderr.read()
         assert process.wait(LIMIT_S) == 5
         assert list(folder.iterdir()) == []
 
@@ -140,3 +140,13 @@ def test_with_a_broker_the_nodes_are_linked_only_through_it() -> None:
         home, url = homes(lines)[0].path, lines[0].split()[1]
         assert typed(home, "task", "send", "node-2/echo", "hello").out == "hello\n"
         assert f"through {url}" in typed(home, "peers").out
+
+
+@pytest.mark.usefixtures("folder")
+def test_testnet_kill_does_not_end_a_foreground_testnet() -> None:
+    with up() as (process, lines):
+        directory = homes(lines)[0].path.parent
+        assert typed(directory, "testnet", "kill", "node-2").code == 0
+        assert "node-1  running" in typed(directory, "testnet", "list").out
+        assert typed(directory, "testnet", "down").code == 0
+        assert process.wait(LIMIT_S) == 0

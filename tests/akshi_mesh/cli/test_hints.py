@@ -408,6 +408,8 @@ ELSEWHERE = {  # tests that type it, as it is printed
     "agents add assistant --instructions TEXT": "tests/promises/test_own_assistant.py",
     "agents allow X a2a:X": "tests/promises/test_own_assistant.py",
     "task resume --all": "tests/promises/test_orderly_end.py",
+    "testnet down": "tests/testnet/test_control.py",
+    "testnet up --detach": "tests/testnet/test_control.py",
     "testnet demo --corpus DIR": "tests/testnet/test_demo.py",
     "testnet demo --question TEXT": "tests/testnet/test_demo.py",
     "agents add X --workspace DIR": "tests/stories/test_opencode.py",

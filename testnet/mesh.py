@@ -1,0 +1,274 @@
+"""A testnet for developing agents: inspect nodes, kill and restart them, cut and heal links.
+
+`LocalMesh` implements both the `akshi-node testnet` commands and the pytest fixture.
+"""
+
+import contextlib
+import itertools
+import threading
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from pathlib import Path
+from typing import Literal, TypedDict
+
+from akshi_mesh.client import NoNode
+from akshi_mesh.config.load import load_config
+from akshi_mesh.config.model import Config
+from akshi_mesh.errors import UsageError
+from akshi_mesh.features.node import operations as node_api
+from akshi_mesh.features.trust import operations as trust
+from identity.permissions import MICRO_MAX, Capability, DailySpend
+from testnet.broker import mesh_broker
+from testnet.processes import NodeProcess, Testnet, agent, mesh_journal, running_nodes, wait_for
+from testnet.proxies import LinkProxies, running_proxies
+
+NODES_MAX = 32  # Each node takes at least two processes and about 60 MB.
+LOG_LINES_MAX = 20_000  # For all nodes together: a few megabytes of memory.
+
+
+class NodeSummary(TypedDict):
+    """The state of a testnet node. `linked`, `relayed` and `cut` hold the names of peers.
+
+    Attributes:
+        linked: Peers that are connected by any path.
+        relayed: Connected peers whose traffic passes through another node or a broker.
+        cut: Peers whose direct link has been cut.
+    """
+
+    name: str
+    did: str
+    address: str | None
+    home: str
+    state: Literal["running", "unresponsive", "stopped", "killed", "crashed"]
+    pid: int | None
+    linked: list[str]
+    relayed: list[str]
+    cut: list[str]
+
+
+class MeshLog:
+    """The most recent log lines of several nodes, numbered in order of arrival. Thread-safe."""
+
+    def __init__(self, nodes: Sequence[NodeProcess]) -> None:
+        self._lines: deque[tuple[int, str, str]] = deque(maxlen=LOG_LINES_MAX)
+        self._numbers = itertools.count(1)
+        self._lock = threading.Lock()
+        for node in nodes:
+            for line in list(node.stderr_lines):
+                self._append(node.name, line)
+            node.on_log = partial(self._append, node.name)
+
+    def read(self, name: str | None = None, after: int = 0) -> list[tuple[int, str, str]]:
+        """Return (number, node name, text) for each line after number `after`."""
+        with self._lock:
+            return [
+                (number, node, text)
+                for number, node, text in self._lines
+                if number > after and name in (None, node)
+            ]
+
+    def _append(self, name: str, line: str) -> None:
+        with self._lock:
+            self._lines.append((next(self._numbers), name, line))
+
+
+class LocalMesh:
+    """Running nodes, addressed by name: ``mesh["node-1"].client`` is the first node's API client.
+
+    Every method raises `UsageError` for an unknown name.
+    """
+
+    def __init__(self, nodes: Sequence[NodeProcess], proxies: LinkProxies | None = None) -> None:
+        self.nodes = list(nodes)
+        self.log = MeshLog(nodes)
+        self.killed: set[str] = set()
+        self._proxies = proxies
+
+    def __getitem__(self, name: str) -> NodeProcess:
+        for node in self.nodes:
+            if node.name == name:
+                return node
+        names = ", ".join(node.name for node in self.nodes)
+        raise UsageError(f"the testnet has no node named {name!r}", hint=f"choose from {names}")
+
+    def status(self) -> list[NodeSummary]:
+        """Return the state and the links of every node."""
+        return [self._summarize(node) for node in self.nodes]
+
+    def logs(self, name: str) -> list[str]:
+        """Return a node's recent log lines, including those from before a restart."""
+        return [text for _, _, text in self.log.read(self[name].name)]
+
+    def kill(self, name: str) -> None:
+        """Kill a node with SIGKILL. Its data stays on disk."""
+        self[name].kill()
+        self.killed.add(name)
+
+    def restart(self, name: str) -> None:
+        """Start a node again with the same key, data and address, and wait until it is ready.
+
+        A running node is stopped first. On Linux, the node exits when the calling thread does.
+
+        Raises:
+            CommandFailed: The node did not start.
+        """
+        node = self[name]
+        # If the start fails, perhaps on a typo in runtime.toml, the node must not count as crashed.
+        self.killed.add(name)
+        node.stop()
+        node.stderr_lines.clear()  # Otherwise the error of an earlier start would be reported.
+        node.launch(listen=node.address or "off")
+        node.wait_ready()
+        self.killed.remove(name)
+
+    def cut(self, name: str, peer: str | None = None) -> None:
+        """Cut the direct link between two nodes or, without `peer`, all links of one node.
+
+        Two nodes that still have a common peer reconnect through that peer.
+        """
+        proxies = self._require_proxies()
+        pairs = self._pairs(name, peer)
+        for pair in pairs:
+            proxies.cut(*pair)
+        for first, second in pairs:
+            is_down = partial(self._is_direct_link_down, first, second)
+            wait_for(is_down, f"{first} and {second} to disconnect")
+
+    def heal(self, name: str | None = None, peer: str | None = None) -> None:
+        """Restore one link, all links of one node or, without arguments, every link.
+
+        The nodes reconnect on their own schedule, so this does not wait for them.
+        """
+        proxies = self._require_proxies()
+        pairs = self._pairs(name, peer)
+        for pair in pairs:
+            proxies.heal(*pair)
+        relayed = {node["name"]: node["relayed"] for node in self.status()}
+        for source, target in pairs:
+            if target in relayed[source]:
+                # While a relayed link works, a node retries a known address only every ten minutes.
+                # It tries a new address within seconds.
+                address = proxies.add(source, target, self[target].address)
+                self[source].client.call(trust.add, self[target].did, address=address)
+
+    def _require_proxies(self) -> LinkProxies:
+        if self._proxies is None:
+            raise UsageError(
+                "links cannot be cut or healed in a testnet with a broker or a fleet",
+                hint="start the testnet without --broker and --fleet",
+            )
+        return self._proxies
+
+    def _pairs(self, name: str | None, peer: str | None) -> list[tuple[str, str]]:
+        ends = {self[end].name for end in (name, peer) if end is not None}
+        if name is not None and name == peer:
+            raise UsageError(f"{name} has no link to itself", hint="specify two different nodes")
+        pairs = itertools.combinations((node.name for node in self.nodes), 2)
+        return [pair for pair in pairs if ends.issubset(pair)]
+
+    def _is_direct_link_down(self, first: str, second: str) -> bool:
+        for name, peer in ((first, second), (second, first)):
+            summary = self._summarize(self[name])
+            if peer in summary["linked"] and peer not in summary["relayed"]:
+                return False
+        return True
+
+    def _summarize(self, node: NodeProcess) -> NodeSummary:
+        assert node.process is not None, "the node has been launched"
+        summary = NodeSummary(
+            name=node.name,
+            did=node.did,
+            address=node.address or None,
+            home=str(node.home.path),
+            state="running",
+            pid=None,
+            linked=[],
+            relayed=[],
+            cut=[],
+        )
+        peers = {}
+        if node.name in self.killed:
+            summary["state"] = "killed"
+        elif node.has_ended:
+            summary["state"] = "crashed" if node.process.returncode else "stopped"
+        else:
+            summary["pid"] = node.process.pid
+            try:
+                peers = {peer["did"]: peer for peer in node.client.call(node_api.peers)}
+            except NoNode:
+                summary["state"] = "unresponsive"
+        for other in self.nodes:
+            peer = peers.get(other.did)
+            if peer is not None and peer["state"] == "linked":
+                summary["linked"].append(other.name)
+                if peer["via"]:
+                    summary["relayed"].append(other.name)
+            if self._proxies is not None and self._proxies.is_cut(node.name, other.name):
+                summary["cut"].append(other.name)
+        return summary
+
+
+@contextlib.contextmanager
+def running_mesh(
+    directory: Path,
+    count: int = 3,
+    *,
+    config: Path | None = None,
+    broker_url: str | None = None,
+    on_step: Callable[[str], None] = lambda _: None,
+) -> Iterator[LocalMesh]:
+    """Run `count` connected nodes, named node-1 and so on, with their homes in `directory`.
+
+    All nodes load the runtime.toml at `config`. Without one, they run the example agents, and
+    connect only through `broker_url` if that is given.
+    """
+    if not 1 <= count <= NODES_MAX:
+        raise UsageError(f"a testnet must have 1 to {NODES_MAX} nodes, not {count}")
+    names = [f"node-{number + 1}" for number in range(count)]
+    spend = None if config is None else _peer_budget(load_config(config, home=directory / names[0]))
+    settings = _example_config(names, broker_url)
+    nodes = [NodeProcess.create(name, directory / name, settings) for name in names]
+    if config is not None:
+        for node in nodes:
+            node.config = config.absolute()
+    with contextlib.ExitStack() as stack:
+        proxies = None if broker_url else stack.enter_context(running_proxies())
+        mesh = LocalMesh(nodes, proxies)
+        listen = "off" if broker_url else "127.0.0.1:0"
+        stack.enter_context(running_nodes(nodes, listen=listen, on_step=on_step))
+        for node, peer in itertools.permutations(nodes, 2):
+            node.client.call(
+                trust.add,
+                peer.did,
+                name=peer.name,
+                address=proxies.add(node.name, peer.name, peer.address) if proxies else None,
+                allow=["a2a:*", "journal:*"],
+                # This is only an upper bound. An agent still gets just what it declares.
+                caps=[capability.value for capability in Capability],
+                spend=spend,
+            )
+        Testnet(nodes).wait_linked()
+        on_step("all nodes are connected")
+        yield mesh
+
+
+def _peer_budget(config: Config) -> str | None:
+    """Return the sum of the agents' daily budgets, so that a peer's tasks can use paid models."""
+    budgets = [spec.spend.daily for spec in config.agents if spec.spend and spec.spend.daily.micro]
+    if not budgets:
+        return None
+    currency = budgets[0].currency  # A trust entry holds a single currency.
+    total_micro = sum(budget.micro for budget in budgets if budget.currency == currency)
+    return str(DailySpend(min(total_micro, MICRO_MAX), currency))
+
+
+def _example_config(names: Sequence[str], broker_url: str | None) -> str:
+    return (
+        (mesh_broker(broker_url) if broker_url else "")
+        + mesh_journal("notes")
+        + mesh_journal("scribe")
+        + agent("echo")
+        + agent("scribe", capabilities=["journal"])
+        + agent("relay", capabilities=["a2a"], peers=[f"{name}/*" for name in ("self", *names)])
+    )

@@ -1,0 +1,217 @@
+"""The six steps of the tour. Each step checks what happened before it reports success."""
+
+import contextlib
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TypeVar
+
+from akshi_mesh.cli.output import progress
+from akshi_mesh.errors import CommandFailed
+from akshi_mesh.features.approvals import operations as approvals
+from akshi_mesh.features.audit import operations as audit
+from akshi_mesh.features.journal import operations as journals
+from akshi_mesh.features.node import operations as node_api
+from akshi_mesh.features.peers import operations as peers
+from akshi_mesh.features.task import operations as tasks
+from akshi_mesh.features.trust import operations as trust
+from testnet.demo import journal_entries
+from testnet.processes import NodeProcess, Testnet, agent, mesh_journal, running_nodes, wait_for
+from testnet.tour.narrator import LineKind
+from testnet.tour.storage import NEW_BACKUP, OLDEST_BACKUP, MockStorage, running_storage
+
+AGENT = "backups"  # This is also the name of the agent's journal.
+JOURNAL_ENTRIES = 3  # The deletion, the desktop's note and the new backup.
+Say = Callable[[LineKind, str], None]
+ResultT = TypeVar("ResultT")
+
+
+def run_tour(directory: Path, say: Say) -> None:
+    """Run the tour with the nodes' homes in the empty `directory`.
+
+    Raises:
+        CommandFailed: A step did not have the expected result.
+    """
+    with contextlib.ExitStack() as stack:
+        storage = stack.enter_context(running_storage())
+        unlisted = stack.enter_context(running_storage())
+        journal = mesh_journal(AGENT)
+        configs = {
+            "laptop": journal,
+            "desktop": journal,
+            "server": journal + _agent_config(storage.url),
+            "stranger": "",
+        }
+        nodes = [NodeProcess.create(name, directory / name, text) for name, text in configs.items()]
+        laptop, desktop, server, stranger = nodes
+        say("step", "Three nodes start, each with its own key")
+        with progress("   starting nodes") as on_step:
+            stack.enter_context(running_nodes(nodes, listen="127.0.0.1:0", on_step=on_step))
+        tour = Tour(laptop, desktop, server, storage, say)
+        tour.connect()
+        tour.send_task()
+        tour.refuse_stranger(stranger)
+        tour.block_exfiltration(unlisted)
+        tour.approve_deletion()
+        tour.survive_crash()
+        tour.compare_journals()
+
+
+def _agent_config(allowed_url: str) -> str:
+    # There is no approval setting here, because DELETE requires approval by default.
+    endpoints = f'[agents.endpoints]\nallowed = ["private GET,POST,DELETE {allowed_url}"]\n'
+    return agent(AGENT, capabilities=["http_fetch", "journal"]) + endpoints
+
+
+@dataclass(frozen=True, slots=True)
+class Tour:
+    """The steps, in the order in which they must run."""
+
+    laptop: NodeProcess
+    desktop: NodeProcess
+    server: NodeProcess
+    storage: MockStorage
+    say: Say
+
+    @property
+    def nodes(self) -> tuple[NodeProcess, ...]:
+        return (self.laptop, self.desktop, self.server)
+
+    def connect(self) -> None:
+        for node in self.nodes:
+            self.say("event", f"{node.name:<8} {node.did}")
+        with progress("   connecting"):
+            Testnet(self.nodes).connect()
+            self.server.client.call(
+                trust.add, self.laptop.did, caps=["http_fetch", "journal"], approves=True
+            )
+        self.say("check", "They trust each other and are connected, with no central service.")
+
+    def send_task(self) -> None:
+        self.say("step", "The laptop asks a sandboxed agent on the server about its backups")
+        status = self.server.client.call(node_api.status)
+        (info,) = status["agents"]
+        if info["why"]:  # Typically, this machine cannot provide the jail.
+            raise CommandFailed(
+                f"the demo agent could not start: {info['why']}",
+                hint="to check this machine: akshi-node doctor",
+            )
+        answer = self._answer(self._send("list"))
+        _require(OLDEST_BACKUP in answer, f"the agent gave a wrong answer: {answer}")
+        self.say("quote", answer)
+        record = self._audit_record("allowed")
+        _require(record["originator"] == self.laptop.did, "the task was attributed to another key")
+        isolation = status["sandbox"]["level"]
+        self.say(
+            "check", f"The task was signed by the laptop and ran in WebAssembly, in a {isolation}."
+        )
+
+    def refuse_stranger(self, stranger: NodeProcess) -> None:
+        self.say("step", "A fourth node, which nobody trusts, dials the server")
+        self.say("event", f"{stranger.name:<8} {stranger.did}")
+        stranger.client.call(trust.add, self.server.did, address=self.server.address)
+
+        def is_refused() -> bool:
+            states = [peer["state"] for peer in stranger.client.call(node_api.peers)]
+            _require("linked" not in states, "the server accepted an untrusted node")
+            return any(peer.did == stranger.did for peer in self.server.client.call(peers.pending))
+
+        _wait(is_refused, "the server to refuse the stranger")
+        stranger.terminate()
+        self.say("check", "Refused during the handshake, before it could send a task.")
+
+    def block_exfiltration(self, unlisted: MockStorage) -> None:
+        self.say("step", "The agent tries to send data to a host that is not on its allowlist")
+        self._finish(self._send("export", unlisted.url))
+        _require(not unlisted.methods, "the agent reached a host that is not on its allowlist")
+        record = self._audit_record("refused")
+        _require(record["code"] == "not-allowed", f"unexpected refusal: {record['detail']}")
+        self.say("quote", f"audit log: {record['event']} {record['function']}: {record['detail']}")
+        self.say("check", "Blocked at the sandbox boundary. That host received no request.")
+
+    def approve_deletion(self) -> None:
+        self.say("step", "The agent wants to delete a backup, and has to wait for approval")
+        task_id = self._send("delete", OLDEST_BACKUP)
+
+        def pending() -> list[approvals.ApprovalInfo]:
+            requests = self.laptop.client.call(approvals.list_)
+            _require("DELETE" not in self.storage.methods, "the deletion ran without approval")
+            return requests
+
+        (request,) = _wait(pending, "the approval request")
+        self.say("quote", f"{request['tier']} risk: {request['summary']}")
+        hashes = [bytes.fromhex(request["hash"])]
+        self.laptop.client.call(
+            approvals.answer, [request["id"]], hashes=hashes, decision="approve"
+        )
+        answer = self._answer(task_id)
+        _require(self.storage.methods.count("DELETE") == 1, "the deletion did not run exactly once")
+        self.say("check", f'It ran only after the laptop approved it: "{answer}"')
+
+    def survive_crash(self) -> None:
+        self.say("step", "The server is killed (SIGKILL) in the middle of a new backup")
+        task_id = self._send("create")
+        # Once the agent polls, it has started the backup. It cannot finish before `backup_done`.
+        _wait(self.storage.backup_polled.is_set, "the backup to start")
+        self.server.kill()
+        task = self.laptop.client.call(tasks.get, task_id)
+        _require(not task["final"], "the task finished before the server was killed")
+        self.desktop.client.call(journals.append, AGENT, "The server is down.")
+        self.storage.backup_done.set()
+        with progress("   restarting the server"):
+            self.server.launch(listen=self.server.address)
+            self.server.wait_ready()
+        self.say("event", "The desktop writes to a shared journal, and then the server restarts.")
+        answer = self._answer(task_id)
+        _require(NEW_BACKUP in answer, f"the agent gave a wrong answer: {answer}")
+        started = self.storage.methods.count("POST")
+        _require(started == 1, f"the backup was started {started} times")
+        self.say("check", f'The task resumed, and the backup ran exactly once: "{answer}"')
+
+    def compare_journals(self) -> None:
+        def common_entries() -> int:
+            first, *others = (journal_entries(node, AGENT) for node in self.nodes)
+            return len(first) if all(entries == first for entries in others) else 0
+
+        count = _wait(common_entries, "the journals to converge")
+        _require(
+            count == JOURNAL_ENTRIES, f"the journal has {count} entries, not {JOURNAL_ENTRIES}"
+        )
+        for node in self.nodes:
+            report = node.client.call(journals.verify, AGENT)
+            _require(report["ok"], f"the {node.name}'s journal failed verification")
+        self.say("check", f"All three nodes hold the same {count} signed journal entries.")
+
+    def _send(self, command: str, argument: str = "") -> str:
+        """Send a command from the laptop to the server's agent, and return the task ID."""
+        text = f"{command} {self.storage.url} {argument}"
+        return self.laptop.client.call(tasks.send, f"server/{AGENT}", text)["id"]
+
+    def _finish(self, task_id: str) -> tasks.TaskInfo:
+        def finished() -> tasks.TaskInfo | None:
+            task = self.laptop.client.call(tasks.wait, task_id, wait_s=1.0)
+            return task if task["final"] else None
+
+        return _wait(finished, "the agent to finish")
+
+    def _answer(self, task_id: str) -> str:
+        task = self._finish(task_id)
+        _require(task["state"] == "TASK_STATE_COMPLETED", f"the task failed: {task['why']}")
+        return task["text"]
+
+    def _audit_record(self, event: str) -> audit.AuditLine:
+        records = _wait(
+            lambda: self.server.client.call(audit.tail, limit=1, agent=AGENT, events=[event]),
+            f"the audit log to record the {event} call",
+        )
+        return records[0]
+
+
+def _wait(check: Callable[[], ResultT | None], what: str) -> ResultT:
+    with progress(f"   waiting for {what}"):
+        return wait_for(check, what)
+
+
+def _require(condition: bool, problem: str) -> None:
+    if not condition:
+        raise CommandFailed(f"the demo failed: {problem}")
