@@ -55,6 +55,7 @@ nav:
       - docs/howto/schedule.md
       - docs/howto/native-agents.md
       - docs/howto/microvm.md
+      - docs/howto/testnet.md
   - Other programs:
       - docs/howto/python.md
       - docs/howto/clients.md

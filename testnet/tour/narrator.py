@@ -25,7 +25,7 @@ class Narrator:
             and not os.environ.get("NO_COLOR")
             and os.environ.get("TERM") != "dumb"
         )
-        self._tick = "✓" if "utf" in (sys.stdout.encoding or "").lower() else "+"
+        self._tick = "✓" if "utf" in (sys.stdout.encoding or "utf-8").lower() else "+"
 
     def say(self, kind: LineKind, text: str) -> None:
         """Print a heading, an event, a quote from a node, a passed check or the summary."""

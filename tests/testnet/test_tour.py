@@ -65,7 +65,8 @@ def test_a_broken_defense_fails_the_tour(monkeypatch, bug, step, problem):
 
 
 @pytest.mark.parametrize(
-    ("is_terminal", "no_color", "has_color"), [(True, "", True), (True, "1", False), (False, "", False)]
+    ("is_terminal", "no_color", "has_color"),
+    [(True, "", True), (True, "1", False), (False, "", False)],
 )
 def test_output_wraps_between_words_and_has_color_only_on_a_terminal(
     capsys, monkeypatch, is_terminal, no_color, has_color
