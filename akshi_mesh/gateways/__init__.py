@@ -1,5 +1,6 @@
-"""Other ways to use a node. Begin with `clients.py` for programs, `dashboard/` for people.
+"""Gateways expose a node through standard protocols such as A2A, MCP and HTML.
 
-A gateway speaks somebody else's protocol, such as A2A, MCP or HTML, and only calls operations. So
-it can do nothing that its caller could not do through the API.
+A gateway only translates requests into operations, so it cannot do anything that its caller could
+not do through the API. Start with `clients.py` for API clients, or `dashboard/` for the web
+interface.
 """

@@ -1,9 +1,10 @@
-"""Let a chat program talk with an agent as if that were a model named `NODE/AGENT`.
+"""Expose an agent to chat clients as a model named `NODE/AGENT`.
 
-Such a program keeps the conversation itself, and sends all of it with each turn. Its last message
-becomes a task, and the earlier ones the history. If the agent asks back, the question is the answer
-of that turn, and the next turn is the reply.
-`transcript.py` reads a request, and `continuation.py` finds its conversation.
+A chat client resends the whole conversation on every turn. The last message becomes a task, and the
+earlier ones become its history. If the agent asks a question, that question ends the turn, and the
+next turn is delivered as the reply.
+
+`transcript.py` parses the request, and `continuation.py` finds its conversation.
 """
 
 import base64
@@ -34,15 +35,15 @@ from sandbox.pacing.rate import settle
 if has("blob", "operations"):
     from akshi_mesh.features.blob import operations as blob_operations
 
-WAIT_S: Final = 3_600.0  # for one call; a turn waits as long as its program does
-POLL_S: Final = 2.0  # between two polls for the reason why the task of a stream waits
+WAIT_S: Final = 3_600.0  # per call; a turn keeps waiting while the client is connected
+POLL_S: Final = 2.0  # how often a stream checks why its task is waiting
 # The message, its history and the system prompt share one envelope of 60 KB.
-INLINE_BYTES_MAX: Final = 16 << 10  # of the contents of the message; longer ones become blobs
-ANSWER_BYTES_MAX: Final = 1 << 20  # of the long texts of one answer; they are written at once
+INLINE_BYTES_MAX: Final = 16 << 10  # larger message contents become blobs
+ANSWER_BYTES_MAX: Final = 1 << 20  # total size of the text blobs inlined into one response
 
 
 class AgentChat:
-    """One turn of the program `caller` with the agent `target`."""
+    """One chat turn between the client `caller` and the agent `target`."""
 
     def __init__(self, api: Api, caller: Caller, target: str, transcript: Transcript) -> None:
         self._api = api
@@ -50,15 +51,16 @@ class AgentChat:
         self._target = target
         self._transcript = transcript
         self._guard = ImageGuard()
-        self._sent: list[str] = []  # the pieces of the answer, as the program has got them
+        self._sent: list[str] = []  # the response chunks sent to the client so far
 
     async def parts(self, *, is_streamed: bool) -> AsyncGenerator[ModelPart]:
-        """Yield the text while the agent writes it, then the reply. Closing cancels the task."""
+        """Yield streamed text, then the final reply. Closing the generator cancels the task."""
         task, before = await self._begin()
         shown = list[str]()
         offset = len(before)
-        told = ""
-        aside = ImageGuard()  # a program joins these texts, too
+        last_status = ""
+        # Clients concatenate status messages too, so they need their own guard.
+        aside = ImageGuard()
         wait_s = POLL_S if is_streamed else WAIT_S
         try:
             while not (task["final"] or task["question"]):
@@ -70,21 +72,21 @@ class AgentChat:
                         yield ModelPart(safe)
                 elif is_streamed and not (task["final"] or task["question"]):
                     may_begin = any(self._sent) or not self._caller.holds_status
-                    if may_begin and task["why"] not in ("", told):
+                    if may_begin and task["why"] not in ("", last_status):
                         safe = aside.write(task["why"]) + aside.flush()
                         yield ModelPart(waits=task["why"] if self._caller.gets_images else safe)
-                    told = task["why"]
+                    last_status = task["why"]
         finally:
-            if not (task["final"] or task["question"]):  # nobody could fetch the answer
+            if not (task["final"] or task["question"]):  # the client cannot fetch the result later
                 with trio.CancelScope(shield=True), suppress(ControlError):
                     await self._api.call(self._caller, operations.cancel, task["id"])
         reply = await self._reply(task, "".join(shown), before if is_streamed else "")
-        if held := self._guard.flush():  # what a failed task has written last
+        if held := self._guard.flush():  # text still buffered when the task failed
             yield ModelPart(held)
         yield ModelPart(reply=reply)
 
     def _guarded(self, text: str) -> str:
-        """Add `text` to the answer, and return what the program may get of it so far."""
+        """Append `text` to the response, and return the part that is safe to send now."""
         self._sent.append(text if self._caller.gets_images else self._guard.write(text))
         return self._sent[-1]
 
@@ -93,7 +95,10 @@ class AgentChat:
         return await call(self._caller, operations.wait, task_id, wait_s=wait_s, shown=shown)
 
     async def _begin(self) -> tuple[TaskInfo, str]:
-        """Send a task or a reply; return the task, and the text that its agent has written."""
+        """Send a task or a reply.
+
+        Return the task and the text that its agent has streamed so far.
+        """
         transcript = self._transcript
         message_id = message_id_of(transcript)
         parts = await self._new_parts()
@@ -124,9 +129,11 @@ class AgentChat:
     async def _new_parts(self) -> list[Json]:
         """Return the texts and the files of the user's new messages as A2A parts."""
         text = self._transcript.text
-        files = [file for one in self._transcript.new for file in one.files]
+        files = [file for message in self._transcript.new for file in message.files]
         if len(files) >= NAMED_MAX:
-            raise MalformedInput(f"messages: an agent takes up to {NAMED_MAX - 1} files at a time")
+            raise MalformedInput(
+                f"messages: an agent accepts up to {NAMED_MAX - 1} files at a time"
+            )
         parts: list[Json] = []
         if len(text) > INLINE_BYTES_MAX or not fits_inline([text, text]):
             parts.append(await self._blob([text.encode(errors="replace")], "text"))
@@ -135,11 +142,12 @@ class AgentChat:
         return parts + [await self._file(file, INLINE_BYTES_MAX // len(files)) for file in files]
 
     async def _with_earlier_documents(self, parts: list[Json]) -> list[Json]:
-        """Return `parts` and the documents that a further question may be about."""
+        """Return `parts` plus earlier attachments, which a follow-up question may refer to."""
         earlier = []
         for file in self._transcript.earlier_documents[: max(0, NAMED_MAX - len(parts))]:
-            with suppress(MalformedInput):  # its own turn was refused, and this one must not be
-                earlier.append(await self._file(file, 0))  # the history needs the envelope's room
+            with suppress(MalformedInput):  # an old invalid file must not fail every later turn
+                # Always use a blob, to leave space in the envelope for the history.
+                earlier.append(await self._file(file, 0))
         return parts + earlier
 
     async def _file(self, file: Json, inline_bytes_max: int) -> Json:
@@ -151,21 +159,28 @@ class AgentChat:
 
     async def _blob(self, pieces: list[bytes], kind: str) -> Json:
         cut = [
-            one[at : at + PIECE_BYTES] for one in pieces for at in range(0, len(one), PIECE_BYTES)
+            piece[at : at + PIECE_BYTES]
+            for piece in pieces
+            for at in range(0, len(piece), PIECE_BYTES)
         ]
         blob = await stored(self._api, self._caller, cut)
         return {"url": str(replace(blob, kind=kind))} if blob else {kind: ""}
 
     async def _reply(self, task: TaskInfo, shown: str, before: str) -> ModelReply:
-        """Return the question or the answer of the agent, behind the text that was `shown`.
+        """Build the final reply: the streamed text `shown`, followed by the agent's question or
+        result.
 
-        An answer may begin with the text of the turn `before`; that is not shown twice.
+        If the result starts with `before`, the previous turn's text, that text is not repeated.
         """
         if task["question"] is not None:
             parts = task["question"]["message"]["parts"]
         elif task["state"] == TaskState.COMPLETED and task["result"] is not None:
-            parts = [part for one in task["result"].get("artifacts", ()) for part in one["parts"]]
-        else:  # clients do not ask again after either status
+            parts = [
+                part
+                for artifact in task["result"].get("artifacts", ())
+                for part in artifact["parts"]
+            ]
+        else:  # both codes map to HTTP statuses that clients do not retry
             is_refused = task["state"] == TaskState.REJECTED
             code = FaultCode.NOT_ALLOWED if is_refused else FaultCode.UNKNOWN
             why = task["why"] or task["state"]
@@ -209,7 +224,7 @@ class AgentChat:
 
 
 async def _decoded(raw: str) -> list[bytes]:
-    """Return the bytes of a file in pieces, or raise MalformedInput."""
+    """Decode base64 in chunks, yielding to the event loop. Raises MalformedInput."""
     pieces = []
     step = PIECE_BYTES // 3 * 4
     for at in range(0, len(raw), step):

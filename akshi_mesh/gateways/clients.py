@@ -1,14 +1,14 @@
-"""Serve clients: programs to which the owner has given a token.
+"""The HTTP server for API clients, which authenticate with a token from the owner.
 
     /a2a/NODE/AGENT    an agent as an A2A server
-    /.well-known/…     the card of one of them, if `[clients] card` names it
-    /blobs/TASK/…      the large parts of its answers
-    /mcp               an MCP server with tools to ask agents
-    /v1                the models and agents of the node, as the APIs of OpenAI and Anthropic
-    /api/OPERATION     the operations of this node, for `akshi_mesh.client`
-    /metrics           the metrics of the node, for Prometheus
+    /.well-known/…     the card of the agent selected by `[clients] card`
+    /blobs/TASK/…      large parts of task results
+    /mcp               an MCP server with tools that call agents
+    /v1                models and agents, through the OpenAI and Anthropic APIs
+    /api/OPERATION     node operations, for `akshi_mesh.client`
+    /metrics           Prometheus metrics
 
-Whoever has no valid token learns nothing but the cards of agents that clients may use.
+Without a valid token, only the cards of exposed agents are visible.
 """
 
 from collections import Counter
@@ -44,9 +44,9 @@ if _HAS_MODELS := has("inference", "operations"):
     from akshi_mesh.gateways.models import ModelServer
 
 CONNECTIONS_MAX: Final = 256
-AT_ONCE: Final = 64  # requests of one client; each may wait for a task, and others need a place
-ACTIVE_S: Final = 0.25  # a client counts as asking after a request; longer than a short task
-CLIENT_SHARE: Final = 0.15  # of the loop, for requests; their tasks cause more work elsewhere
+AT_ONCE: Final = 64  # concurrent requests per client, so that it cannot use every connection
+ACTIVE_S: Final = 0.25  # how long a client counts as active; longer than a short task
+CLIENT_SHARE: Final = 0.15  # fraction of event loop time; the tasks cause more work elsewhere
 WRONG_TOKENS_PER_S: Final = 5.0
 WRONG_TOKENS_BURST: Final = 50.0
 REFUSED: Final = {"www-authenticate": 'Bearer realm="akshi-node"'}
@@ -54,7 +54,7 @@ log = structlog.get_logger()
 
 
 class Clients(PushClients, Protocol):
-    """The programs that have a token."""
+    """The registry of API clients and their tokens."""
 
     def caller(self, token: str) -> Caller | None: ...
 
@@ -74,20 +74,20 @@ async def serve_clients(
     cleaned: Callable[[str], str],
     task_status: trio.TaskStatus[str] = trio.TASK_STATUS_IGNORED,
 ) -> None:
-    """Serve clients until cancelled.
+    """Serve API clients until cancelled.
 
     Args:
-        config: the address and the certificate.
-        api: performs the operations.
-        clients: knows the tokens.
-        find: returns an agent such as ``bob/reader`` as ``did:key:…/reader``, or None.
-        key_id: the key that signs the cards, as readers find it.
-        sign: signs with that key.
-        cleaned: removes secrets from a text.
-        task_status: gets the URL once clients are served.
+        config: The listen address and TLS certificate.
+        api: Performs operations.
+        clients: Authenticates tokens.
+        find: Resolves ``bob/reader`` to ``did:key:…/reader``, or to None.
+        key_id: The public identifier of the key that signs agent cards.
+        sign: Signs bytes with that key.
+        cleaned: Redacts secrets from a string.
+        task_status: Receives the server's URL once it is listening.
 
     Raises:
-        Unavailable: the port is not free, or the certificate is unusable.
+        Unavailable: The port is in use, or the certificate is unusable.
     """
     tls = tls_of(config, "clients")
     with listening(config, "clients") as listeners:
@@ -116,7 +116,7 @@ async def serve_clients(
                 ClientsApp(clients, protocols, origins=_origins(url, port)),
                 tls=tls.context if tls else None,
                 connections_max=CONNECTIONS_MAX,
-                share=LoopShare(takes_idle_time=_always),  # anybody can connect
+                share=LoopShare(takes_idle_time=_always),  # for unauthenticated connections
             )
             task_status.started(url)
             if tls:
@@ -134,7 +134,7 @@ def _always() -> bool:
 
 
 def _origins(url: str, port: int) -> set[str]:
-    """Return the origins of this server, as browsers on this machine and elsewhere name them."""
+    """Return this server's public and localhost origins."""
     scheme, _, rest = url.partition("://")
     host = rest.partition("/")[0]
     return {f"{scheme}://{host}", f"{scheme}://localhost:{port}"}
@@ -147,23 +147,23 @@ def _exposed(clients: Clients, find: Callable[[str], str | None], name: str) -> 
 
 
 class ClientProtocol(Protocol):
-    """One protocol, below the first part of the path."""
+    """A protocol handler, selected by the first segment of the request path."""
 
     def public(self, path: str, request: Request) -> Response | None:
         """Answer a request that needs no token, or return None."""
         ...
 
     async def answer(self, caller: Caller, path: str, request: Request) -> Response:
-        """Answer a request of a client, and remove secrets from the answer.
+        """Handle an authenticated request. The handler must redact secrets from its response.
 
         Raises:
-            ControlError: the client gets its HTTP status, without a body.
+            ControlError: Sent to the client as an HTTP status with no body.
         """
         ...
 
 
 class OperationServer:
-    """The operations that clients may use, as on the node's unix socket."""
+    """Serve node operations to clients, using the same protocol as the node's Unix socket."""
 
     def __init__(self, api: Api) -> None:
         self._api = api
@@ -176,7 +176,7 @@ class OperationServer:
 
 
 class Metrics:
-    """The page that Prometheus reads."""
+    """The Prometheus scrape endpoint."""
 
     def __init__(self, api: Api, cleaned: Callable[[str], str]) -> None:
         self._api = api
@@ -195,10 +195,10 @@ class Metrics:
 
 
 class ClientShares:
-    """A share of the event loop for each client.
+    """Give each client a fair share of event loop time.
 
-    A client gets idle time beyond its share only while no other client asks: the loop also looks
-    idle while the task of another client waits for a worker or a commit.
+    A client may use idle time beyond its share only while no other client is active, because the
+    loop also looks idle when another client's task is waiting for a worker or a commit.
     """
 
     def __init__(self) -> None:
@@ -206,7 +206,7 @@ class ClientShares:
         self._asked_s: dict[str, float] = {}
 
     def for_request(self, client: str) -> LoopShare:
-        """Note that `client` asks now, and return its share."""
+        """Mark `client` as active and return its share."""
         if client not in self._shares:
             is_alone = partial(self._is_alone, client)
             self._shares[client] = LoopShare(share=CLIENT_SHARE, takes_idle_time=is_alone)
@@ -219,10 +219,10 @@ class ClientShares:
 
 
 class ClientsApp:
-    """The ASGI application: finds who asks, and which protocol answers.
+    """The ASGI application, which authenticates requests and routes them to a protocol.
 
-    Browsers name the site that asks. Clients are programs, and only a page of this server itself,
-    at one of `origins`, may be one.
+    A request with an Origin header outside `origins` is rejected, so other websites cannot call the
+    API from a browser.
     """
 
     def __init__(
@@ -236,10 +236,11 @@ class ClientsApp:
         self._protocols = protocols
         self._origins = {None, *origins}
         self._hosts = {urlsplit(origin).hostname for origin in origins}
-        # Strangers have one share of the event loop together. A connection on which a client has
-        # shown its token is charged to that client, so that nobody else keeps it waiting.
+        # Unauthenticated connections have a single share of the event loop between them. Once a
+        # client presents its token, the connection is charged to that client, so others cannot
+        # starve it.
         self._shares = ClientShares()
-        self._asking: Counter[str] = Counter()  # requests that are being answered, by client
+        self._asking: Counter[str] = Counter()  # requests in progress, by client
         self._wrong = TokenBucket(
             burst=WRONG_TOKENS_BURST, per_s=WRONG_TOKENS_PER_S, now_s=trio.current_time()
         )
@@ -252,8 +253,8 @@ class ClientsApp:
         short = self._public(caller, protocol, path, request)
         short = short or self._refusal(caller, protocol, request)
         if short is None:
-            assert caller is not None, "else the request is refused"
-            assert protocol is not None, "likewise"
+            assert caller is not None, "unauthenticated requests were rejected above"
+            assert protocol is not None, "unknown protocols were rejected above"
             if await self._serve(caller, protocol, path, request, send):
                 return
             short = Response(status_code=401, headers=REFUSED)
@@ -268,7 +269,7 @@ class ClientsApp:
         return protocol.public(path, request) if caller or self._is_for_us(request) else None
 
     def _is_for_us(self, request: Request) -> bool:
-        """Return False for a name that a web page may have pointed at us (DNS rebinding)."""
+        """Return whether the Host header is ours or an IP address, to prevent DNS rebinding."""
         try:
             host = urlsplit(f"//{request.headers.get('host', '')}").hostname
             return host in self._hosts or bool(ip_address(host or ""))
@@ -278,7 +279,7 @@ class ClientsApp:
     def _refusal(
         self, caller: Caller | None, protocol: ClientProtocol | None, request: Request
     ) -> Response | None:
-        """Return the answer to a request that is not served, or None."""
+        """Return an error response if the request must be rejected, otherwise None."""
         if request.headers.get("origin") not in self._origins:
             return Response(status_code=403)
         if caller is None:
@@ -295,7 +296,7 @@ class ClientsApp:
     async def _serve(
         self, caller: Caller, protocol: ClientProtocol, path: str, request: Request, send: Send
     ) -> bool:
-        """Answer a client; return False if its token was taken back before the answer began."""
+        """Handle a request. Return False if the token was revoked before the response started."""
         has_begun = False
 
         async def sending(message: Message) -> None:
@@ -317,6 +318,6 @@ class ClientsApp:
 
 
 def _token(request: Request) -> str:
-    """Return the token of a request, or an empty text. Clients of Anthropic send it as a key."""
+    """Return the bearer token, the Anthropic-style x-api-key header, or an empty string."""
     scheme, _, token = request.headers.get("authorization", "").partition(" ")
     return token.strip() if scheme.lower() == "bearer" else request.headers.get("x-api-key", "")

@@ -1,13 +1,14 @@
-"""Find the conversation that the request of a chat program continues.
+"""Find the conversation that a chat request continues.
 
-A request has no id of a conversation. So the id of each message that the node sends has hashes of
-what the program has sent until then, and nothing is kept here:
+Chat APIs have no conversation ID. To stay stateless, the node embeds hashes of the transcript so
+far in the ID of each message that it sends:
 
-    HASH-MARKS-RANDOM    HASH covers all messages; MARKS has 4 digits for each of the latest ones
+    HASH-MARKS-RANDOM    HASH covers all messages; MARKS has 4 characters per recent message
 
-A request continues a conversation if it repeats all those messages and their answer; one that was
-edited begins another. A reply must find its question even so, since programs add documents to the
-latest message only, shorten answers, and drop the oldest messages.
+A request continues a conversation if it repeats all of its messages and the last response. An
+edited transcript starts a new conversation. Replies to an agent's question are matched more
+loosely, because clients attach documents to the latest message only, truncate responses, and drop
+old messages.
 """
 
 import re
@@ -24,10 +25,10 @@ from akshi_mesh.gateways.transcript import ChatMessage, Transcript, digest_of
 from akshi_mesh.presentation.image_guard import unguarded
 from sandbox.pacing.rate import settle
 
-CONVERSATIONS_MAX: Final = 100  # the latest ones of a program with an agent can be continued
-QUESTION_PAGES_MAX: Final = 10  # of 50 tasks that wait for a reply; older ones are not found
+CONVERSATIONS_MAX: Final = 100  # recent conversations searched, per client and agent
+QUESTION_PAGES_MAX: Final = 10  # pages of 50 waiting tasks; older questions are not found
 MARKS_MAX: Final = 16  # an id has up to 128 characters
-COMPARED_CHARS_MAX: Final = 16 << 10  # a longer text is a blob, and is known only by its mark
+COMPARED_CHARS_MAX: Final = 16 << 10  # longer text is a blob, identified only by its mark
 _CONTEXT: Final = "chat-"
 
 
@@ -55,19 +56,25 @@ async def _repeated(
 ) -> tuple[str, Turn] | None:
     """Return the conversation whose messages are exactly the `earlier` ones."""
     asked = digest_of(earlier[:-1])
-    for one in await api.call(caller, operations.conversations, target, limit=CONVERSATIONS_MAX):
-        if one["context_id"].startswith(prefix):
-            match await api.call(caller, operations.turns, target, one["context_id"], limit=2):
+    for conversation in await api.call(
+        caller, operations.conversations, target, limit=CONVERSATIONS_MAX
+    ):
+        if conversation["context_id"].startswith(prefix):
+            match await api.call(
+                caller, operations.turns, target, conversation["context_id"], limit=2
+            ):
                 case [ours, last] if ours["message"]["messageId"].startswith(asked):
                     if _shows(earlier[-1], last["text"]):
-                        return one["context_id"], last
+                        return conversation["context_id"], last
     return None
 
 
 async def _replied_to(
     api: Api, caller: Caller, target: str, earlier: Sequence[ChatMessage]
 ) -> tuple[str, Turn] | None:
-    """Return the waiting conversation that is most like `earlier`; of equals, the latest."""
+    """Return the waiting conversation that best matches `earlier`, preferring the newest on a
+    tie.
+    """
     before = earlier[:-1]
     digest = digest_of(before)
     marks = _marks(before)
@@ -88,7 +95,7 @@ async def _replied_to(
 
 
 async def _waiting(api: Api, caller: Caller, target: str) -> AsyncGenerator[TaskInfo]:
-    """Yield the tasks of chats that wait for a reply, the latest first."""
+    """Yield the chat tasks that are waiting for a reply, newest first."""
     after = ""
     state = TaskState.INPUT_REQUIRED
     for _ in range(QUESTION_PAGES_MAX):
@@ -103,10 +110,13 @@ async def _waiting(api: Api, caller: Caller, target: str) -> AsyncGenerator[Task
 def _likeness(
     ours: Turn, before: Sequence[ChatMessage], digest: str, marks: list[str]
 ) -> tuple[int, int, int]:
-    """Rank how well the messages `before` a question fit those that led to it; zeros: not at all.
+    """Score how well `before` matches the messages that led to a question.
 
-    The program may have dropped the oldest messages, and changed the user's latest one. It may have
-    changed the user's earlier ones or the answers; if both differ, it is another chat.
+    All zeros means no match.
+
+    The client may have dropped the oldest messages and edited the latest user message. It may also
+    have changed either the earlier user messages or the responses. If both differ, this is a
+    different chat.
     """
     sent_digest, *rest = ours["message"]["messageId"].split("-")
     if sent_digest == digest:
@@ -119,35 +129,35 @@ def _likeness(
     is_same = pairs[0][0] == pairs[0][1]
     if not (is_same or _overlap(ours["text"], before[-1].text)):
         return 0, 0, 0
-    return 1, is_same, sum(1 if one == other else -1 for one, other in pairs)
+    return 1, is_same, sum(1 if mark == other else -1 for mark, other in pairs)
 
 
 def _repeats(role: str, marks: list[str], sent: list[str]) -> bool:
-    """Return True if the messages of `role` in `marks` are the latest of those that were `sent`."""
+    """Return whether the marks for `role` in `marks` are a suffix of those in `sent`."""
     ours, theirs = ([mark for mark in all_ if mark[0] == role] for all_ in (sent, marks))
     return theirs == ours[max(0, len(ours) - len(theirs)) :]
 
 
 def _marks(messages: Sequence[ChatMessage]) -> list[str]:
     """Return the first letter of the role and a short hash, for each of the latest messages."""
-    return [str(one.role)[0] + digest_of([one])[:3] for one in messages[-MARKS_MAX:]]
+    return [str(message.role)[0] + digest_of([message])[:3] for message in messages[-MARKS_MAX:]]
 
 
-def _overlap(one: str, other: str) -> bool:
-    """Return True if one text has the words of the other in a row, or if `one` is unknown.
+def _overlap(stored: str, other: str) -> bool:
+    """Return whether either string contains the other's word sequence, or `stored` is empty.
 
     >>> _overlap("<context>notes</context>book 3", "book 3"), _overlap("book 30", "book 3")
     (True, False)
     """
-    if not one:  # a blob: the program has added long documents
+    if not stored:  # stored as a blob, because the client attached long documents
         return True
-    words = (re.findall(r"\w+", text[-COMPARED_CHARS_MAX:]) for text in (one, other))
+    words = (re.findall(r"\w+", text[-COMPARED_CHARS_MAX:]) for text in (stored, other))
     short, long = sorted((f" {' '.join(found)} " for found in words), key=len)
     return bool(short.strip()) and short in long
 
 
 def _shows(message: ChatMessage, text: str) -> bool:
-    """Return True if `message` is what the program has made of the agent's `text`."""
+    """Return whether `message` is the client's possibly truncated copy of the agent's `text`."""
     shown = unguarded(message.text).strip()
     said = unguarded(text).strip()
     return said in shown or bool(shown and said.endswith(shown))

@@ -1,9 +1,9 @@
-"""Be an MCP server for assistants and editors: they ask agents, wherever these run.
+"""An MCP server that lets assistants and editors use local and remote agents.
 
-    POST /mcp    one JSON-RPC message, one answer; or events, if a call asks for progress
+    POST /mcp    one JSON-RPC message and its response, or events if it requests progress
 
-`sandbox.formats.mcp` has the protocol. What a client may do is decided by the operations that its
-calls use; it is only shown tools that it may use at all.
+The protocol is implemented in `sandbox.formats.mcp`. The underlying operations enforce permissions,
+and a client only sees the tools that its scopes allow.
 """
 
 import base64
@@ -51,9 +51,10 @@ if has("blob", "operations"):
 WAIT_S_MAX: Final = 600.0
 WAIT_S: Final = 60.0
 ENTRIES: Final = 20
-QUESTIONS: Final = 8  # at a time; each has up to 48 KB, and an answer is written in one turn
-PART_BYTES: Final = 16 << 10  # at a time; assistants cut longer results of tools
-IMAGES_BYTES_MAX: Final = 768 << 10  # of one result: 1 MiB in base64, searched for secrets at once
+QUESTIONS: Final = 8  # per page; each is up to 48 KB, and encoding does not yield
+PART_BYTES: Final = 16 << 10  # per read; assistants truncate longer tool results
+# Per result: 1 MiB of base64, scanned for secrets without yielding.
+IMAGES_BYTES_MAX: Final = 768 << 10
 _EVENTS: Final = "text/event-stream"
 INSTRUCTIONS: Final = (
     "Agents in an Akshi mesh do work on machines that their owners control. Find them with"
@@ -65,15 +66,15 @@ INSTRUCTIONS: Final = (
 
 @dataclass(frozen=True, slots=True)
 class ServedTool:
-    """One tool.
+    """A tool offered by the MCP server.
 
     Attributes:
-        scope: what a client needs to see it.
-        about: for the model.
-        fields: its arguments, as properties of a JSON schema.
-        needed: which of them must be there.
-        changes: True if it changes anything.
-        perform: does the work, and returns what the model reads.
+        scope: The scope that a client needs to see and call the tool.
+        about: The description for the model.
+        fields: The arguments, as JSON Schema properties.
+        needed: The required arguments.
+        changes: Whether the tool has side effects.
+        perform: Runs the tool and returns its result.
     """
 
     scope: str
@@ -84,7 +85,7 @@ class ServedTool:
     perform: Callable[["McpServer", Caller, Json], Awaitable[object]]
 
     def listed(self, name: str) -> Json:
-        """Return the tool as `tools/list` has it."""
+        """Return the tool's entry for `tools/list`."""
         schema = {
             "type": "object",
             "properties": dict(self.fields),
@@ -102,18 +103,18 @@ class ServedTool:
 
 @dataclass(frozen=True, slots=True)
 class _WholeResult:
-    """The result of a tool that is more than a text."""
+    """A complete MCP tool result, returned as is instead of being wrapped as text."""
 
     result: Json
 
 
-Report = Callable[[str], Awaitable[None]]  # takes a step of a task
+Report = Callable[[str], Awaitable[None]]  # sends a progress message
 
 
 class McpServer:
-    """Answers messages of clients. `cleaned` removes secrets from a text.
+    """Handle MCP requests. `cleaned` redacts secrets from a string.
 
-    A call that asks for progress has a server of its own, whose `report` gets the steps of a task.
+    A call that requests progress gets its own instance, which passes task updates to `report`.
     """
 
     def __init__(
@@ -124,14 +125,14 @@ class McpServer:
         self._cleaned = cleaned
 
     def public(self, path: str, request: Request) -> Response | None:  # noqa: ARG002 - as every protocol
-        """Return None: nothing here is for strangers."""
+        """Return None, because every request needs a token."""
         return None
 
     async def answer(self, caller: Caller, path: str, request: Request) -> Response:
         """Answer one message over HTTP."""
         if path:
             return Response(status_code=404)
-        if request.method != "POST":  # no stream is kept open, and no session can be ended
+        if request.method != "POST":  # there are no standalone streams or sessions
             return Response(status_code=405, headers={"allow": "POST"})
         try:
             message = parse_message(await read_bytes(request, bytes_max=BODY_BYTES_MAX))
@@ -168,7 +169,7 @@ class McpServer:
         return Response(status_code=status) if body is None else self._json(body, status=status)
 
     async def _list(self, caller: Caller) -> list[Json]:
-        return [one.listed(name) for name, one in TOOLS.items() if _may_use(caller, one)]
+        return [tool.listed(name) for name, tool in TOOLS.items() if _may_use(caller, tool)]
 
     async def _call(self, caller: Caller, params: Json) -> Json:
         name = params.get("name")
@@ -182,9 +183,10 @@ class McpServer:
             _check(tool, arguments)
             with continuing(traceparent):
                 found = await tool.perform(self, caller, arguments)
-        except ControlError as refused:  # the model reads it, and can do better
-            words = f"{refused}{f' ({refused.hint})' if refused.hint else ''}"
-            return tool_result(self._cleaned(words), is_error=True)
+        # Return it as a result, so that the model can correct itself.
+        except ControlError as refused:
+            message = f"{refused}{f' ({refused.hint})' if refused.hint else ''}"
+            return tool_result(self._cleaned(message), is_error=True)
         if isinstance(found, _WholeResult):
             return found.result
         text = found if isinstance(found, str) else encode(found)
@@ -198,10 +200,10 @@ class McpServer:
     # --- tools ------------------------------------------------------------------------------------
 
     async def _list_agents(self, caller: Caller, _: Json) -> object:
-        """Return the addresses, which programs read, and then the descriptions for models."""
+        """List agent addresses first, for programs, followed by descriptions for models."""
         agents = await described_agents(self._api, caller)
-        result = tool_result(encode([one["agent"] for one in agents]))
-        if described := [one for one in agents if len(one) > 1]:
+        result = tool_result(encode([agent["agent"] for agent in agents]))
+        if described := [agent for agent in agents if len(agent) > 1]:
             result["content"].append(content_of({"text": encode(described)}))
         return _WholeResult(result | {"structuredContent": {"agents": agents}})
 
@@ -227,7 +229,10 @@ class McpServer:
     async def _follow(
         self, caller: Caller, task_id: str, given: Json, *, shown: int | None = None
     ) -> object:
-        """Wait for the answer or a question. After a reply, `shown` characters are no news."""
+        """Wait for a task's result or question.
+
+        Progress reports skip the first `shown` characters.
+        """
         wait_s = min(float(given.get("seconds", WAIT_S)), WAIT_S_MAX)
         if self._report is not None and wait_s > 0:
             with trio.move_on_after(wait_s):
@@ -250,7 +255,7 @@ class McpServer:
     async def _report_steps(
         self, caller: Caller, task_id: str, report: Report, shown: int | None
     ) -> None:
-        """Report the progress and the written text of a task, until it ends or asks."""
+        """Report a task's progress and streamed text until it finishes or asks a question."""
         steps: Any = await self._api.call(
             caller, task_operations.watch, task_id, after="0" if shown is None else "", pieces=True
         )
@@ -263,16 +268,16 @@ class McpServer:
                 if event["piece"]:
                     has_written = True
                     text = event["piece"][max(0, (shown or 0) - event["offset"]) :]
-                else:  # a bare state would stand in the middle of the text
+                else:  # do not interrupt streamed text with a state name
                     state = "" if has_written else event["state"].removeprefix("TASK_STATE_")
                     text = event["text"] or state.lower()
                 if text:
                     await report(text)
 
     async def _answer_of(self, caller: Caller, task: task_operations.TaskInfo) -> object:
-        """Return the answer of a completed task, each part as the content of its kind."""
+        """Convert a completed task's result parts to MCP content."""
         artifacts = (task["result"] or {}).get("artifacts", ())
-        parts = [part for one in artifacts for part in one["parts"]]
+        parts = [part for artifact in artifacts for part in artifact["parts"]]
         if all("text" in part for part in parts):
             return task["text"] or encode(task["result"])
         shown = await self._with_images(caller, task["id"], parts)
@@ -285,7 +290,7 @@ class McpServer:
         return _WholeResult(result)
 
     async def _with_images(self, caller: Caller, task_id: str, parts: list[Json]) -> list[Json]:
-        """Return `parts` with the bytes of the images among the blobs, as far as there is room."""
+        """Return `parts` with image blobs inlined, up to IMAGES_BYTES_MAX in total."""
         shown = []
         room = IMAGES_BYTES_MAX if has("blob", "operations") else 0
         for part in parts:
@@ -293,7 +298,7 @@ class McpServer:
             blob = blob_at(part.get("url", ""))
             if blob and 0 < blob.size <= room and part.get("mediaType", "").startswith("image/"):
                 room -= blob.size
-                with suppress(ControlError):  # then `read_part` gives the reason
+                with suppress(ControlError):  # `read_part` will report the error
                     raw = await self._base64_of(caller, bytes.fromhex(task_id), blob.cid)
                     shown[-1] = {"raw": raw, "mediaType": part["mediaType"]}
         return shown
@@ -320,7 +325,7 @@ class McpServer:
         )
         data = data[:PART_BYTES]
         is_last = offset + len(data) >= blob.size
-        try:  # a character that is cut belongs to the next piece
+        try:  # leave a partial UTF-8 character for the next chunk
             text, count = codecs.utf_8_decode(data, "strict", is_last)
             piece: Json = {"text": text}
         except UnicodeDecodeError:
@@ -345,7 +350,7 @@ class McpServer:
         found = await self._api.call(caller, approvals_operations.list_)
         offset = given.get("offset", 0)
         end = offset + QUESTIONS
-        page = {"questions": [{key: one[key] for key in fields} for one in found[offset:end]]}  # type: ignore[literal-required]
+        page = {"questions": [{key: item[key] for key in fields} for item in found[offset:end]]}  # type: ignore[literal-required]
         return {**page, "next_offset": end} if end < len(found) else page
 
     async def _answer_approval(self, caller: Caller, given: Json) -> object:

@@ -1,14 +1,14 @@
-"""Serve the models of the node to programs, in the words that they know.
+"""Serve the node's models through the OpenAI and Anthropic APIs.
 
-    POST /v1/chat/completions    OpenAI: an answer, whole or as a stream
-    POST /v1/responses           OpenAI: the same, as its newer libraries ask
-    POST /v1/messages            Anthropic: the same
-    POST /v1/messages/count_tokens    Anthropic: an estimate for the same request
-    POST /v1/embeddings          OpenAI: vectors of texts
-    GET  /v1/models              the models that the program may ask, also /v1/models/NAME
+    POST /v1/chat/completions         OpenAI Chat Completions
+    POST /v1/responses                OpenAI Responses
+    POST /v1/messages                 Anthropic Messages
+    POST /v1/messages/count_tokens    Anthropic token count (an estimate)
+    POST /v1/embeddings               OpenAI Embeddings
+    GET  /v1/models[/NAME]            the models that the client may call
 
-`sandbox.models` checks or translates the bodies. The operations of `inference` decide who may
-ask what. An agent that the program may ask is a model, too: `chat.py`.
+`sandbox.models` validates and translates the bodies, and the `inference` operations enforce
+permissions. Agents that the client may use also appear as models; see `chat.py`.
 """
 
 import secrets
@@ -53,13 +53,14 @@ from sandbox.pacing.keep_alive import COMMENT, StreamEnd, Write
 from sandbox.pacing.rate import settle
 from sandbox.pacing.threads import in_thread_if
 
-LONG_REQUESTS_MAX: Final = 4  # of one program in memory; further ones are not read meanwhile
+LONG_REQUESTS_MAX: Final = 4  # large requests in memory per client; the rest wait unread
 ID_BYTES: Final = 12
-_FOR_THE_WRITER: Final = ("model", "stream", "stream_options")  # of a request to an agent
+# The request fields needed to format an agent's response.
+_FOR_THE_WRITER: Final = ("model", "stream", "stream_options")
 
 
 class _Refused(Exception):
-    """The request gets no answer."""
+    """The request failed with an error that should be sent to the client."""
 
     def __init__(self, refusal: ModelRefusal) -> None:
         super().__init__(refusal.why)
@@ -70,12 +71,12 @@ _REFUSING: Final = (_Refused, MalformedInput, ControlError)
 
 
 class ModelServer:
-    """Answers the requests for models.
+    """Handle model API requests.
 
     Args:
-        api: performs the operations.
-        encoded: returns JSON without secrets.
-        find: returns an agent such as ``bob/reader`` as ``did:key:…/reader``, or None.
+        api: Performs operations.
+        encoded: Encodes a value as JSON, with secrets redacted.
+        find: Resolves ``bob/reader`` to ``did:key:…/reader``, or to None.
     """
 
     def __init__(
@@ -91,11 +92,11 @@ class ModelServer:
         self._long = defaultdict[str, trio.Semaphore](partial(trio.Semaphore, LONG_REQUESTS_MAX))
 
     def public(self, path: str, request: Request) -> Response | None:  # noqa: ARG002 - as every protocol
-        """Return None: nothing here is for strangers."""
+        """Return None, because every request needs a token."""
         return None
 
     async def answer(self, caller: Caller, path: str, request: Request) -> Response:
-        """Answer a request of a program with a token."""
+        """Handle a request from an authenticated client."""
         refuse = anthropic.write_error if path.startswith("messages") else openai.write_error
         try:
             match request.method, path.rstrip("/").split("/", 1):
@@ -123,7 +124,7 @@ class ModelServer:
     async def _models(self, caller: Caller, name: str = "") -> Response:
         if not name:
             agents = await described_agents(self._api, caller) if caller.agents else []
-            names = [*await self._routes(caller), *(one["agent"] for one in agents)]
+            names = [*await self._routes(caller), *(agent["agent"] for agent in agents)]
             return self._json(openai.written_models(list(dict.fromkeys(names))))
         await self._require(caller, name)
         return self._json(openai.written_model(name))
@@ -133,13 +134,19 @@ class ModelServer:
             raise _no_model(model)
 
     async def _routes(self, caller: Caller) -> list[str]:
-        """Return the routes of a program; raise Denied if it may ask neither models nor agents."""
+        """Return the client's model routes.
+
+        Raises Denied if it may use neither models nor agents.
+        """
         if caller.agents and not caller.models:
             return []
         return await self._api.call(caller, operations.models)
 
     async def _agent(self, caller: Caller, model: str) -> str | None:
-        """Return the agent that `model` names, if the program may ask it. A route goes first."""
+        """Resolve `model` to an agent that the client may use.
+
+        A route with that name takes precedence.
+        """
         target = self._find(model) if caller.agents and "/" in model else None
         if target is None or not caller.may_send_to(target) or model in await self._routes(caller):
             return None
@@ -153,12 +160,12 @@ class ModelServer:
 
     @asynccontextmanager
     async def _body(self, caller: Caller, request: Request) -> AsyncIterator[bytearray]:
-        """Give the block a body that may hold photos. A long one waits for its turn."""
+        """Read the request body, first waiting for a free slot if it is large."""
         length = request.headers.get("content-length", "")
         if length.isdecimal() and int(length) <= BODY_BYTES_MAX:
             yield await read_bytes(request, bytes_max=BODY_BYTES_MAX)
             return
-        await self._routes(caller)  # only a program that may ask at all
+        await self._routes(caller)  # check permissions before reading a large body
         async with self._long[caller.name]:
             yield await read_bytes(request, bytes_max=LONG_BODY_BYTES_MAX)
 
@@ -176,7 +183,10 @@ class ModelServer:
     async def _read(
         self, caller: Caller, data: bytearray, read: Callable[[object], ProgramRequest]
     ) -> tuple[ProgramRequest, AgentChat | None]:
-        """Return the request in a body, and its turn of a chat if it is for an agent."""
+        """Parse a request body.
+
+        Also return an AgentChat if the request is addressed to an agent.
+        """
         if not caller.agents:
             return await request_in(data, read), None
         body = await request_in(data, partial(_read_unless_for_agent, read))
@@ -218,7 +228,8 @@ class ModelServer:
             stream.late_headers = asked.headers
             stream.holds_status = caller.holds_status
             return stream
-        # A client that gives up asks again, and the agent would act once more.
+        # Keep the connection alive: a client that times out retries, which would run the agent
+        # again.
         async with while_connected(request, says_processing=True), aclosing(parts):
             last = await anext(parts)
         return self._json(asked.whole(_check(last.reply)))
@@ -232,16 +243,17 @@ class ModelServer:
         data = await read_bytes(request, bytes_max=BODY_BYTES_MAX)
         asked = openai.read_embeddings(body_of(bytes(data)))
         pieces = self._vectors(caller, request, asked)
-        await anext(pieces)  # only now the status is known
+        await anext(pieces)  # errors must surface before the status is sent
         return Stream(pieces, "application/json")
 
     async def _vectors(
         self, caller: Caller, request: Request, asked: openai.EmbeddingsRequest
     ) -> AsyncGenerator[bytes]:
-        """Yield nothing once all vectors are there, then the answer with one vector in each piece.
+        """Yield an empty chunk once all embeddings are ready, then the response, one vector per
+        chunk.
 
-        A short request can ask for 40 MB of vectors, which take seconds to write as numbers. So a
-        program has only one long answer in memory at a time.
+        A small request can produce 40 MB of embeddings, which take seconds to encode. So each
+        client may have only one large response in memory at a time.
         """
         async with self._turns[caller.name] if len(asked.texts) > TEXTS_MAX else nullcontext():
             answers = []
@@ -269,7 +281,9 @@ class ModelServer:
         turn: AsyncExitStack,
         write: Write,
     ) -> StreamEnd[Response] | None:
-        """Write the events of an answer. A long request gives up its `turn` at the first one."""
+        """Stream the response events, releasing the large-request slot `turn` at the first
+        event.
+        """
         try:
             async with turn, aclosing(parts):
                 async for part in parts:
@@ -303,7 +317,7 @@ def _read_unless_for_agent(
 
 
 def _refusal_for(error: Exception) -> ModelRefusal:
-    """Return the refusal for an error of _REFUSING."""
+    """Convert one of the `_REFUSING` exceptions to a model API error."""
     match error:
         case _Refused():
             return error.refusal
@@ -329,7 +343,7 @@ def _check(reply: ModelReply) -> Json:
 def _refusal(reply: ModelReply) -> ModelRefusal:
     if reply.status is None:
         return ModelRefusal(reply.code, reply.why)
-    said = ProviderRefusal(
+    provider_error = ProviderRefusal(
         reply.status, reply.provider_code, reply.param, reply.retry_after_s, reply.words
     )
-    return ModelRefusal(reply.code, reply.why, said)
+    return ModelRefusal(reply.code, reply.why, provider_error)

@@ -1,7 +1,7 @@
-"""Read what a chat program sends to an agent, in any of the three APIs of models.
+"""Parse a chat request addressed to an agent, in any of the three supported model APIs.
 
-No provider gets such a request, so the rules of providers do not hold. Only the new messages of the
-user can be refused; of the earlier ones, the agent gets the texts and the documents.
+The request never reaches a provider, so providers' validation rules do not apply. Only new user
+messages can be rejected. From earlier messages, the agent receives the text and documents.
 """
 
 import base64
@@ -16,16 +16,16 @@ from typing import Any, Final, Self
 from sandbox.errors import MalformedInput
 from sandbox.models.protocol import EMPTY, Json, list_of, refuse_keys, table_of
 
-EARLIER_CHARS_MAX: Final = 8_000  # of one message of the history
+EARLIER_CHARS_MAX: Final = 8_000  # per history message
 SYSTEM_CHARS_MAX: Final = 4_000
 HISTORY_MAX: Final = 200
 EARLIER_DOCUMENTS_MAX: Final = 4
 _ROLES: Final = {"user": "ROLE_USER", "assistant": "ROLE_AGENT"}
-_DIGITS: Final = 24  # of a hash in an id
+_DIGITS: Final = 24  # length of the hash in a message ID
 _TEXTS: Final = ("text", "input_text", "output_text", "refusal")
 _DATA_URL: Final = re.compile(r"data:([^,]{0,200});base64,")
-# How the default prompts of Open WebUI 0.12 begin and end, when it asks for a title, tags,
-# suggestions, search queries, a completion or an emoji. Its prompt with documents ends otherwise.
+# The prefixes and suffixes of Open WebUI 0.12's default prompts for titles, tags, suggestions,
+# search queries, completions and emoji. Its prompt with documents has a different suffix.
 _OWN_PROMPTS: Final = (
     ("### Task:\n", "</chat_history>"),
     ("### Task:\n", "#### Output:"),
@@ -35,7 +35,7 @@ _OWN_PROMPTS: Final = (
 
 @dataclass(frozen=True, slots=True)
 class ChatMessage:
-    """One message. `files` are A2A parts; `unread` says why a part is missing, or is empty."""
+    """A chat message. `files` are A2A parts, and `unread` explains any part that was skipped."""
 
     role: object
     text: str
@@ -45,7 +45,7 @@ class ChatMessage:
 
 @dataclass(frozen=True, slots=True)
 class Transcript:
-    """The messages of a request: the `new` ones of the user, and the `earlier` ones."""
+    """A request's messages, split into the `earlier` history and the `new` user messages."""
 
     system: str
     earlier: list[ChatMessage]
@@ -56,22 +56,28 @@ class Transcript:
         """Return the transcript in the body of a request, or raise MalformedInput."""
         _refuse_demands(body)
         messages = list(_messages(body))
-        system = "\n\n".join(one.text for one in messages if one.role in ("system", "developer"))
-        rest = [one for one in messages if one.role not in ("system", "developer")]
+        system = "\n\n".join(
+            message.text for message in messages if message.role in ("system", "developer")
+        )
+        rest = [message for message in messages if message.role not in ("system", "developer")]
         if not rest or rest[-1].role != "user":
-            raise MalformedInput("messages: the last one for an agent is the user's")
-        said = [one for one in rest if one.role in ("user", "assistant")]
-        cut = max((at for at, one in enumerate(said, 1) if one.role == "assistant"), default=0)
-        if said[-1].unread:  # programs repeat a refused message; it must not refuse the next one
-            raise MalformedInput(said[-1].unread)
-        return cls(system[:SYSTEM_CHARS_MAX], said[:cut], said[cut:])
+            raise MalformedInput("messages: the last message to an agent must be from the user")
+        dialogue = [message for message in rest if message.role in ("user", "assistant")]
+        cut = max(
+            (at for at, message in enumerate(dialogue, 1) if message.role == "assistant"), default=0
+        )
+        # Check only the last message. Clients resend rejected messages, which would otherwise fail
+        # every later turn.
+        if dialogue[-1].unread:
+            raise MalformedInput(dialogue[-1].unread)
+        return cls(system[:SYSTEM_CHARS_MAX], dialogue[:cut], dialogue[cut:])
 
     @property
     def text(self) -> str:
         """The text of the new messages."""
-        texts = [one.text for one in self.new if one.text.strip()]
+        texts = [message.text for message in self.new if message.text.strip()]
         return "\n\n".join(
-            [*texts, *(f"(Left out: {one.unread})" for one in self.new if one.unread)]
+            [*texts, *(f"(Left out: {message.unread})" for message in self.new if message.unread)]
         )
 
     @property
@@ -80,16 +86,21 @@ class Transcript:
         return [
             {
                 "messageId": f"earlier-{number}",
-                "role": _ROLES[str(one.role)],
-                "parts": [{"text": one.text[:EARLIER_CHARS_MAX]}],
+                "role": _ROLES[str(message.role)],
+                "parts": [{"text": message.text[:EARLIER_CHARS_MAX]}],
             }
-            for number, one in enumerate(self.earlier[-HISTORY_MAX:])
+            for number, message in enumerate(self.earlier[-HISTORY_MAX:])
         ]
 
     @property
     def earlier_documents(self) -> list[Json]:
-        """The latest files of the user's earlier messages, marked as such; not images or sounds."""
-        files = [file for one in self.earlier if one.role == "user" for file in one.files]
+        """The latest documents from earlier user messages, marked as such.
+
+        Media files are excluded.
+        """
+        files = [
+            file for message in self.earlier if message.role == "user" for file in message.files
+        ]
         return [
             {**file, "metadata": {"akshi": {"earlier": True}}}
             for file in files
@@ -98,31 +109,31 @@ class Transcript:
 
     @property
     def is_programs_own(self) -> bool:
-        """True if the chat program asks this by itself, and no person has written it."""
+        """Whether the chat client generated this prompt itself, for example to get a title."""
         text = self.text.strip()
         is_known = any(text.startswith(start) and text.endswith(end) for start, end in _OWN_PROMPTS)
         return is_known and not self.earlier
 
 
 def digest_of(messages: Sequence[ChatMessage]) -> str:
-    """Return a hash of messages; a file counts by its length and its end."""
+    """Hash the messages. For speed, only each file's length and last 64 characters are included."""
     digest = hashlib.sha256()
-    for one in messages:
-        contents = [str(file.get("raw", file.get("url"))) for file in one.files]
+    for message in messages:
+        contents = [str(file.get("raw", file.get("url"))) for file in message.files]
         files = [(len(content), content[-64:]) for content in contents]
-        digest.update(json.dumps([one.role, one.text.strip(), files]).encode())
+        digest.update(json.dumps([message.role, message.text.strip(), files]).encode())
     return digest.hexdigest()[:_DIGITS]
 
 
 def _refuse_demands(body: Json) -> None:
-    """Raise MalformedInput if the request demands what no agent gives."""
+    """Raise MalformedInput if the request uses an option that agents do not support."""
     refuse_keys(body, "previous_response_id", "conversation", "background", "prompt")
     if body.get("n") not in (None, 1):
-        raise MalformedInput("n: this node gives one answer")
+        raise MalformedInput("n: only one choice is supported")
     forms = [body.get("response_format"), body.get("output_format")]
     forms += [table_of(body.get(key) or {}, key).get("format") for key in ("text", "output_config")]
     if any(table_of(form, "response_format").get("type") != "text" for form in forms if form):
-        raise MalformedInput("response_format: an agent chooses the form of its answer")
+        raise MalformedInput("response_format: not supported for agents")
     choice = body.get("tool_choice") if body.get("tools") else None
     if (choice.get("type") if isinstance(choice, dict) else choice) not in (None, "auto", "none"):
         raise MalformedInput("tool_choice: an agent uses only its own tools")
@@ -135,7 +146,7 @@ def _messages(body: Json) -> Iterator[ChatMessage]:
     if isinstance(body.get(key), str):
         yield _message("user", body[key])
         return
-    for item in (table_of(one, key) for one in list_of(body, key)):
+    for item in (table_of(entry, key) for entry in list_of(body, key)):
         message = _message(item.get("role"), item.get("content") or item.get("refusal"))
         if message.role != "assistant" or message.text != EMPTY:
             yield message
@@ -145,11 +156,11 @@ def _message(role: object, content: object) -> ChatMessage:
     if content is None or isinstance(content, str):
         return ChatMessage(role, content or EMPTY)
     if not isinstance(content, list):
-        raise MalformedInput("content: expected a text, or an array of parts")
+        raise MalformedInput("content: expected a string or an array of parts")
     texts = []
     files = []
     unread = ""
-    parts = [one for one in content if table_of(one, "content").get("type") != "tool_result"]
+    parts = [block for block in content if table_of(block, "content").get("type") != "tool_result"]
     for part in parts:
         text = part.get("text", part.get("refusal"))
         if part.get("type") in _TEXTS and isinstance(text, str):
@@ -164,7 +175,7 @@ def _message(role: object, content: object) -> ChatMessage:
 
 
 def _file(part: Json) -> Json:
-    """Return an image, a sound or a document as an A2A part, or raise MalformedInput."""
+    """Convert an image, audio or document block to an A2A part, or raise MalformedInput."""
     match part:
         case {"type": "image_url", "image_url": {"url": str(url)} | str(url)}:
             return _part(url)
@@ -184,11 +195,11 @@ def _file(part: Json) -> Json:
         case {"type": "image" | "document", "source": {"data": str(data)} | {"url": str(data)}}:
             return _part(data, media=part["source"].get("media_type"), name=part.get("title"))
     kind = str(part.get("type"))[:40]
-    raise MalformedInput(f"content: the part {kind} has neither a text nor the data of a file")
+    raise MalformedInput(f"content: the part {kind} contains neither text nor file data")
 
 
 def _part(content: str, *, media: Any = None, name: Any = None) -> Json:
-    """Return the part for a `data:` URL, a link or base64. The node follows no link."""
+    """Build an A2A part from a `data:` URL, a link or base64. Links are never fetched."""
     named = {"filename": name} if name and isinstance(name, str) else {}
     if content.startswith(("http://", "https://")):
         return {"url": content, **named}

@@ -105,7 +105,7 @@ def test_the_gateways_for_clients_work_without_models_and_blobs(tmp_path: Path) 
 
         send = f"{url.path.rstrip('/')}/message:send"
         assert "TASK_STATE_COMPLETED" in post(send, "hello")
-        assert "this node takes no large parts" in post(send, "x" * 100_000)
+        assert "this node does not accept large parts" in post(send, "x" * 100_000)
         assert post("/v1/chat/completions", "hello").startswith("404")
     finally:
         node.stop()

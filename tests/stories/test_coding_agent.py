@@ -443,7 +443,7 @@ def test_the_chat_shows_the_patch_and_the_page_removes_the_workspace(both, chrom
     place = place_of(server, name)
     wait_idle(page)
     page.get_by_role("row", name=name).get_by_role("button", name="Remove").click()
-    expect(page.get_by_text("The workspace is removed.")).to_be_visible()
+    expect(page.get_by_text("Removed the workspace.")).to_be_visible()
     assert not place.exists()
     page.context.close()
 

@@ -104,7 +104,7 @@ def test_a_job_goes_on_after_a_crash_and_from_the_phone(ports, new_phone, tmp_pa
         expect(tests.last).to_contain_text("exit code 0")
         expect(phone.locator(".step summary", has_text="resume")).to_have_count(1)
         expect(phone.locator(".diff ins", has_text=SUMS[1])).to_be_visible()
-        sees(phone, "Begun on laptop, as fix")
+        sees(phone, "Started on laptop, as fix")
 
         checkout = work.lines[-1]
         assert f"read it first: {HOOK!r}" in work.laptop.type(checkout)

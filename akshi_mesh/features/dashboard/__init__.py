@@ -1,4 +1,5 @@
 """Open the dashboard in a browser, or pair your phone.
 
-Its pages are in `gateways/dashboard`, which is loaded when somebody opens them.
+Start with `service.py`, which starts and stops the web server. The pages themselves are in
+`gateways/dashboard`, which is imported on first use.
 """

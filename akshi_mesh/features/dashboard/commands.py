@@ -1,4 +1,4 @@
-"""`dashboard` and `dashboard pair|list|remove|close`, as people type and read them."""
+"""The `dashboard` and `dashboard pair|list|remove|close` commands."""
 
 import getpass
 import os
@@ -40,12 +40,12 @@ def dashboard(
     session: Session,
     *,
     only_print: Annotated[
-        bool, Option("--print", help="Print the link, and open no browser.")
+        bool, Option("--print", help="Print the login link instead of opening a browser.")
     ] = False,
 ) -> None:
-    """Open the pages of the running node in a browser, logged in.
+    """Open the running node's dashboard in a browser and log in.
 
-    The link works once, for a minute. Do not give it to others.
+    The login link works once and expires after a minute. Do not share it.
 
     Example: akshi-node dashboard
     """
@@ -54,7 +54,7 @@ def dashboard(
         output.print_json(link)
         return
     if link.port != link.wanted_port:
-        output.note(f"port {link.wanted_port} is taken, so the dashboard is at port {link.port}")
+        output.note(f"port {link.wanted_port} is in use, so the dashboard is on port {link.port}")
     connection = os.environ.get("SSH_CONNECTION", "").split()
     if not only_print and not connection and _has_browser() and _open(session, link.url):
         output.note("opened in your browser; if it does not show the dashboard, open this link:")
@@ -62,26 +62,30 @@ def dashboard(
     if not link.is_local and sys.stdout.isatty():
         output.print_qr_code(link.url)
     if connection and link.is_local:
-        output.note("this node runs on another machine; before you open the link, type there:")
+        output.note(
+            "this is an SSH session; before opening the link, run this on your local machine:"
+        )
         output.hint(_forwarding(link, connection))
 
 
 def pair(
     session: Session,
     name: Annotated[
-        str | None, Argument("NAME", help="Name for the browser; by default phone.")
+        str | None, Argument("NAME", help="Name for the browser (default: phone).")
     ] = None,
     *,
-    limited: Annotated[bool, Option(help="Let it use only chat and approvals.")] = False,
+    limited: Annotated[bool, Option(help="Restrict the browser to chat and approvals.")] = False,
     url: Annotated[
         str | None,
-        Option(metavar="URL", help="Address of your proxy; kept as public_url in runtime.toml."),
+        Option(
+            metavar="URL", help="URL of your reverse proxy; saved as public_url in runtime.toml."
+        ),
     ] = None,
 ) -> None:
     """Show a QR code that pairs your phone.
 
-    The browser that opens it stays logged in until you remove it. The code works once, for a
-    minute.
+    The browser that opens it stays logged in until you remove it. The code works once and expires
+    after a minute.
 
     Example: akshi-node dashboard pair --url https://node.example.net --limited
     """
@@ -91,7 +95,7 @@ def pair(
         return
     if sys.stdout.isatty():
         output.print_qr_code(link.url)
-    rights = "chat and answer approvals" if limited else "do all that you can do on the dashboard"
+    rights = "chat and answer approvals" if limited else "use the entire dashboard"
     output.note(f"open this on your phone within {link.seconds} s; that browser may then {rights}")
 
 
@@ -109,16 +113,16 @@ def _has_browser() -> bool:
 
 
 def _forwarding(link: DashboardLink, connection: list[str]) -> str:
-    """Return the command that makes the dashboard reachable on the machine of the person."""
+    """Return the SSH command that forwards the dashboard's port to the user's machine."""
     host = connection[2] if len(connection) == 4 else "HOST"
     return f"ssh -L {link.port}:127.0.0.1:{link.port} {getpass.getuser()}@{host}"
 
 
 def _open(session: Session, url: str) -> bool:
-    """Open a browser; return False if there is none.
+    """Open `url` in a browser. Return False if no browser is available.
 
-    All users of a machine can read the arguments of a program. So the browser gets the path of a
-    file that only this user can read, and the file leads to `url`.
+    Every local user can read a process's arguments, and the URL contains a login token. So the
+    browser is given a private file that redirects to `url`.
     """
     path = session.home.run_path / "dashboard.html"
     path.unlink(missing_ok=True)

@@ -1,4 +1,4 @@
-"""[dashboard] in runtime.toml: where the pages are served."""
+"""The [dashboard] section of runtime.toml."""
 
 import re
 from dataclasses import dataclass
@@ -17,23 +17,22 @@ PUBLIC_URL: Final = "an https address without a path, such as https://node.examp
 
 
 def parse_public_url(text: str) -> Url:
-    """Return the address of a proxy; a bare host name means https. Raises ValueError."""
+    """Parse a reverse proxy's URL, or raise ValueError. A bare host name implies https."""
     url = Url.parse(text if "://" in text else f"https://{text}")
     if url.scheme != "https":
-        raise ValueError("without TLS, others could read the login")
+        raise ValueError("without TLS, the login token could be intercepted")
     if url.target != "/":
-        raise ValueError("the pages need a host name of their own")
+        raise ValueError("the dashboard needs its own host name and cannot be served under a path")
     return url
 
 
 @dataclass(frozen=True, slots=True)
 class DashboardConfig(ListenerConfig):
-    """[dashboard]: if the section exists, the dashboard starts with the node.
+    """The [dashboard] section. If it is present, the dashboard starts with the node.
 
-    Without the section, it starts when `akshi-node dashboard` asks for it. `host` is the name by
-    which browsers on other machines find this one; by default the name of this machine.
-    `public_url` is the address of a proxy that ends TLS; it reaches the node at `port`, or at the
-    Unix socket `socket`.
+    Otherwise `akshi-node dashboard` starts it on demand. `host` is the name that remote browsers
+    use for this machine (default: its host name). `public_url` is the URL of a reverse proxy that
+    terminates TLS and connects to the node on `port` or on the Unix socket `socket`.
     """
 
     port: Annotated[int, Between(1, 65_535)] = PORT_DEFAULT
@@ -46,19 +45,23 @@ class DashboardConfig(ListenerConfig):
     def __post_init__(self) -> None:
         ListenerConfig.__post_init__(self)
         if self.public_url is not None and self.host is not None:
-            raise WrongValue("host", why="public_url names the host; remove 'host'")
+            raise WrongValue("host", why="public_url already sets the host; remove 'host'")
         if self.public_url is None and self.socket is not None:
-            raise WrongValue("socket", why="a socket is for a proxy, so it needs public_url")
+            raise WrongValue(
+                "socket", why="a socket is only used by a reverse proxy, so it needs public_url"
+            )
 
     def lasting_url(self, port: int) -> Url | None:
-        """Return the address for pairings and notifications, or None if each start has its own."""
+        """Return the stable URL for pairing and notifications, or None if it changes at each
+        start.
+        """
         if self.public_url is not None or self.tls_cert is None:
             return self.public_url
         if self.host is None and self.is_local:
             return None
         try:
             return Url("https", self.host or gethostname().lower(), port)
-        except MalformedInput:  # no browser would find such a name
+        except MalformedInput:  # a browser could not resolve this host name either
             return None
 
 

@@ -10,7 +10,7 @@ if TYPE_CHECKING:
 
 
 def fill(hooks: HomeHooks) -> None:
-    """Offer the function below."""
+    """Register the dashboard's restore hook."""
     hooks.on_restore.append(_remove_browsers)
 
 

@@ -12,9 +12,9 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class DashboardLink:
-    """A link that logs one browser in. It works once, for `seconds`.
+    """A single-use login link that expires after `seconds`.
 
-    `port` is where the pages are served. It differs from `wanted_port` if that was taken.
+    `port` is the dashboard's port. It differs from `wanted_port` if that port was in use.
     """
 
     url: str
@@ -26,9 +26,10 @@ class DashboardLink:
 
 @dataclass(frozen=True, slots=True)
 class PairedBrowser:
-    """A browser that stays logged in at `url`. If it `is_limited`, it has only chat and approvals.
+    """A browser that stays logged in at `url`.
 
-    `used_ms` is exact to ten minutes.
+    `is_limited` restricts it to chat and approvals. `used_ms`, the time of its last request, is
+    accurate to ten minutes.
     """
 
     name: str
@@ -39,12 +40,12 @@ class PairedBrowser:
 
 
 operations = Operations("dashboard")
-_START_S = 60.0  # the first link loads the pages, which takes a slow or busy machine over 10 s
+_START_S = 60.0  # the first link imports the pages, which can take over 10 s on a busy machine
 
 
 @operations.changes(timeout_s=_START_S)
 async def open_(dashboard: "DashboardService") -> DashboardLink:
-    """Serve the dashboard if it is not served yet, and return a login link."""
+    """Start the dashboard if necessary, and return a login link."""
     return await dashboard.open()
 
 
@@ -58,7 +59,7 @@ async def pair(
 ) -> DashboardLink:
     """Return a link that pairs the browser that opens it.
 
-    `public_url` is the address of a proxy; it is written into runtime.toml first.
+    If `public_url` is given, it is first saved to runtime.toml as the reverse proxy's URL.
     """
     return await dashboard.pair(name, is_limited=is_limited, public_url=public_url)
 
@@ -76,7 +77,7 @@ async def list_(dashboard: "DashboardService") -> list[PairedBrowser]:
 async def remove(
     dashboard: "DashboardService", name: Annotated[str, "Name of the browser."]
 ) -> Done:
-    """Remove a paired browser; it is logged out at once.
+    """Remove a paired browser and log it out immediately.
 
     Example: akshi-node dashboard remove phone
     """

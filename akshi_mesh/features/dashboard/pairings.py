@@ -1,6 +1,6 @@
 """Store the paired browsers, which stay logged in until they are removed.
 
-The table has the hash of each cookie, and the address at which the cookie counts.
+Each row holds the hash of a session cookie and the URL for which that cookie is valid.
 """
 
 from collections.abc import Callable, Iterator
@@ -32,16 +32,14 @@ _SELECT: Final = "SELECT name, is_limited, url, paired_ms, used_ms FROM paired_b
 BROWSERS_MAX: Final = 32
 NAME_CHARS_MAX: Final = 32
 NAME_DEFAULT: Final = "phone"
-USED_STEP_MS: Final = 600_000  # the last use is written at most so often
+USED_STEP_MS: Final = 600_000  # minimum interval between updates of the last-used time
 
 
 class Pairings:
     """The paired browsers of a node.
 
-    Args:
-        database: of the node.
-        audit: gets a record of each change.
-        urgent: lets the writes of a block use the reserve of a full disk.
+    Every change is recorded in `audit`. `urgent` is a context manager that lets writes use the
+    reserved space when the disk is full.
     """
 
     def __init__(
@@ -55,29 +53,29 @@ class Pairings:
         self._database = database
         self._audit = audit
         self._urgent = urgent
-        self._unwritten: set[str] = set()  # removed, but still in the table: the disk has failed
+        self._unwritten: set[str] = set()  # removed browsers whose rows could not be deleted
         self._requests: dict[trio.CancelScope, tuple[str, trio.lowlevel.Task]] = {}
 
     def listed(self) -> list[PairedBrowser]:
-        """Return all paired browsers, by name."""
+        """Return all paired browsers, sorted by name."""
         return [_browser(*row) for row in self._database.rows(f"{_SELECT} ORDER BY name")]
 
     def find(self, cookie_hash: bytes, url: str) -> PairedBrowser | None:
-        """Return the browser that has got this cookie at the address `url`, or None."""
+        """Return the browser that was issued this cookie for `url`, or None."""
         sql = f"{_SELECT} WHERE cookie_hash = ? AND url = ?"
         found = (_browser(*row) for row in self._database.rows(sql, (cookie_hash, url)))
-        return next((one for one in found if one.name not in self._unwritten), None)
+        return next((browser for browser in found if browser.name not in self._unwritten), None)
 
     def free_name(self, wanted: str | None) -> str:
-        """Return `wanted`, or a name that no browser has.
+        """Validate and return `wanted`, or generate an unused browser name if it is None.
 
         Raises:
-            BadRequest: the name is malformed.
-            Denied: the name is taken, or there are too many browsers.
+            BadRequest: The name is malformed.
+            Denied: The name is in use, or too many browsers are paired.
         """
-        taken = {one.name for one in self.listed()}
+        taken = {browser.name for browser in self.listed()}
         if len(taken) >= BROWSERS_MAX:
-            why = f"{BROWSERS_MAX} browsers are paired already"
+            why = f"reached the limit of {BROWSERS_MAX} paired browsers"
             raise Denied(why, hint="akshi-node dashboard list")
         if wanted is None:
             names = (NAME_DEFAULT if n == 1 else f"{NAME_DEFAULT}-{n}" for n in count(1))
@@ -87,11 +85,11 @@ class Pairings:
             raise BadRequest(f"name {wanted[:80]!r}: {why}")
         if wanted in taken:
             hint = f"akshi-node dashboard remove {wanted}"
-            raise Denied(f"a browser is paired as {wanted} already", hint=hint)
+            raise Denied(f"a browser named {wanted} is already paired", hint=hint)
         return wanted
 
     def add(self, cookie_hash: bytes, name: str | None, *, url: str, is_limited: bool) -> None:
-        """Pair a browser. Raises as `free_name`."""
+        """Pair a browser. Raises the same errors as `free_name`."""
         name = self.free_name(name)
         now_ms = self._audit.wall_ms()
         self._note("browser-paired", name, rights="chat approvals" if is_limited else "all")
@@ -102,7 +100,7 @@ class Pairings:
             )
 
     def note_use(self, browser: PairedBrowser) -> None:
-        """Store that `browser` is used now. On a full disk, it works without that."""
+        """Update the browser's last-used time, ignoring write errors such as a full disk."""
         now_ms = self._audit.wall_ms()
         if abs(now_ms - browser.used_ms) >= USED_STEP_MS:
             with suppress(AkshiError), self._database.transaction():
@@ -110,17 +108,18 @@ class Pairings:
                 self._database.execute(sql, (now_ms, browser.name))
 
     def remove(self, *names: str) -> None:
-        """Remove browsers, and end their requests. They are out even if the disk fails.
+        """Remove browsers and cancel their requests. They lose access even if the write fails.
 
         Raises:
-            NotFound: no browser has one of the names.
+            NotFound: One of the names is unknown.
         """
-        if unknown := set(names) - {one.name for one in self.listed()}:
+        if unknown := set(names) - {browser.name for browser in self.listed()}:
             why = f"no browser is paired as {min(unknown)[:80]!r}"
             raise NotFound(why, hint="akshi-node dashboard list")
         self._unwritten.update(names)
         for scope, (name, task) in self._requests.items():
-            if name in names and task is not trio.lowlevel.current_task():  # it removes itself
+            # A browser that removes itself must still get its response.
+            if name in names and task is not trio.lowlevel.current_task():
                 scope.cancel()
         for name in names:
             with self._urgent():
@@ -146,7 +145,9 @@ class Pairings:
 
 
 def remove_all(database: Database) -> None:
-    """Remove all browsers from the database of a backup, which does not know of later removals."""
+    """Unpair all browsers in a restored database, since some may have been removed after the
+    backup.
+    """
     database.create((BROWSERS,))
     with database.transaction(fsync=True):
         database.execute("DELETE FROM paired_browsers")

@@ -26,7 +26,7 @@ log = structlog.get_logger()
 
 
 class Served(Protocol):
-    """The dashboard while it is served."""
+    """A running dashboard server."""
 
     port: int
 
@@ -40,15 +40,14 @@ class Served(Protocol):
 
 
 class DashboardService:
-    """Serves the dashboard from the first call of `open`, or from the start of the node.
+    """Run the dashboard server, either from node startup or from the first call to `open`.
 
     Args:
-        config: where the pages are served.
-        starts: True if the dashboard starts with the node.
-        serve: serves it until cancelled, and reports a `Served`. It loads the pages, so it is
-            called only if somebody wants them.
-        pairings: the browsers that stay logged in.
-        keep: writes keys of [dashboard], and lets the node take them.
+        config: Where to listen.
+        starts: Whether the dashboard starts with the node.
+        serve: Runs the server until cancelled, and reports a `Served` once it has started.
+        pairings: The browsers that stay logged in.
+        keep: Saves settings to [dashboard] and reloads the node's configuration.
     """
 
     def __init__(
@@ -75,7 +74,7 @@ class DashboardService:
     async def run(
         self, api: Api, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Serve the pages of `api` whenever they are wanted, until cancelled."""
+        """Start and stop the server as the configuration changes, until cancelled."""
         self._api = api
         async with trio.open_nursery() as self._nursery:
             await self._follow()
@@ -87,39 +86,39 @@ class DashboardService:
         raise AssertionError("unreachable: it runs until it is cancelled")
 
     def change(self, config: DashboardConfig, *, starts: bool) -> None:
-        """Follow another configuration. Only paired browsers stay logged in."""
+        """Apply a new configuration. If it differs, only paired browsers stay logged in."""
         if (config, starts) != (self._config, self._starts):
             self._config = config
             self._starts = starts
             self._is_changed.notify()
 
     def url(self) -> str:
-        """Return the address at which paired browsers find the pages, or an empty text."""
+        """Return the URL that paired browsers use, or an empty string if there is none."""
         url = self._config.lasting_url(self._served.port if self._served else self._config.port)
         return "" if url is None else url.origin
 
     def warnings(self) -> list[str]:
-        """Return the reason why the pages are not served although they should be."""
-        return [f"the dashboard is not served: {self._error}"] if self._error else []
+        """Return a warning if the dashboard failed to start."""
+        return [f"could not start the dashboard: {self._error}"] if self._error else []
 
     async def open(self) -> DashboardLink:
-        """Return a login link, and serve the dashboard if it is not served yet."""
+        """Start the dashboard if necessary, and return a login link."""
         async with self._lock:
             return (await self._start()).link()
 
     async def pair(
         self, name: str | None, *, is_limited: bool, public_url: str | None
     ) -> DashboardLink:
-        """Return a link that pairs a browser; with `public_url`, keep that address first.
+        """Return a link that pairs a browser, first saving `public_url` if it is given.
 
         Raises:
-            BadRequest: the name or the address is malformed.
-            Denied: the name is taken, or no browser would find the pages after a restart.
+            BadRequest: The name or URL is malformed.
+            Denied: The name is in use, or the dashboard would be unreachable after a restart.
         """
         self.pairings.free_name(name)
         if not self._config.enabled:
-            why = "the dashboard does not start with the node, so a browser would not find it"
-            raise Denied(why, hint="remove `enabled` from [dashboard]")
+            why = "could not pair a browser: the dashboard does not start with the node"
+            raise Denied(why, hint="remove `enabled = false` from [dashboard] in runtime.toml")
         if public_url is not None:
             try:
                 url = parse_public_url(public_url.strip())
@@ -128,17 +127,22 @@ class DashboardService:
             assert self._keep is not None, "the node runs"
             await self._keep({"public_url": url.origin, "host": None})
         if not self.url():
-            why = "only this machine reaches the dashboard; name the address of a proxy before it"
-            raise Denied(why, hint="akshi-node dashboard pair --url https://NAME")
+            why = "could not pair a browser: the dashboard is only reachable from this machine"
+            raise Denied(
+                why,
+                hint=(
+                    "pass the URL of a reverse proxy: akshi-node dashboard pair --url https://NAME"
+                ),
+            )
         async with self._lock:
             return (await self._start()).pairing_link(name, is_limited=is_limited)
 
     async def close(self) -> str:
-        """Stop serving the dashboard, and log all browsers out, also the paired ones."""
+        """Stop the dashboard and log out all browsers, including paired ones."""
         async with self._lock:
             was_served = self._served is not None
             await self._stop()
-            names = [one.name for one in self.pairings.listed()]
+            names = [browser.name for browser in self.pairings.listed()]
             self.pairings.remove(*names)
         if not was_served and not names:
             return "the dashboard was not open"
@@ -153,7 +157,7 @@ class DashboardService:
                 return
             try:
                 await self._start()
-            except Unavailable as failure:  # the node has more to do than to show itself
+            except Unavailable as failure:  # the node can keep running without its dashboard
                 self._error = str(failure)
                 log.warning("dashboard.failed", why=self._error)
 
@@ -171,7 +175,7 @@ class DashboardService:
             self._served = None
             self._scope.cancel()
             with trio.CancelScope(shield=True):
-                await self._has_ended.wait()  # then its port is free
+                await self._has_ended.wait()  # wait until the port is released
 
     async def _run(self, *, task_status: trio.TaskStatus[Served]) -> None:
         has_ended = self._has_ended = trio.Event()
@@ -189,7 +193,7 @@ def build(node: NodeContext) -> DashboardService:
     async def serve(
         config: DashboardConfig, api: Api, *, task_status: trio.TaskStatus[Served]
     ) -> None:
-        # Import the pages only when somebody opens them: it takes 60 ms.
+        # Importing the pages takes 60 ms, so do it on first use and off the event loop.
         server = await trio.to_thread.run_sync(import_module, GATEWAY)
         await server.serve_dashboard(
             config, api, cleaned=node.cleaned, pairings=pairings, task_status=task_status

@@ -1,5 +1,5 @@
-"""Speak A2A 1.0 and 0.3 over HTTP with other programs, for agents here and on other nodes.
+"""Serve local and remote agents to HTTP clients over A2A 1.0 and 0.3.
 
-A task of this node is an A2A task already: `sync/tasks/messages.py` reads and writes its JSON. So
-this package only translates requests. It needs no SDK (ADR 0021).
+Tasks are already stored as A2A JSON (see `sync/tasks/messages.py`), so this package only translates
+requests and needs no SDK (ADR 0021). Start with `server.py`.
 """

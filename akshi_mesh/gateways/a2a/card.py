@@ -1,4 +1,4 @@
-"""Agent cards: what A2A clients read about an agent, signed with its key."""
+"""Build and sign the agent cards that describe agents to A2A clients."""
 
 import base64
 import hashlib
@@ -27,25 +27,27 @@ if _HAS_DIRECTORY := has("directory", "operations"):
     from akshi_mesh.features.directory import operations as directory
 
 FRESH_S: Final = 300
-MODES: Final = ["text/plain", "application/json", "*/*"]  # the node passes on any part
+MODES: Final = ["text/plain", "application/json", "*/*"]  # the node forwards parts of any type
 EXTENSIONS: Final = {  # docs/spec/a2a-binding.md
-    "urn:akshi:a2a:event-ids:1": "events have ids; Last-Event-ID continues a stream behind one",
-    "urn:akshi:a2a:idempotent-send:1": "the same message, sent again, is the same task",
+    "urn:akshi:a2a:event-ids:1": (
+        "events have ids; Last-Event-ID resumes a stream after the given event"
+    ),
+    "urn:akshi:a2a:idempotent-send:1": "resending a message returns the same task",
 }
 MESH: Final = "urn:akshi:a2a:mesh:1"  # docs/spec/a2a-binding.md
 
 
 class Cards:
-    """Answers the requests for the cards of the agents that clients may use.
+    """Serve the cards of the agents that are exposed to clients.
 
     Args:
-        api: knows the descriptions and skills.
-        url: of this server.
-        exposed: returns an agent such as ``bob/reader`` as ``did:key:…/reader``; None if no client
-            may use it.
-        key_id: the key that signs the cards, as readers find it.
-        sign: signs with that key.
-        encoded: returns JSON without secrets.
+        api: Provides descriptions and skills.
+        url: This server's base URL.
+        exposed: Resolves ``bob/reader`` to ``did:key:…/reader``, or to None if no client may
+            use that agent.
+        key_id: The public identifier of the signing key.
+        sign: Signs bytes with that key.
+        encoded: Encodes a value as JSON, with secrets redacted.
     """
 
     def __init__(
@@ -67,7 +69,7 @@ class Cards:
         self._written = lru_cache(maxsize=256)(self._write)
 
     def response(self, name: str, request: Request) -> Response:
-        """Return the answer to a request for the card of the agent `name`."""
+        """Respond to a request for the card of the agent `name`."""
         target = self._exposed(name)
         if target is None:
             return Response(status_code=404)
@@ -82,7 +84,9 @@ class Cards:
         return _LateResponse(respond)
 
     async def _profile(self, target: str) -> Profile:
-        """Return what the agent says of itself; nothing if its node does not tell."""
+        """Return the agent's description and skills, or an empty profile if they are
+        unavailable.
+        """
         if not _HAS_DIRECTORY:
             return Profile()
         rights = frozenset({CapRight("a2a", target)})
@@ -91,14 +95,17 @@ class Cards:
             (listing,) = await self._api.call(reader, directory.agents, target.partition("/")[0])
         except ControlError:
             return Profile()
-        return next((Profile(one.description, one.skills) for one in listing.agents), Profile())
+        return next(
+            (Profile(agent.description, agent.skills) for agent in listing.agents), Profile()
+        )
 
     def _write(
         self, name: str, target: str, profile: Profile, is_new: bool
     ) -> tuple[bytes, dict[str, str]]:
-        """Return a signed card and its headers. Unless `is_new`, clients of 0.3 can read it, too.
+        """Return a signed card and its headers. Unless `is_new`, include the A2A 0.3 fields.
 
-        Verifiers of 1.0 drop the fields of 0.3 and others keep them, so each gets a signature.
+        A2A 1.0 verifiers drop the 0.3 fields and other verifiers keep them, so both forms are
+        signed.
         """
         url = f"{self._url}/a2a/{name}"
         forms = [agent_card(name, url, target, profile, release=metadata.version("akshi-mesh"))]
@@ -115,17 +122,22 @@ class Cards:
 
 
 async def described_agents(api: Api, caller: Caller) -> list[Json]:
-    """Return the agents that `caller` may ask: the address of each, and its profile if known."""
-    found: dict[str, Json] = {one: {"agent": one} for one in await api.call(caller, clients.agents)}
+    """Return the address and, if known, the profile of each agent that `caller` may use."""
+    found: dict[str, Json] = {
+        address: {"agent": address} for address in await api.call(caller, clients.agents)
+    }
     for listing in await api.call(caller, directory.agents) if _HAS_DIRECTORY else ():
-        for one in listing.agents:
-            said = Profile(one.description, one.skills).as_json()
-            found[one.address] = {"agent": one.address, **(said if any(said.values()) else {})}
+        for agent in listing.agents:
+            profile = Profile(agent.description, agent.skills).as_json()
+            found[agent.address] = {
+                "agent": agent.address,
+                **(profile if any(profile.values()) else {}),
+            }
     return list(found.values())
 
 
 class _LateResponse(Response):
-    """A response that is made when it is to be sent."""
+    """A response that is built asynchronously, just before it is sent."""
 
     def __init__(self, make: Callable[[], Awaitable[Response]]) -> None:
         super().__init__()
@@ -133,17 +145,20 @@ class _LateResponse(Response):
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         response = await self._make()
-        response.raw_headers += [one for one in self.raw_headers if one[0] != b"content-length"]
+        response.raw_headers += [
+            header for header in self.raw_headers if header[0] != b"content-length"
+        ]
         await response(scope, receive, send)
 
 
 def agent_card(name: str, url: str, target: str, profile: Profile, *, release: str) -> Json:
-    """Return the unsigned card of the agent that answers at `url`, and in the mesh at `target`."""
+    """Return the unsigned card of the agent with HTTP endpoint `url` and mesh address `target`."""
     about = profile.description or f"The agent {name} of an Akshi node"
     skills = [skill.as_json() for skill in profile.skills or (Skill(name[:128], about, "task"),)]
     interfaces = ((url, RPC, V1_0), (url, REST, V1_0), (url, RPC, V0_3))
     extensions: list[Json] = [{"uri": uri, "description": text} for uri, text in EXTENSIONS.items()]
-    # Not an interface: Google's ADK refuses a card if one of these has another origin.
+    # The mesh address is an extension because Google's ADK rejects a card that has an interface on
+    # a different origin.
     in_mesh = {"description": "the address of the agent in the mesh", "params": {"url": target}}
     return {
         "name": name,
@@ -162,7 +177,7 @@ def agent_card(name: str, url: str, target: str, profile: Profile, *, release: s
             "token": {
                 "httpAuthSecurityScheme": {
                     "scheme": "Bearer",
-                    "description": "the owner of the node gives it",
+                    "description": "a token issued by the node's owner",
                 }
             }
         },
@@ -174,13 +189,13 @@ def agent_card(name: str, url: str, target: str, profile: Profile, *, release: s
 
 
 def signature_of(card: Json, *, key_id: str, sign: Callable[[bytes], bytes]) -> Json:
-    """Return the signature of `card` (specification 8.4): a JWS with Ed25519.
+    """Sign `card` as an Ed25519 JWS (A2A specification, section 8.4).
 
     Args:
-        card: without signatures, numbers and null; and without empty values, since verifiers
-            disagree about which of these are signed.
-        key_id: the DID of the key, and its fragment.
-        sign: signs with that key.
+        card: Must not contain signatures, numbers, nulls or empty values. Verifiers disagree
+            about which empty values are signed.
+        key_id: The key's DID, including its fragment.
+        sign: Signs bytes with that key.
     """
     protected = _base64url(_canonical({"alg": "EdDSA", "kid": key_id, "typ": "JOSE"}))
     signature = sign(protected + b"." + _base64url(_canonical(card)))
@@ -188,7 +203,7 @@ def signature_of(card: Json, *, key_id: str, sign: Callable[[bytes], bytes]) -> 
 
 
 def _canonical(value: object) -> bytes:
-    """Return `value` as RFC 8785 writes it; for texts, lists and objects, Python does the same."""
+    """Encode strings, lists and objects as canonical JSON (RFC 8785). Numbers are not supported."""
     return json.dumps(value, sort_keys=True, ensure_ascii=False, separators=(",", ":")).encode()
 
 

@@ -1,4 +1,4 @@
-"""The errors of A2A 1.0, as JSON-RPC and as HTTP+JSON write them."""
+"""A2A 1.0 errors and their JSON-RPC and HTTP+JSON encodings."""
 
 from dataclasses import dataclass
 from typing import Any, Final
@@ -12,13 +12,13 @@ BAD_REQUEST: Final = "type.googleapis.com/google.rpc.BadRequest"
 
 @dataclass(frozen=True, slots=True)
 class ErrorKind:
-    """One kind of error (specification 5.4).
+    """An error type from section 5.4 of the A2A specification.
 
     Attributes:
-        code: of JSON-RPC.
-        http_status: of HTTP+JSON.
-        status: the name of a gRPC status.
-        reason: for programs.
+        code: The JSON-RPC error code.
+        http_status: The status code for HTTP+JSON.
+        status: The gRPC status name.
+        reason: A machine-readable identifier.
     """
 
     code: int
@@ -30,7 +30,7 @@ class ErrorKind:
 TASK_NOT_FOUND: Final = ErrorKind(-32001, 404, "NOT_FOUND", "TASK_NOT_FOUND")
 TASK_NOT_CANCELABLE: Final = ErrorKind(-32002, 400, "FAILED_PRECONDITION", "TASK_NOT_CANCELABLE")
 UNSUPPORTED: Final = ErrorKind(-32004, 400, "FAILED_PRECONDITION", "UNSUPPORTED_OPERATION")
-# For the type of a body, which HTTP answers with 415. Parts may have any type.
+# This applies to the content type of the request body. Message parts may have any type.
 CONTENT_TYPE: Final = ErrorKind(-32005, 415, "INVALID_ARGUMENT", "CONTENT_TYPE_NOT_SUPPORTED")
 VERSION: Final = ErrorKind(-32009, 400, "FAILED_PRECONDITION", "VERSION_NOT_SUPPORTED")
 INVALID_REQUEST: Final = ErrorKind(-32600, 400, "INVALID_ARGUMENT", "INVALID_REQUEST")
@@ -41,7 +41,7 @@ NOT_JSON: Final = ErrorKind(-32700, 400, "INVALID_ARGUMENT", "INVALID_REQUEST")
 
 
 class A2AError(Exception):
-    """A request is answered with an error; the text is for people. `field` is the wrong one."""
+    """An error to return to an A2A client. `field` identifies the invalid parameter, if any."""
 
     def __init__(self, kind: ErrorKind, why: str, *, field: str = "") -> None:
         super().__init__(f"{field}: {why}" if field else why)
@@ -49,12 +49,12 @@ class A2AError(Exception):
         self._violation = {"field": field, "description": why} if field else None
 
     def rpc(self, request_id: object) -> dict[str, Any]:
-        """Return the answer of JSON-RPC."""
+        """Return this error as a JSON-RPC response."""
         error = {"code": self.kind.code, "message": str(self), "data": self._details()}
         return rpc_error(request_id, error)
 
     def rest(self) -> dict[str, Any]:
-        """Return the body of HTTP+JSON."""
+        """Return this error as an HTTP+JSON response body."""
         kind = self.kind
         error = {"code": kind.http_status, "status": kind.status, "message": str(self)}
         return {"error": {**error, "details": self._details()}}

@@ -1,7 +1,7 @@
-"""Write tasks, and the events of their streams, for A2A clients.
+"""Convert tasks and their stream events to A2A JSON.
 
-The text that an agent writes is the artifact `result` while it grows. The last update of that
-artifact replaces the text by the whole answer: many clients take only that one.
+An agent's streamed text is appended to the artifact `result`. The final update replaces that
+artifact with the complete result, because many clients read only the final update.
 """
 
 import hashlib
@@ -13,8 +13,9 @@ from akshi_mesh.features.task.operations import TaskEvent, TaskInfo, TaskQuestio
 from identity.blobs import blob_at
 from sandbox.formats.a2a.protocol import Json
 
-WRITTEN: Final = "result"  # the id of the artifact that an agent writes
-# The id of an event is one rising number: the step, and above it the characters written before.
+WRITTEN: Final = "result"  # the ID of the artifact that holds streamed text
+# Event IDs increase monotonically. The low 32 bits hold the step number, and the high bits hold the
+# number of characters streamed so far.
 _STEPS_MAX: Final = 1 << 32
 _ID_DIGITS_MAX: Final = 16
 
@@ -22,7 +23,8 @@ _ID_DIGITS_MAX: Final = 16
 def task_of(info: TaskInfo) -> Json:
     """Return the A2A Task of a task, whether it has ended or not."""
     result = info["result"]
-    if result is not None:  # with the time of this node, by which lists are sorted and filtered
+    # Use this node's timestamp, because lists are sorted and filtered by it.
+    if result is not None:
         return result | {"status": result["status"] | {"timestamp": _time(info["updated_ms"])}}
     about = {"taskId": info["id"], "contextId": info["context_id"]}
     status = _status(info["state"], info["updated_ms"], about, info["why"], info["question"])
@@ -30,9 +32,9 @@ def task_of(info: TaskInfo) -> Json:
 
 
 def message_of(info: TaskInfo) -> Json | None:
-    """Return the plain Message with which the agent has answered, or None.
+    """Return the agent's result as a plain A2A Message, or None if it must be a Task.
 
-    A message has no task, and only a task can have a link to a blob.
+    A result that refers to a blob must be a Task, because download URLs contain the task ID.
     """
     if not info["is_message"] or info["result"] is None:
         return None
@@ -44,7 +46,7 @@ def message_of(info: TaskInfo) -> Json | None:
 
 
 def status_update(event: TaskEvent, context_id: str) -> Json:
-    """Return the update that says where a task is."""
+    """Convert a task event to an A2A status update."""
     about = {"taskId": event["id"], "contextId": context_id}
     if event["task"] is None:
         status = _status(event["state"], event["at_ms"], about, event["text"], event["question"])
@@ -54,7 +56,7 @@ def status_update(event: TaskEvent, context_id: str) -> Json:
 
 
 def cursor_of(event_id: str) -> str:
-    """Return where `task.watch` goes on behind an event; nothing for an id that is not ours.
+    """Convert an event ID to a `task.watch` cursor, or to an empty string if it is malformed.
 
     >>> cursor_of("3"), cursor_of(str(5 * _STEPS_MAX + 3)), cursor_of("x")
     ('3.0', '3.5', '')
@@ -66,16 +68,16 @@ def cursor_of(event_id: str) -> str:
 
 
 class EventWriter:
-    """Writes the events of one stream, which begins behind the event with the id `after`."""
+    """Generate the A2A events of one stream, resuming after the event with ID `after`."""
 
     def __init__(self, task: TaskInfo, *, after: str) -> None:
         self._about = {"taskId": task["id"], "contextId": task["context_id"]}
         self._after = after
 
     def events(self, step: TaskStep) -> list[tuple[str, Json]]:
-        """Return the events of one step, each with its id.
+        """Return the events of one step as (ID, event) pairs.
 
-        Only the last step has several, so no later step needs their numbers.
+        Only the final step has several events, so their IDs cannot collide with a later step's.
         """
         number, _, offset = step.cursor.partition(".")
         first = int(offset or 0) * _STEPS_MAX + int(number)
@@ -100,18 +102,18 @@ class EventWriter:
 
 
 def _status(
-    state: str, at_ms: int, about: Mapping[str, str], words: str, question: TaskQuestion | None
+    state: str, at_ms: int, about: Mapping[str, str], text: str, question: TaskQuestion | None
 ) -> Json:
     status: Json = {"state": state, "timestamp": _time(at_ms)}
     if question is not None:
         status["message"] = question["message"]
-    elif words:
-        named = f"{about['taskId']} {at_ms} {words}"  # the same in each stream
+    elif text:
+        named = f"{about['taskId']} {at_ms} {text}"  # yields the same message ID in every stream
         status["message"] = {
             "messageId": hashlib.sha256(named.encode()).hexdigest(),
             **about,
             "role": "ROLE_AGENT",
-            "parts": [{"text": words}],
+            "parts": [{"text": text}],
         }
     return status
 

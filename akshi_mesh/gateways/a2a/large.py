@@ -1,7 +1,8 @@
-"""Turn the long parts of a client's message into blobs, and the blobs of answers into URLs.
+"""Store large message parts as blobs, and turn blobs in results into download URLs.
 
-A parser would hold the loop for a body of megabytes. So this module only follows strings and
-brackets, in pieces, and cuts the contents of parts out. The parser gets the short rest.
+Parsing megabytes of JSON would block the event loop. Instead, this module scans the body in chunks,
+tracking only strings and brackets, and cuts out the parts' contents. The JSON parser sees only the
+small remainder.
 """
 
 import base64
@@ -40,10 +41,10 @@ if has("blob", "operations"):
     from akshi_mesh.features.blob import operations
 
 LARGE_BYTES_MAX: Final = BLOB_BYTES_MAX * 4 // 3 + BODY_BYTES_MAX  # the largest blob in base64
-KEPT_BYTES_MAX: Final = 32 << 10  # of contents beside blobs; the rest is for references and names
+KEPT_BYTES_MAX: Final = 32 << 10  # inline content; leaves space for blob references and names
 DEPTH_MAX: Final = 40  # a part may nest 32 levels
 MARKS_MAX: Final = 16_384  # strings and brackets outside of contents
-SCANNED_BYTES: Final = 256  # at a time where each byte may be a bracket: 0.3 ms
+SCANNED_BYTES: Final = 256  # chunk size when every byte could be a bracket; takes 0.3 ms
 MEDIA_TYPES: Final = {"text": "text/plain; charset=utf-8", "data": "application/json"}
 _PATHS: Final = ([b"message", b"parts", b""], [b"params", b"message", b"parts", b""])
 _TO_PARTS: Final = {
@@ -66,24 +67,24 @@ _LINK: Final = re.compile(r"([0-9a-f]{64})/(bafkrei[a-z2-7]{52})/([0-9]{1,8})")
 
 @dataclass(slots=True)
 class _Content:
-    """The member `raw`, `text` or `data` of a part: where it begins, its value begins, and ends."""
+    """The byte offsets of a part's `raw`, `text` or `data` field: its key, value start and end."""
 
     kind: str
     key: int
     start: int
     end: int = 0
-    reference: str = "url"  # the member that takes its place; `uri` in a file of version 0.3
+    reference: str = "url"  # the field that replaces it; `uri` for an A2A 0.3 file
 
 
 class LargeBodies:
-    """Reads the bodies of requests. Each client has one long body in memory at a time."""
+    """Read request bodies, holding at most one large body per client in memory."""
 
     def __init__(self, api: Api) -> None:
         self._api = api
         self._turns = defaultdict[str, trio.Lock](trio.Lock)
 
     async def read(self, caller: Caller, request: Request) -> bytes | bytearray:
-        """Return the body, with references in the place of long parts. Raises ControlError."""
+        """Return the body with large parts replaced by blob references. Raises ControlError."""
         length = request.headers.get("content-length", "0")
         if "transfer-encoding" not in request.headers and int(length) <= INLINE_BYTES_MAX:
             return await read_bytes(request, bytes_max=INLINE_BYTES_MAX)
@@ -92,25 +93,30 @@ class LargeBodies:
             try:
                 return await self._shortened(caller, body)
             except ValueError as malformed:
-                raise BadRequest("not json, or raw of a part is not base64") from malformed
+                raise BadRequest(
+                    "the body is not valid JSON, or a part's raw field is not base64"
+                ) from malformed
 
     async def _shortened(self, caller: Caller, body: bytearray) -> bytes:
         contents = await _contents(body)
-        if len(body) - sum(one.end - one.start for one in contents) > BODY_BYTES_MAX:
-            raise BadRequest(f"more than {BODY_BYTES_MAX} bytes beside the contents of parts")
-        values = (json.loads(body[one.start : one.end]) for one in contents)
+        if len(body) - sum(content.end - content.start for content in contents) > BODY_BYTES_MAX:
+            raise BadRequest(
+                f"the request exceeds {BODY_BYTES_MAX} bytes, excluding the contents of parts"
+            )
+        values = (json.loads(body[content.start : content.end]) for content in contents)
         if len(body) <= BODY_BYTES_MAX and fits_inline(list(values)):  # without escapes and spaces
             return bytes(body)
         rest = list[bytes | bytearray]()
         at = 0
         room = KEPT_BYTES_MAX
-        for one in sorted(contents, key=lambda one: one.end - one.start):
-            if (room := room - (one.end - one.start)) >= 0:
-                contents.remove(one)
-        for one in contents:
-            url = await self._store(caller, body, one)
-            rest += body[at : one.key], f'"{one.reference}":"{url}"'.encode()
-            at = one.end
+        # Keep the smallest parts inline for as long as they fit. The others become blobs.
+        for content in sorted(contents, key=lambda content: content.end - content.start):
+            if (room := room - (content.end - content.start)) >= 0:
+                contents.remove(content)
+        for content in contents:
+            url = await self._store(caller, body, content)
+            rest += body[at : content.key], f'"{content.reference}":"{url}"'.encode()
+            at = content.end
         return b"".join((*rest, body[at:]))
 
     async def _store(self, caller: Caller, body: bytearray, content: _Content) -> str:
@@ -125,9 +131,9 @@ class LargeBodies:
 
 
 async def stored(api: Api, caller: Caller, pieces: Sequence[bytes]) -> BlobRef | None:
-    """Store the pieces as one blob of `caller`; return None if they are empty."""
+    """Store the chunks as one blob owned by `caller`. Return None if there is no data."""
     if not has("blob", "operations"):
-        raise BadRequest("this node takes no large parts")
+        raise BadRequest("this node does not accept large parts")
     upload = secrets.randbits(52)
     size = sum(map(len, pieces))
     offset = 0
@@ -140,7 +146,7 @@ async def stored(api: Api, caller: Caller, pieces: Sequence[bytes]) -> BlobRef |
 
 
 async def _contents(body: bytearray) -> list[_Content]:
-    """Return the contents of the parts of the message in `body`."""
+    """Locate the content of each message part in the JSON `body`."""
     found: list[_Content] = []
     keys: list[bytes] = []  # for each open bracket, its current key
     content, depth, marks = None, 0, 0  # the content that has begun, and where it ends
@@ -154,7 +160,10 @@ async def _contents(body: bytearray) -> list[_Content]:
             del keys[-1:]
         marks += content is None
         if len(keys) > DEPTH_MAX or marks > MARKS_MAX or len(found) > NAMED_MAX:
-            raise BadRequest(f"too deep, too many values, or more than {NAMED_MAX} parts")
+            raise BadRequest(
+                "the request is nested too deeply, has too many values, or has more than "
+                f"{NAMED_MAX} parts"
+            )
         if content is not None:
             if len(keys) == depth:
                 found.append(replace(content, end=end))
@@ -171,13 +180,16 @@ async def _contents(body: bytearray) -> list[_Content]:
 
 
 def _tokens(body: bytearray) -> Iterator[tuple[int, int]]:
-    """Yield start and end of each string and bracket, and an empty one after a little work."""
+    """Yield the span of each JSON string and bracket.
+
+    An empty span follows each chunk, so that the caller can yield to the event loop.
+    """
     at = 0
     opened = None
     while at < len(body):
         is_plain = opened is not None and body.find(b'"', at, at + PIECE_BYTES) < 0
         piece = _masked(body[at : at + (PIECE_BYTES if is_plain else SCANNED_BYTES)])
-        piece = piece.removesuffix(b"\\") or piece  # its escape belongs to the next piece
+        piece = piece.removesuffix(b"\\") or piece  # do not split an escape sequence
         if not is_plain:
             for mark in _MARK.finditer(piece):
                 place = at + mark.start()
@@ -194,19 +206,20 @@ def _tokens(body: bytearray) -> Iterator[tuple[int, int]]:
 
 
 def _masked(piece: bytearray) -> bytearray:
-    """Return `piece` with the same length, but without escaped backslashes and quotes."""
+    """Replace escaped backslashes and quotes with underscores, preserving offsets."""
     return piece.replace(rb"\\", b"__").replace(rb"\"", b"__") if b"\\" in piece else piece
 
 
 def _decoded(body: bytearray, content: _Content) -> Iterator[bytes]:
-    """Yield the bytes of a content in pieces. Raises ValueError."""
+    """Decode a part's content in chunks. Raises ValueError if it is malformed."""
     if content.kind == "data":
         for at in range(content.start, content.end, PIECE_BYTES):
             yield bytes(body[at : min(at + PIECE_BYTES, content.end)])
     elif body[content.start] not in b'"':
-        raise ValueError("no string")
+        raise ValueError("expected a string")
     elif content.kind == "text":
-        joined = codecs.getincrementaldecoder("utf-16-le")()  # a cut may divide a surrogate pair
+        # A chunk boundary may split a surrogate pair.
+        joined = codecs.getincrementaldecoder("utf-16-le")()
         for text in _texts(body, content):
             yield joined.decode(text.encode("utf-16-le", "surrogatepass")).encode()
         joined.decode(b"", final=True)
@@ -221,7 +234,7 @@ def _decoded(body: bytearray, content: _Content) -> Iterator[bytes]:
 
 
 def _texts(body: bytearray, content: _Content) -> Iterator[str]:
-    """Yield the value of a string in pieces."""
+    """Decode a JSON string in chunks."""
     decoder = codecs.getincrementaldecoder("utf-8")()
     at = content.start + 1
     end = content.end - 1
@@ -234,14 +247,14 @@ def _texts(body: bytearray, content: _Content) -> Iterator[str]:
 
 
 def with_links(encoded: Callable[[object], bytes], url: str) -> Callable[[object], bytes]:
-    """Return `encoded` for tasks and events whose blobs clients fetch below `url`."""
+    """Wrap the encoder `encoded` so that blob references become download links under `url`."""
 
     def linked(value: Any, task_id: str) -> Any:
         if type(value) is list:
             return [linked(item, task_id) for item in value]
         if type(value) is not dict:
             return value
-        for link, kind in (("url", "mediaType"), ("uri", "mimeType")):  # of 1.0, and of 0.3
+        for link, kind in (("url", "mediaType"), ("uri", "mimeType")):  # A2A 1.0 and 0.3
             if blob := blob_at(value.get(link)):
                 media = MEDIA_TYPES.get(blob.kind, "application/octet-stream")
                 return {kind: media, **value, link: f"{url}/{task_id}/{blob.cid}/{blob.size}"}
@@ -256,7 +269,7 @@ def with_links(encoded: Callable[[object], bytes], url: str) -> Callable[[object
 
 
 class BlobDownloads:
-    """Serves the blobs in answers to the clients that have asked for these."""
+    """Serve the blobs in a task's result to the client that sent the task."""
 
     def __init__(self, api: Api) -> None:
         self._api = api
@@ -275,11 +288,12 @@ class BlobDownloads:
             return await self._api.call(caller, operations.get, task_id, link[2], offset=offset)
 
         async def pieces() -> AsyncGenerator[bytes]:
-            # If the blob makes room meanwhile, the error breaks the connection: the client notices.
+            # If the blob is evicted during the download, the error aborts the connection, so the
+            # client does not mistake the partial data for the whole file.
             for offset in range(0, int(link[3]), PIECE_BYTES):
                 yield await read(offset)
 
         with suppress(ControlError):
-            if len(await read(int(link[3]) - 1)) == 1:  # so the size is right
+            if len(await read(int(link[3]) - 1)) == 1:  # verifies the size given in the URL
                 return Stream(pieces(), "application/octet-stream")
         return Response(status_code=404)

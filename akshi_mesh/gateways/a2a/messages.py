@@ -1,10 +1,10 @@
-"""Read what A2A clients send.
+"""Parse the parameters of A2A requests.
 
-Clients may use fields of later versions, so unknown fields are ignored. What remains of a message
-is checked like any other when the task is stored.
+Unknown fields are ignored, since clients may use a later A2A version. The remaining fields get the
+usual validation when the task is stored.
 
-A reader of ProtoJSON accepts more than a writer writes: `task_id` for `taskId`, the number of an
-enum for its name, "5" for 5, and base64 in both alphabets, with and without padding.
+ProtoJSON parsers must be lenient: they accept `task_id` for `taskId`, enum numbers for names, "5"
+for 5, and base64 in either alphabet, with or without padding.
 """
 
 import hashlib
@@ -30,7 +30,7 @@ TEXT_MAX: Final = 2_000
 PAGE_MAX: Final = 100
 CONTENT: Final = ("text", "raw", "url", "data")
 ID_CHARACTERS_MAX: Final = 128
-# The values of enums, each at the place of its number in a2a.proto.
+# Enum values, indexed by their number in a2a.proto.
 ROLES: Final = ("ROLE_UNSPECIFIED", "ROLE_USER", "ROLE_AGENT")
 STATES: Final = (
     "TASK_STATE_UNSPECIFIED",
@@ -49,17 +49,17 @@ _URL_SAFE: Final = str.maketrans("-_", "+/")
 
 @dataclass(frozen=True, slots=True)
 class SentMessage:
-    """A message for a new task, or a reply to the question of one.
+    """A message that starts a task or replies to a task's question.
 
     Attributes:
-        key: the same for a message that is sent again: the same id, context and parts.
-        task_id: of the task that the message continues, or empty.
-        metadata: of the request and of the message, without the trace.
-        references: the ids of the tasks that it refers to.
-        history_length: the most messages that the client wants with the task, or None.
-        waits: False if the client wants the task at once, before it has ended.
-        push: where it wants to be told, as the client wrote it; or None.
-        traceparent: the trace that it belongs to, as the client wrote it; or None.
+        key: An idempotency key, derived from the message ID, context and parts.
+        task_id: The task that the message continues, or an empty string.
+        metadata: The merged request and message metadata, without `traceparent`.
+        references: The IDs of related tasks.
+        history_length: The maximum number of messages to return with the task, or None.
+        waits: Whether the client wants to wait for the task to finish.
+        push: The unvalidated push notification config, or None.
+        traceparent: The unvalidated trace context, or None.
     """
 
     key: str
@@ -92,9 +92,9 @@ def read_sent(params: Json) -> SentMessage:
     metadata = _field(params, "metadata", dict, {}) | _field(message, "metadata", dict, {})
     traceparent = metadata.pop("traceparent", None)
     if metadata and not fits_inline([parts, metadata]):
-        metadata = {}  # it must not cost the task its place in an envelope
+        metadata = {}  # drop the metadata rather than overflow the envelope
     references = _field(message, "referenceTaskIds", list, [])
-    if any(type(one) is not str for one in references):
+    if any(type(reference) is not str for reference in references):
         raise _wrong("message.referenceTaskIds", "expected strings")
     return SentMessage(
         _hash(json.dumps([message_id, context_id, parts], sort_keys=True)),
@@ -112,7 +112,7 @@ def read_sent(params: Json) -> SentMessage:
 
 
 def read_history_length(params: Json) -> int | None:
-    """Return the most messages that the client wants with a task, or None if it does not say."""
+    """Return the requested `historyLength`, or None if it is absent."""
     length: int | None = _field(params, "historyLength", int, None)
     if length is not None and length < 0:
         raise _wrong("historyLength", "expected 0 or more")
@@ -120,11 +120,11 @@ def read_history_length(params: Json) -> int | None:
 
 
 def read_push(params: Json, task_id: str, version: str = V1_0) -> Push:
-    """Return the TaskPushNotificationConfig in `params` for a task; its client speaks `version`."""
+    """Parse a TaskPushNotificationConfig from a client that uses A2A `version`."""
     login = _field(params, "authentication", dict, {})
     url = _field(params, "url", str)
     texts = {
-        "id": _field(params, "id", str, "") or _hash(url),  # a repeated request adds nothing
+        "id": _field(params, "id", str, "") or _hash(url),  # makes a repeated request idempotent
         "url": url,
         "token": _field(params, "token", str, ""),
         "scheme": _field(login, "scheme", str, ""),
@@ -148,7 +148,7 @@ def _hash(text: str) -> str:
 
 
 def _part(part: Any) -> Json:
-    """Return a part as ProtoJSON is written. Empty contents count only if there is no other."""
+    """Normalize a part to canonical ProtoJSON, keeping empty content only if there is no other."""
     if type(part) is not dict:
         raise _wrong("message.parts", "expected objects")
     given = [key for key in CONTENT if key in part and (part[key] is not None or key == "data")]
@@ -201,7 +201,7 @@ def read_id(params: Json, name: str = "id") -> str:
 def _time_ms(name: str, text: str) -> int:
     with suppress(ValueError, OverflowError):
         time = datetime.fromisoformat(text)
-        if time.tzinfo is not None:  # else it would depend on the time zone of the node
+        if time.tzinfo is not None:  # a naive time would depend on the node's time zone
             return round(time.timestamp() * 1_000)
     raise _wrong(name, "expected a time such as 2026-01-31T12:00:00Z")
 
@@ -234,7 +234,7 @@ def _field(
     return value
 
 
-@cache  # only our own names
+@cache  # bounded, because it is only called with our own field names
 def _snake_case(name: str) -> str:
     return re.sub(r"[A-Z]", r"_\g<0>", name).lower()
 

@@ -1,11 +1,11 @@
-"""Tell clients about their tasks at web addresses that they name.
+"""Send A2A push notifications to clients' webhooks.
 
-    POST url    {"task": …} at the end, {"statusUpdate": …} on the way; in 0.3 always the task
+The node POSTs {"statusUpdate": …} while a task runs and {"task": …} when it finishes. A2A 0.3
+clients always get the task.
 
-The node is the one who asks there, so an address must be public, or the owner's `[clients] push`
-names it: else a client could reach what only this machine reaches. A message that fails is sent
-again, later and later, for a day, also after a restart. Its client can read an address as long as
-the task is kept.
+To prevent server-side request forgery, a webhook must have a public address or be listed in
+`[clients] push`. Failed deliveries are retried with backoff for a day, even across restarts. A
+client can read its webhook config for as long as the task is stored.
 """
 
 from collections import defaultdict
@@ -32,7 +32,7 @@ from sandbox.formats.a2a.protocol import V0_3
 from sandbox.pacing.rate import LoopShare
 from sandbox.rules.endpoint import EndpointRule, Url
 
-AT_ONCE: Final = 8  # messages to one client that are on their way, so that it delays no other
+AT_ONCE: Final = 8  # concurrent deliveries per client, so that it cannot delay other clients
 ANSWER_S: Final = 20.0
 ANSWER_BYTES_MAX: Final = 65_536
 PAUSES_S: Final = (1.0, 5.0, 30.0, 120.0, 600.0, *(3_600.0 for _ in range(23)))
@@ -40,7 +40,7 @@ log = structlog.get_logger()
 
 
 class PushClients(Protocol):
-    """The clients, and where they want to be told."""
+    """Access to the registered clients and their webhooks."""
 
     @property
     def pushes(self) -> PushStore: ...
@@ -51,14 +51,14 @@ class PushClients(Protocol):
 
 
 class Pusher:
-    """Follows the tasks whose clients want to be told.
+    """Watch tasks and deliver their updates to webhooks.
 
     Args:
-        api: watches the tasks.
-        clients: the clients and their addresses.
-        private: rules for addresses that are not public.
-        encoded: returns JSON without secrets.
-        nursery: runs what follows a task.
+        api: Used to watch tasks.
+        clients: The clients and their webhooks.
+        private: Rules that allow non-public webhook addresses.
+        encoded: Encodes a value as JSON, with secrets redacted.
+        nursery: Runs the watchers.
     """
 
     def __init__(
@@ -77,7 +77,7 @@ class Pusher:
         self._limits = defaultdict[str, trio.CapacityLimiter](
             partial(trio.CapacityLimiter, AT_ONCE)
         )
-        self._shares = defaultdict[str, LoopShare](LoopShare)  # for all servers of one client
+        self._shares = defaultdict[str, LoopShare](LoopShare)  # one per client, across its webhooks
         self._followed: dict[tuple[str, str, str], trio.CancelScope] = {}
         for name, push in clients.pushes.all():
             caller = clients.named(name)
@@ -85,11 +85,11 @@ class Pusher:
                 self._start(caller, push)
 
     def add(self, caller: Caller, push: Push) -> None:
-        """Tell `caller` at another address from now on.
+        """Register a webhook for `caller` and start delivering to it.
 
         Raises:
-            A2AError: the address is malformed or may not be asked.
-            Denied: there are too many.
+            A2AError: The URL is malformed or not allowed.
+            Denied: There are too many webhooks.
         """
         self.check(push)
         self._clients.pushes.keep(caller.name, push)
@@ -97,25 +97,25 @@ class Pusher:
         self._start(caller, push)
 
     def of_task(self, caller: Caller, task_id: str) -> list[Push]:
-        """Return the addresses that `caller` has given for a task."""
+        """Return the webhooks that `caller` registered for a task."""
         return self._clients.pushes.of_task(caller.name, task_id)
 
     def drop(self, caller: Caller, push: Push) -> None:
-        """Forget an address."""
+        """Stop delivering to a webhook and delete it."""
         self.stop(caller, push)
         self._clients.pushes.drop(caller.name, push.task_id, push.id)
 
     def stop(self, caller: Caller, push: Push) -> None:
-        """Tell `caller` nothing more at this address."""
+        """Stop delivering to a webhook."""
         scope = self._followed.pop((caller.name, push.task_id, push.id), None)
         if scope is not None:
             scope.cancel()
 
     def check(self, push: Push) -> tuple[Url, bool]:
-        """Return the address, and whether it need not be public.
+        """Return the webhook's parsed URL, and whether it may resolve to a private address.
 
         Raises:
-            A2AError: it is malformed or may not be asked.
+            A2AError: The URL is malformed or not allowed.
         """
         try:
             url = Url.parse(push.url)
@@ -143,13 +143,13 @@ class Pusher:
                         if push.version == V0_3:
                             event = v0_3.old_notification(event)
                         await self._deliver(caller, push, self._encoded(event))
-            # If this fails, too, the next start of the node tells the client again.
+            # If this write fails, the client is notified again after the next restart.
             with contained("client.not_told", client=caller.name):
                 self._clients.pushes.retire(caller.name, push)
             self._followed.pop((caller.name, push.task_id, push.id), None)
 
     async def _deliver(self, caller: Caller, push: Push, body: bytes) -> None:
-        """Send `body` until somebody takes it, or for a day, while `caller` is a client."""
+        """POST `body`, retrying for up to a day while the client and its webhook still exist."""
         url, is_private = self.check(push)
         media = "application/json" if push.version == V0_3 else "application/a2a+json"
         headers = [("Content-Type", media)]
@@ -174,14 +174,14 @@ class Pusher:
 async def _post(
     url: Url, headers: Sequence[tuple[str, str]], body: bytes, *, is_private: bool, share: LoopShare
 ) -> str:
-    """Send one message; return why it did not arrive, or nothing."""
+    """POST one notification. Return the reason for failure, or an empty string on success."""
     try:
         with trio.fail_after(ANSWER_S):
             status, _ = await post(
                 url, headers, body, is_private=is_private, bytes_max=ANSWER_BYTES_MAX, share=share
             )
     except trio.TooSlowError:
-        return f"no answer in {ANSWER_S:g} s"
+        return f"no response within {ANSWER_S:g} s"
     except RequestFailed as failure:
         return str(failure)
     return "" if 200 <= status < 300 else f"http {status}"

@@ -1,11 +1,11 @@
-"""Answer the operations of A2A for one agent: 1.0 as JSON-RPC and HTTP+JSON, 0.3 as JSON-RPC.
+"""Serve A2A 1.0 over JSON-RPC and HTTP+JSON, and A2A 0.3 over JSON-RPC.
 
-    POST URL                        JSON-RPC; URL is /a2a/NODE/AGENT, with or without a last slash
-    POST URL/message:send …         HTTP+JSON, as `_REST` lists it
+    POST URL                        JSON-RPC; URL is /a2a/NODE/AGENT, trailing slash optional
+    POST URL/message:send …         HTTP+JSON; see `_REST`
     GET URL/.well-known/agent-card.json
 
-Each request has a client with a token; only the card needs none. A client sees only tasks that it
-has sent to this agent itself; others look as if they did not exist.
+Everything except the agent card requires a token. A client sees only the tasks that it sent to that
+agent; all others are reported as not found.
 """
 
 import math
@@ -55,15 +55,15 @@ from sandbox.formats.a2a.protocol import (
 from sandbox.pacing.keep_alive import COMMENT
 from sandbox.pacing.spans import continuing
 
-WAIT_S: Final = 3_600.0  # for a task, until the client is told that it goes on
-CANCEL_S: Final = 2.0  # for the end of a cancelled task; its agent has one second
-MESSAGE_S: Final = 0.5  # for a plain Message, until a stream begins with its silent task
-HISTORY_MAX: Final = 200  # messages; a node keeps no more
+WAIT_S: Final = 3_600.0  # after this, a blocking call returns the unfinished task
+CANCEL_S: Final = 2.0  # wait for a cancelled task to stop; its agent gets one second
+MESSAGE_S: Final = 0.5  # wait for a plain Message before starting a stream with the Task
+HISTORY_MAX: Final = 200  # the most messages that a node stores
 EXTENSIONS_HEADER: Final = "a2a-extensions"
-VERSIONS: Final = re.compile(r"(1\.0|0\.3)(\.\d{1,9})?")  # a patch release changes nothing
+VERSIONS: Final = re.compile(r"(1\.0|0\.3)(\.\d{1,9})?")  # the patch version is ignored
 MEDIA_TYPES: Final = {"application/json", "application/a2a+json", ""}
 PARAMETERS_MAX: Final = 100
-_REST: Final = {  # ID stands for an id
+_REST: Final = {  # "ID" is a placeholder for any path parameter
     **{re.sub(r"{\w+}", "ID", route): method for method, (route, _) in METHODS.items()},
     "GET tasks/ID:subscribe": "SubscribeToTask",
 }
@@ -71,19 +71,18 @@ _SAY_1_0: Final = "for 1.0, send the header A2A-Version: 1.0"
 _FLAGS: Final = {"includeArtifacts", "include_artifacts"}
 
 
-Events = AsyncGenerator[tuple[str, Json]]  # each with its id
+Events = AsyncGenerator[tuple[str, Json]]  # (event ID, event)
 
 
 class A2AServer:
-    """Answers the requests for agents.
+    """Handle A2A requests for all exposed agents.
 
     Args:
-        api: performs the operations on tasks.
-        find: returns an agent such as ``bob/reader`` as ``did:key:…/reader``, or None if nobody is
-            named so.
-        card: answers a request for the card of such an agent.
-        encoded: returns JSON without secrets.
-        pusher: tells clients about their tasks.
+        api: Performs task operations.
+        find: Resolves ``bob/reader`` to ``did:key:…/reader``, or to None if it is unknown.
+        card: Responds to a request for an agent's card.
+        encoded: Encodes a value as JSON, with secrets redacted.
+        pusher: Delivers push notifications.
     """
 
     def __init__(
@@ -102,7 +101,7 @@ class A2AServer:
         self._bodies = LargeBodies(api)
 
     def public(self, path: str, request: Request) -> Response | None:
-        """Return the card if `path` asks for one: anybody may read it. Else None."""
+        """Serve the agent card, which needs no token. Return None for any other path."""
         for card_path in CARD_PATHS:
             agent, slash, rest = path.partition(card_path)
             if slash and not rest.strip("/"):
@@ -110,7 +109,7 @@ class A2AServer:
         return None
 
     async def answer(self, caller: Caller, path: str, request: Request) -> Response:
-        """Answer a request for `path`, which begins with the node and the agent."""
+        """Handle a request whose `path` starts with NODE/AGENT."""
         node, _, rest = path.partition("/")
         agent, _, rest = rest.partition("/")
         target = self._find(f"{node}/{agent}")
@@ -167,7 +166,9 @@ class A2AServer:
                 params = {**await _read_object(self._bodies, caller, request), **params}
             call = _Call(caller, target, params, request)
             if call.version == V0_3:
-                raise A2AError(errors.VERSION, f"a2a 0.3 is spoken with json-rpc; {_SAY_1_0}")
+                raise A2AError(
+                    errors.VERSION, f"A2A 0.3 is only supported over JSON-RPC; {_SAY_1_0}"
+                )
             found = await self._perform(method, call)
         except A2AError as error:
             return self._json(error.rest(), status=error.kind.http_status, media=media)
@@ -176,7 +177,7 @@ class A2AServer:
         return self._stream_of(found, lambda event: event)
 
     def _stream_of(self, events: "Events", wrap: Callable[[Json], Json]) -> Response:
-        """Return server-sent events. Their ids continue a stream that was cut."""
+        """Stream server-sent events, with IDs that let the client resume after a disconnect."""
 
         async def pieces() -> AsyncGenerator[bytes]:
             async with aclosing(events):
@@ -187,14 +188,10 @@ class A2AServer:
         return Stream(pieces(), "text/event-stream", quiet=COMMENT)
 
     async def _perform(self, method: str, call: "_Call") -> "Json | Events":
-        """Perform one operation.
-
-        Raises:
-            A2AError: the client gets it.
-        """
+        """Dispatch one A2A method, converting node errors to A2AError."""
         perform = _METHODS.get(method)
         if perform is None:
-            raise A2AError(errors.NO_METHOD, f"no method {method[:80]!r}")
+            raise A2AError(errors.NO_METHOD, f"unknown method {method[:80]!r}")
         try:
             found: Json | Events = await perform(self, call)
         except NotFound as unknown:
@@ -203,7 +200,7 @@ class A2AServer:
             raise A2AError(errors.UNAVAILABLE, str(refused)) from refused
         except ControlError as refused:
             raise A2AError(errors.INVALID_PARAMS, str(refused)) from refused
-        except RecursionError as deep:  # the parser had just enough room, and the writer has not
+        except RecursionError as deep:  # the nesting was shallow enough to parse, but not to encode
             raise A2AError(errors.INVALID_PARAMS, "the request is nested too deeply") from deep
         return found
 
@@ -236,7 +233,7 @@ class A2AServer:
         task = await self._own(call, sent.task_id)
         try:
             if sent.context_id not in {None, task["context_id"]}:
-                raise BadRequest("message.contextId: the task has another one")
+                raise BadRequest("message.contextId: does not match the task's context")
             return await self._api.call(
                 call.caller,
                 operations.reply,
@@ -246,10 +243,11 @@ class A2AServer:
                 metadata=sent.metadata,
                 wait_s=wait_s,
             )
-        except ControlError as refused:  # only now: a repeated reply is taken in every state
+        # Check the state only after a failure: a duplicate reply succeeds in any state.
+        except ControlError as refused:
             if task["question"] is not None or isinstance(refused, DeniedForNow):
                 raise
-            why = "has ended" if task["final"] else "waits for no reply"
+            why = "has ended" if task["final"] else "is not waiting for a reply"
             remedy = "send a message without taskId"
             raise A2AError(errors.UNSUPPORTED, f"the task {why}; {remedy}") from refused
 
@@ -272,7 +270,7 @@ class A2AServer:
         return await self._events(call, task, sent.history_length, ends_at_question=True)
 
     async def _quick_message(self, call: "_Call", task: TaskInfo) -> Json | None:
-        """Return the plain Message that ends a task before its agent shows anything, or None."""
+        """Return the agent's plain Message if it arrives quickly, before any progress update."""
         if _is_at_rest(task):
             return message_of(task)
         steps: Any = await self._api.call(call.caller, operations.watch, task["id"], pieces=True)
@@ -325,7 +323,7 @@ class A2AServer:
         return await self._with_history(call, task, HISTORY_MAX if length is None else length)
 
     async def _with_history(self, call: "_Call", info: TaskInfo, length: int | None) -> Json:
-        """Return the A2A Task with its last `length` messages; its answer is in its artifacts."""
+        """Return the A2A Task with its last `length` messages, excluding the final result."""
         task = task_of(info)
         if not length:
             return task
@@ -336,10 +334,10 @@ class A2AServer:
         return task | {"history": history[-length:]} if history else task
 
     async def _own(self, call: "_Call", task_id: str) -> TaskInfo:
-        """Return a task of the client that it has sent to this agent."""
+        """Return a task, checking that this client sent it to this agent."""
         task: TaskInfo = await self._api.call(call.caller, operations.get, task_id)
         if f"{task['pool'] or task['peer']}/{task['agent']}" != call.target:
-            raise A2AError(errors.TASK_NOT_FOUND, f"no task {task_id[:80]!r} of this agent")
+            raise A2AError(errors.TASK_NOT_FOUND, f"task {task_id[:80]!r} not found for this agent")
         return task
 
     async def _list(self, call: "_Call") -> Json:
@@ -372,7 +370,7 @@ class A2AServer:
         if task["final"]:
             raise A2AError(errors.TASK_NOT_CANCELABLE, "the task has ended")
         await self._api.call(call.caller, operations.cancel, task["id"])
-        # Not `wait`, which returns at once while the task has a question.
+        # `wait` would return immediately if the task has an open question, so use `watch`.
         steps: Any = await self._api.call(call.caller, operations.watch, task["id"])
         async with aclosing(steps):
             with trio.move_on_after(CANCEL_S):
@@ -381,12 +379,12 @@ class A2AServer:
         return task_of(await self._api.call(call.caller, operations.get, task["id"]))
 
     async def _extended_card(self, call: "_Call") -> Json:  # noqa: ARG002 - as every method
-        raise A2AError(errors.UNSUPPORTED, "the public card says everything")
+        raise A2AError(errors.UNSUPPORTED, "there is no extended agent card; use the public card")
 
     async def _add_push(self, call: "_Call") -> Json:
         task = await self._own(call, read_id(call.params, "taskId"))
         push = read_push(call.params, task["id"], call.version)
-        self._pusher.add(call.caller, push)  # of a task that has ended, it is told the end
+        self._pusher.add(call.caller, push)  # a finished task sends its result immediately
         return push_of(push)
 
     async def _pushes(self, call: "_Call") -> list[Push]:
@@ -394,15 +392,18 @@ class A2AServer:
         return self._pusher.of_task(call.caller, task["id"])
 
     async def _list_pushes(self, call: "_Call") -> Json:
-        return {"configs": [push_of(one) for one in await self._pushes(call)], "nextPageToken": ""}
+        return {
+            "configs": [push_of(push) for push in await self._pushes(call)],
+            "nextPageToken": "",
+        }
 
     async def _get_push(self, call: "_Call") -> Json:
-        is_any = call.version == V0_3 and call.params["id"] is None  # only there it may be left out
+        is_any = call.version == V0_3 and call.params["id"] is None  # the ID is optional in 0.3
         wanted = "" if is_any else read_id(call.params)
         for push in await self._pushes(call):
             if is_any or push.id == wanted:
                 return push_of(push)
-        raise A2AError(errors.TASK_NOT_FOUND, f"no push notification {wanted[:80]!r}")
+        raise A2AError(errors.TASK_NOT_FOUND, f"push notification config {wanted[:80]!r} not found")
 
     async def _drop_push(self, call: "_Call") -> Json:
         wanted = read_id(call.params)
@@ -422,7 +423,7 @@ class A2AServer:
 
 
 class WellKnown:
-    """Serves the card of one agent at the top of the server, where clients look first."""
+    """Serve one agent's card at /.well-known, where clients look first."""
 
     def __init__(self, server: A2AServer, agent: str) -> None:
         self._server = server
@@ -436,7 +437,7 @@ class WellKnown:
 
 
 class _Call:
-    """One call of an operation. Raises A2AError if its version of A2A is not spoken."""
+    """One A2A method call. Raises A2AError if the requested version is not supported."""
 
     __slots__ = ("caller", "params", "request", "target", "version")
 
@@ -447,7 +448,7 @@ class _Call:
         self.request = request
         asked = request.headers.get(VERSION_HEADER, "") or _asked_version(request) or V0_3
         if (known := VERSIONS.fullmatch(asked)) is None:
-            why = f"this agent speaks a2a {V1_0} and {V0_3}, not {asked[:20]}"
+            why = f"this agent supports A2A {V1_0} and {V0_3}, not {asked[:20]}"
             raise A2AError(errors.VERSION, why)
         self.version = known[1]
 
@@ -468,32 +469,31 @@ _METHODS: Final[Mapping[str, Callable[[A2AServer, _Call], Awaitable[Any]]]] = {
 
 
 def _from_0_3(method: str, params: Json) -> tuple[str, Json, bool]:
-    """Return a request of 0.3 as one of 1.0, and whether its client mixes the two versions.
+    """Convert an A2A 0.3 request to 1.0, or raise A2AError if it is invalid.
 
-    Raises:
-        A2AError: it is no request of 0.3.
+    Returns the method, its parameters, and whether the client mixes the two versions.
     """
     if method in METHODS:
-        raise A2AError(errors.VERSION, f"{method} is no method of a2a 0.3; {_SAY_1_0}")
+        raise A2AError(errors.VERSION, f"{method} is not an A2A 0.3 method; {_SAY_1_0}")
     if method not in v0_3.NEW_METHODS:
-        raise A2AError(errors.NO_METHOD, f"no method {method[:80]!r}")
+        raise A2AError(errors.NO_METHOD, f"unknown method {method[:80]!r}")
     method = v0_3.NEW_METHODS[method]
     try:
         return method, v0_3.new_params(method, params), v0_3.is_mixed(params)
     except (*WRONG_SHAPE, RecursionError) as wrong:
-        why = f"not as a2a 0.3 has them ({wrong!r:.80})"
+        why = f"invalid for A2A 0.3 ({wrong!r:.80})"
         raise A2AError(errors.INVALID_PARAMS, why, field="params") from wrong
 
 
 def _is_request_id(value: object) -> bool:
-    """Return whether an answer of JSON-RPC can repeat `value` as its id."""
+    """Return whether `value` is a valid JSON-RPC request ID."""
     if type(value) is float:
         return math.isfinite(value)
     return value is None or type(value) in {str, int}
 
 
 def _is_at_rest(task: TaskInfo) -> bool:
-    """Return whether the task has ended, or waits for its client."""
+    """Return whether the task has finished or is waiting for a reply from its client."""
     return task["final"] or task["question"] is not None
 
 
@@ -507,7 +507,7 @@ async def _only(event: Json) -> Events:
 
 
 def _method_of(verb: str, path: str) -> tuple[str, Json]:
-    """Return the method of a path of HTTP+JSON, and the parameters in it."""
+    """Map an HTTP+JSON route to its A2A method and path parameters."""
     params: Json = {}
     if path.startswith("tasks/"):
         rest = path.removeprefix("tasks/")
@@ -527,11 +527,7 @@ def _method_of(verb: str, path: str) -> tuple[str, Json]:
 
 
 async def _read_object(bodies: LargeBodies, caller: Caller, request: Request) -> Json:
-    """Return the JSON object in the body of a request.
-
-    Raises:
-        A2AError: it holds something else.
-    """
+    """Parse the request body as a JSON object, or raise A2AError."""
     media = request.headers.get("content-type", "").partition(";")[0].strip().lower()
     if media not in MEDIA_TYPES:
         raise A2AError(errors.CONTENT_TYPE, "expected application/json")
@@ -545,10 +541,9 @@ async def _read_object(bodies: LargeBodies, caller: Caller, request: Request) ->
 
 
 def _parameters(request: Request) -> Json:
-    """Return the parameters of a query; a wrong flag stays a text, which is refused later.
+    """Parse the query string, raising A2AError if it has too many parameters.
 
-    Raises:
-        A2AError: there are too many.
+    An invalid boolean is left as a string, which later validation rejects.
     """
     found: Json = {}
     try:
@@ -563,7 +558,7 @@ def _parameters(request: Request) -> Json:
 
 
 def _asked_version(request: Request) -> str:
-    """Return the version in the query of a request, or an empty text."""
+    """Return the A2A version from the query string, or an empty string."""
     if not request.scope["query_string"]:
         return ""
     found = (text for key, text in _parameters(request).items() if key.lower() == VERSION_HEADER)

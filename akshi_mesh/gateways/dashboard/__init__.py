@@ -1,13 +1,13 @@
-"""The dashboard: pages about this node, for its owner.
+"""The web interface through which the owner manages a node. Start with `server.py`.
 
-server.py      listens, checks each request, logs browsers in
-session.py     login links and sessions, also those of paired browsers
-proxied.py     the socket for a proxy
-view.py        what a page function gets
-refusals.py    the rule that would allow a refused call
-keys.py        stand-ins for the keys in a form that is shown again
-markdown.py    the answers of agents as HTML that does nothing
-pages/         one module for each part of the dashboard, each with its `ROUTES`
-templates/     Jinja2; `base.j2` is the frame of each page, `ui.j2` has its pieces
-static/        the stylesheet and the scripts
+server.py      the HTTP server, request checks and login
+session.py     login links and sessions, including those of paired browsers
+proxied.py     the Unix socket for a reverse proxy
+view.py        the request context passed to page handlers
+refusals.py    suggested rules that would allow a refused call
+keys.py        masking of API keys in redisplayed forms
+markdown.py    safe rendering of agent output
+pages/         one module per section, each with its `ROUTES`
+templates/     Jinja2 templates; `base.j2` is the layout and `ui.j2` has shared macros
+static/        the stylesheet and scripts
 """

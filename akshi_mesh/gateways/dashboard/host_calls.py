@@ -1,4 +1,4 @@
-"""Turn audit records into host calls, as people read them and as marks on a line of time."""
+"""Summarize audit records as host calls, for tables and timelines."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
@@ -8,11 +8,13 @@ from akshi_mesh.features.audit.operations import AuditLine
 from sandbox.capabilities import DECLARATIONS, FUNCTIONS
 from sandbox.capabilities.base import Effect
 
-CAPABILITY_NAMES: Final[dict[str, str]] = {name: one.title for name, one in DECLARATIONS.items()}
+CAPABILITY_NAMES: Final[dict[str, str]] = {
+    name: declared.title for name, declared in DECLARATIONS.items()
+}
 DOES: Final = {name: call.past_tense for name, call in FUNCTIONS.items() if call.past_tense}
 Mark = Literal["call", "effect", "no", "asked"]
-# What became of a call, by the last record about it. A record that is not here adds nothing.
-_VERDICTS: Final[dict[str, tuple[str, str]]] = {  # event: kind of state, word
+# A call's outcome comes from its latest audit record. Events not listed here are ignored.
+_VERDICTS: Final[dict[str, tuple[str, str]]] = {  # event: (status style, label)
     "allowed": ("fine", "allowed"),
     "done": ("fine", "done"),
     "failed": ("warn", "failed"),
@@ -20,20 +22,22 @@ _VERDICTS: Final[dict[str, tuple[str, str]]] = {  # event: kind of state, word
     "refused": ("bad", "refused"),
     "denied": ("bad", "denied"),
     "expired": ("bad", "no answer"),
-    "withdrawn": ("warn", "taken back"),
-    "asked": ("you", "waits for you"),
+    "withdrawn": ("warn", "withdrawn"),
+    "asked": ("you", "waiting for you"),
     "approved": ("fine", "allowed by a person"),
 }
-_PURPOSES: Final = {name.replace("_", "-"): one.purpose for name, one in DECLARATIONS.items()}
+_PURPOSES: Final = {
+    name.replace("_", "-"): declared.purpose for name, declared in DECLARATIONS.items()
+}
 
 
 def act(function: str) -> str:
-    """Return what a host call is for, to follow "to" or "wants to"."""
+    """Return a verb phrase that describes a host function, to follow "to" or "wants to"."""
     return _PURPOSES.get(function.partition(".")[0], f"use {function}")
 
 
 def in_words(function: str, *, has_happened: bool) -> str:
-    """Return what a host call did, or what it was to do.
+    """Describe a host call in the past tense if it happened, otherwise as an infinitive.
 
     >>> in_words("journal.append", has_happened=True)
     'wrote into its journal'
@@ -45,13 +49,13 @@ def in_words(function: str, *, has_happened: bool) -> str:
 
 @dataclass(frozen=True, slots=True)
 class ShownCall:
-    """One host call, or several equal ones.
+    """A host call, or a group of identical calls, prepared for display.
 
     Attributes:
-        capability: its name for people; empty for functions that need none.
-        what: its target, or why it was refused.
-        kind, verdict: the kind of state and the word for it.
-        by_person: True if a person has allowed it.
+        capability: The capability's display name; empty if the function needs none.
+        what: The call's target, or the reason it was refused.
+        kind, verdict: The status style and its label.
+        by_person: Whether a user approved the call.
     """
 
     at_ms: int
@@ -68,12 +72,12 @@ class ShownCall:
 
     @property
     def does(self) -> str:
-        """Return the call in words."""
+        """A human-readable description of the call."""
         return in_words(self.function, has_happened=self.kind == "fine").removeprefix("to ")
 
 
 def host_calls(lines: Iterable[AuditLine]) -> list[ShownCall]:
-    """Return the calls that these records are about, in the order of their first record."""
+    """Group audit records by host call, ordered by each call's first record."""
     found: dict[tuple[str, int | str], ShownCall] = {}
     for line in lines:
         function = FUNCTIONS.get(line["function"])
@@ -81,7 +85,7 @@ def host_calls(lines: Iterable[AuditLine]) -> list[ShownCall]:
             continue
         if function.effect is Effect.NONE and line["event"] != "refused":
             continue  # such as reading the clock
-        # Equal refusals are one record, which has the number of the first.
+        # Identical refusals are coalesced into one record with the first call's number.
         number = line["number"] if line["task_id"] and line["number"] >= 0 else f"#{line['seq']}"
         key = (line["task_id"], number)
         call = _call(line)

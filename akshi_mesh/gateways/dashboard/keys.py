@@ -1,7 +1,7 @@
-"""Show a form again without the keys that were typed into it.
+"""Mask API keys when a submitted form is displayed again.
 
-Each key gets a stand-in, such as `••••1•`. The session keeps the key, and it takes the place of its
-stand-in when the form comes back.
+Each key is replaced with a placeholder such as `••••1•`. The session stores the real key and
+substitutes it when the form is resubmitted.
 """
 
 import re
@@ -10,7 +10,7 @@ from typing import Final
 
 from sandbox.rules.secrets import CREDENTIAL_NAME
 
-RANDOM_CHARS_MIN: Final = 20  # such a word with letters and digits is taken for a key
+RANDOM_CHARS_MIN: Final = 20  # a word this long that contains a digit is treated as a key
 _STAND_IN: Final = re.compile(r"••••[0-9]{1,6}•")
 _WORD: Final = re.compile(r"[\w-]+")
 _VALUE: Final = re.compile(
@@ -20,12 +20,14 @@ _PASSWORD_IN_TEXT: Final = re.compile(r"://[^/:@\s]*:([^/@\s]+)@")
 
 
 def without_keys(text: str, keys: dict[str, str]) -> str:
-    """Return a command, a URL or JSON with stand-ins for its keys, and add these to `keys`.
+    """Replace the API keys in a command, URL or JSON with placeholders, recorded in `keys`.
 
     >>> without_keys('npx x --api-key abc --dir /tmp {"A_TOKEN": "d e"}', {})
     'npx x --api-key ••••1• --dir /tmp {"A_TOKEN": "••••2•"}'
     """
-    spans = sorted((*_key_spans(text), *(one.span(1) for one in _PASSWORD_IN_TEXT.finditer(text))))
+    spans = sorted(
+        (*_key_spans(text), *(match.span(1) for match in _PASSWORD_IN_TEXT.finditer(text)))
+    )
     parts = []
     at = 0
     for start, end in spans:
@@ -37,13 +39,13 @@ def without_keys(text: str, keys: dict[str, str]) -> str:
 
 
 def stand_in(key: str, keys: dict[str, str]) -> str:
-    """Add `key` to `keys`, and return its stand-in."""
+    """Add `key` to `keys` and return its placeholder."""
     keys[name := f"••••{len(keys) + 1}•"] = key
     return name
 
 
 def with_keys(text: str, keys: dict[str, str]) -> str:
-    """Return `text` with the keys in place of their stand-ins; each is taken out of `keys`."""
+    """Replace placeholders in `text` with their API keys, removing each from `keys`."""
     return _STAND_IN.sub(lambda found: keys.pop(found[0], found[0]), text)
 
 
@@ -59,7 +61,7 @@ def _key_spans(text: str) -> Iterator[tuple[int, int]]:
         is_name = CREDENTIAL_NAME.search(name[-32:]) or name.lower() == "authorization"
         if is_name and (value := _VALUE.match(text, at)):
             start, end = value.span(value.lastindex or 0)
-            if end > start and text[start] not in "<$":  # the example of a README stays
+            if end > start and text[start] not in "<$":  # keep examples such as <TOKEN> or $TOKEN
                 at = end
                 yield start, end
         elif len(name) >= RANDOM_CHARS_MIN and {*name} & {*"0123456789"}:

@@ -1,8 +1,8 @@
-"""Turn the Markdown of an agent into HTML that does nothing by itself.
+"""Render an agent's Markdown as inert HTML.
 
-HTML stays text, and no image is loaded: its address could carry away what the agent has read. A
-link leads only to the web or to a mail address, and shows where. A text that would cost too much
-is shown as it is.
+Raw HTML is escaped. Images are never loaded, because their URLs could exfiltrate what the agent has
+read. Only http, https and mailto links are allowed, and each displays its destination. Text that is
+too expensive to parse is shown verbatim.
 """
 
 import re
@@ -17,10 +17,10 @@ from markdown_it.token import Token
 from markupsafe import Markup
 
 CHARACTERS_MAX: Final = 64 << 10  # more than an envelope holds
-STEPS_MAX: Final = 40_000  # of the parser within lines; about 0.2 s
-CELLS_MAX: Final = 10_000  # the parser fills short rows, so a short text can make a vast table
-KEPT_MAX: Final = 256  # texts with their HTML; more than a conversation has
-_HOST: Final = re.compile(r"[a-z0-9.:-]+")  # the parser has made other letters punycode
+STEPS_MAX: Final = 40_000  # inline parser steps; about 0.2 s
+CELLS_MAX: Final = 10_000  # the parser pads short rows, so a small input can make a huge table
+KEPT_MAX: Final = 256  # cached renderings; more than one conversation needs
+_HOST: Final = re.compile(r"[a-z0-9.:-]+")  # the parser has already applied punycode
 
 
 class _TooCostly(Exception):
@@ -28,9 +28,10 @@ class _TooCostly(Exception):
 
 
 def to_html(text: str, shown: Callable[[str], str], *, is_final: bool = True) -> Markup:
-    """Return `text` as HTML; keep that for the next time if `is_final`.
+    """Render `text` as HTML, caching the result if `is_final`.
 
-    `shown` makes a text fit to be read. It sees the HTML, too, since `&#x202e;` hides a character.
+    `shown` sanitizes a string for display. It is also applied to the output, because an entity such
+    as `&#x202e;` can smuggle in a control character.
     """
     text = shown(text.replace("\r\n", "\n"))
     is_kept = is_final and len(text) <= CHARACTERS_MAX
@@ -64,7 +65,7 @@ def _parser(*, has_tables: bool) -> MarkdownIt:
     parser.disable(["image", "html_block", "html_inline", "reference"])
     parser.validateLink = lambda url: bool(_place_of(url))  # type: ignore[method-assign]
     parser.inline.ruler.before("text", "step", _count_step)
-    parser.render("*a*", {"steps": 0})  # its rules are put together now, before threads share it
+    parser.render("*a*", {"steps": 0})  # compile the rules before threads share the parser
     return parser
 
 
@@ -76,7 +77,7 @@ def _count_step(state: StateInline, _silent: bool) -> bool:
 
 
 def _place_of(url: str) -> str:
-    """Return the host or the mail address that a link leads to; nothing if it may not be a link.
+    """Return a link's host or email address, or an empty string if the link is not allowed.
 
     >>> _place_of("https://example.org/a"), _place_of("javascript:alert(1)"), _place_of("/logout")
     ('example.org', '', '')
@@ -99,14 +100,14 @@ def _restrain(tokens: Sequence[Token]) -> None:
             token.attrs = {"class": "heading"} if token.nesting == 1 else {}
         elif token.type == "fence":
             token.info = ""  # it would become a class
-        elif style := token.attrs.pop("style", None):  # which the page forbids
+        elif style := token.attrs.pop("style", None):  # the CSP forbids inline styles
             token.attrs = {"class": "num"} if "right" in str(style) else {}
         if token.children:
             token.children = _with_places(token.children)
 
 
 def _with_places(tokens: Sequence[Token]) -> list[Token]:
-    """Return the tokens of a line, with the place of each link behind it."""
+    """Return inline tokens with each link's destination appended after the link."""
     found = []
     place = ""
     for token in tokens:

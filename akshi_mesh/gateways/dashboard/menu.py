@@ -1,6 +1,6 @@
-"""Choose the pages that the menu leaves out, because this node does not use their subject.
+"""Hide menu entries for features that this node does not use.
 
-Such a page still opens at its address, and Home links to it.
+Hidden pages remain available by URL, and the home page links to them.
 """
 
 from akshi_mesh.api.shapes import NodeStatus
@@ -22,7 +22,9 @@ def unused_pages(
         "/machines": has_peers,
         "/peers": has_peers,
         "/browsers": has_browsers,
-        "/journals": any(one["entries"] or one["scope"] == "mesh" for one in node["journals"]),
+        "/journals": any(
+            journal["entries"] or journal["scope"] == "mesh" for journal in node["journals"]
+        ),
         "/spending": spent is None
         or any((spent.halted, spent.agents, spent.node_daily, spent.node_spent, spent.ledger)),
     }

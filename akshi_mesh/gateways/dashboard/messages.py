@@ -22,7 +22,7 @@ if has("blob", "operations"):
 
 DIFF_LINES_MAX: Final = 2_000
 _NUMBER: Final = re.compile(r"[0-9]{1,16}")
-_NOT_IN_NAMES: Final = re.compile(r"[^\w .()+-]|^[ .-]+")  # of a file that an agent has named
+_NOT_IN_NAMES: Final = re.compile(r"[^\w .()+-]|^[ .-]+")  # sanitizes agent-supplied file names
 
 Parts = Sequence[Mapping[str, Any]]
 
@@ -33,14 +33,16 @@ def path_of(target: str, context_id: str = "") -> str:
 
 
 def number_in(view: View, name: str) -> int:
-    """Return the number that the query has under `name`. Raises BadRequest."""
+    """Return the integer query parameter `name`, or raise BadRequest."""
     if not _NUMBER.fullmatch(text := view.query.get(name, "")):
         raise BadRequest(f"{name}: expected a number")
     return int(text)
 
 
 def shown_parts(parts: Parts, address: str) -> dict[str, Any]:
-    """Return what message.j2 needs beside the text; `address` and a number lead to a file."""
+    """Return a message's data, files and URLs for message.j2. `address` is the download URL
+    prefix.
+    """
     files = (
         (_name_of(part), f"{address}part={number}")
         for number, part in enumerate(parts)
@@ -54,7 +56,7 @@ def shown_parts(parts: Parts, address: str) -> dict[str, Any]:
 
 
 async def diff_in(view: View, task_id: str, parts: Parts) -> Diff | None:
-    """Return the diff of the patch among the parts of an answer, if it has one that can be read."""
+    """Return the parsed patch among a result's parts, or None if there is no readable patch."""
     if (part := next(filter(is_patch, parts), None)) is None:
         return None
     data = b""
@@ -65,13 +67,13 @@ async def diff_in(view: View, task_id: str, parts: Parts) -> Diff | None:
             task = bytes.fromhex(task_id)
             for at in range(0, min(blob.size, BYTES_MAX + 1), PIECE_BYTES):
                 data += await view.call(blob_operations.get, task, blob.cid, offset=at)
-    except (ControlError, ValueError):  # its button says why
+    except (ControlError, ValueError):  # the download button reports the error
         return None
     return read_diff(data, lines_max=DIFF_LINES_MAX) if data else None
 
 
 async def file_in(view: View, task_id: str, parts: Parts) -> Response:
-    """Return the part that the query names, in such a way that browsers save it, never show it."""
+    """Serve the message part selected by the query as a download, so browsers never render it."""
     if (number := number_in(view, "part")) >= len(parts):
         raise NotFound("this message has no such file")
     part = parts[number]
@@ -81,7 +83,8 @@ async def file_in(view: View, task_id: str, parts: Parts) -> Response:
     else:
         task = bytes.fromhex(task_id)
         cid = blob.cid
-        first = await view.call(blob_operations.get, task, cid, offset=0)  # or a page says why not
+        # Read one chunk before streaming, so that a failure can still show an error page.
+        first = await view.call(blob_operations.get, task, cid, offset=0)
 
         async def pieces() -> AsyncGenerator[bytes, None]:
             yield first

@@ -1,7 +1,7 @@
-"""Listen at a Unix socket for a proxy.
+"""Listen on a Unix socket for a reverse proxy.
 
-While the node does not run, another user can take its port, and the proxy would give them the
-cookies of paired browsers. Nobody else can take a path in a folder of the owner.
+While the node is stopped, another user could bind its TCP port and receive paired browsers' cookies
+from the proxy. A socket in the owner's directory cannot be hijacked this way.
 """
 
 import os
@@ -17,19 +17,19 @@ from akshi_mesh.gateways.listen import BACKLOG
 
 @contextmanager
 def listening_at(path: str) -> Iterator[list[socket.socket]]:
-    """Yield a socket that listens at `path`. As at a port, everybody may connect.
+    """Yield a socket listening at `path`. As with a TCP port, any user may connect.
 
     Raises:
-        Unavailable: others can write to its folder, or the path cannot be used.
+        Unavailable: Other users can write to its directory, or the path is unusable.
     """
     target_path = Path(path)
     with socket.socket(socket.AF_UNIX) as listener:
         try:
             folder = target_path.parent.stat()
             if folder.st_uid != os.geteuid() or folder.st_mode & (stat.S_IWGRP | stat.S_IWOTH):
-                why = f"other users can write to {target_path.parent}; name a folder of your own"
+                why = f"other users can write to {target_path.parent}; choose a private directory"
                 raise Unavailable(f"[dashboard] socket: {why}")
-            if target_path.is_socket():  # of the last start
+            if target_path.is_socket():  # left over from the previous run
                 target_path.unlink()
             listener.bind(path)
             target_path.chmod(0o666)

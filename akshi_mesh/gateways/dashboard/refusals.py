@@ -1,7 +1,8 @@
-"""Offer the narrowest rule for each refusal, as a form if it belongs on this machine.
+"""Suggest the narrowest rule that would allow a refused call, with a form to apply it locally.
 
-The rule is the command that the terminal names, from `sandbox/rules/remedies.py`. On this machine,
-it comes from the gate's own record: the words with which a task fails are the agent's.
+The rule is the same command that the CLI suggests (see `sandbox/rules/remedies.py`). Local
+suggestions come from the gate's audit records, never from a task's failure message, which the agent
+controls.
 """
 
 import shlex
@@ -23,29 +24,29 @@ from sandbox.errors import MalformedInput
 from sandbox.rules.endpoint import EndpointRule
 from sandbox.rules.remedies import PLACEHOLDERS, allow_command, trust_command
 
-OFFERS_MAX: Final = 5  # on one page; an agent can cause any number of refusals
+OFFERS_MAX: Final = 5  # per page; an agent can cause any number of refusals
 ELSEWHERE: Final = "on the other machine: "  # in the hint of a task, before a command
-# For a target that the refusal does not name: the label of its field, and an example.
+# The input label and example to show when a refusal does not identify its target.
 BLANKS: Final = {
     "a2a": ("Address", "bob/reader"),
     "filesystem": ("Folder", "~/Documents"),
     "http_fetch": ("Host", "example.org"),
 }
 _FIELDS: Final = {"--allow": "allow", "--cap": "caps", "--tag": "tag"}
-_MONEY: Final = ("Amount a day", "2.00USD")
+_MONEY: Final = ("Daily amount", "2.00USD")
 
 
 @dataclass(frozen=True, slots=True)
 class Offer:
-    """A rule that would allow what was refused.
+    """A suggested rule that would allow a refused call.
 
     Attributes:
-        who, does: the rule in words: `who` may `does`.
-        place: the machine on which it belongs; empty for this one.
-        action, fields: the form that applies it. Without fields, a page on which to go on.
-        blank: the name, label and example of a field that the person must fill in.
-        is_held: the rule is in force by now.
-        wider: the rule for all that the agent uses.
+        who, does: The rule's description, read as "`who` may `does`".
+        place: The machine on which to apply the rule; empty for this one.
+        action, fields: The form that applies it. With no fields, `action` is a page to link to.
+        blank: The name, label and example of a field that the user must fill in.
+        is_held: Whether the rule has since been applied.
+        wider: A broader rule that covers everything the agent uses.
     """
 
     command: str
@@ -60,8 +61,8 @@ class Offer:
 
 
 async def offers_of(view: View, lines: Iterable[AuditLine]) -> list[Offer]:
-    """Return the rules for the refusals among these records, each once, in their order."""
-    agents = {one["name"] for one in view.node["agents"]}
+    """Suggest rules for the refusals in these audit records, in order and without duplicates."""
+    agents = {agent["name"] for agent in view.node["agents"]}
     found: dict[str, str] = {}
     for line in lines:
         if line["event"] == "refused" and line["agent"] in agents and len(found) < OFFERS_MAX:
@@ -76,8 +77,9 @@ async def offers_of_task(view: View, task: TaskInfo, lines: Iterable[AuditLine])
     offers = await offers_of(view, lines)
     line = fleet_line_in(f" here; {task['hint']}")
     if task["direction"] == "sent":
-        said = task["why"].removesuffix('"') if task["final"] else ""  # a quote of the peer
-        found = _commands(said, view.node["did"], task["agent"])
+        # The peer's reason is stored in quotation marks.
+        peer_reason = task["why"].removesuffix('"') if task["final"] else ""
+        found = _commands(peer_reason, view.node["did"], task["agent"])
         command = task["hint"].partition(ELSEWHERE)[2]
         if not found and command == _for_task(view.node["did"], task):
             found = {command: ""}
@@ -93,7 +95,7 @@ def _for_task(sender: str, task: TaskInfo) -> str:
 
 
 def _commands(why: str, sender: str, agent: str) -> dict[str, str]:
-    """Return the narrowest command for a refusal, with a wider one or nothing."""
+    """Map the narrowest command that fixes a refusal to a broader alternative, if there is one."""
     sender = fleet_line_in(why) or sender
     missing = missing_trust_in(why, sender)
     if narrow := trust_command(missing, sender, agent, for_one_call=True):
@@ -110,7 +112,7 @@ async def _offer(view: View, command: str, wider: str, *, place: str = "") -> Of
         agent = argv[1]
         page = f"/tools/new?{urlencode({'agent': agent})}"
         has = any(
-            one["name"] == agent and "mcp" in one["capabilities"] for one in view.node["agents"]
+            info["name"] == agent and "mcp" in info["capabilities"] for info in view.node["agents"]
         )
         offer = Offer(command, agent, "use tools", page, is_held=has and not place)
     else:
@@ -120,7 +122,8 @@ async def _offer(view: View, command: str, wider: str, *, place: str = "") -> Of
 
 
 async def _for_agent(view: View, command: str, agent: str, rule: str, *, is_here: bool) -> Offer:
-    # The rule is in the address, too: the script ignores a click on a form that has just changed.
+    # Include the rule in the URL, so that the script can ignore a click on a form whose rule just
+    # changed.
     action = f"/agents/{agent}/allow?{urlencode({'rule': rule})}"
     has = await view.call(agents_operations.caps, agent) if is_here else None
     if rule == "--budget":
@@ -135,7 +138,7 @@ async def _for_agent(view: View, command: str, agent: str, rule: str, *, is_here
     if is_open := f":{target}" == PLACEHOLDERS.get(name):
         is_held = covers is not None
     elif is_open := name == "filesystem":
-        is_held = any(one.endswith(target.removeprefix("PATH")) for one in covers or ())
+        is_held = any(path.endswith(target.removeprefix("PATH")) for path in covers or ())
     else:
         is_held = covers is not None and (not target or _spelled(name, target) in covers)
     if is_open:
@@ -146,7 +149,7 @@ async def _for_agent(view: View, command: str, agent: str, rule: str, *, is_here
 
 
 def _spelled(name: str, target: str) -> str:
-    """Return a target as `agents caps` writes it."""
+    """Normalize a target to the form that `agents caps` prints."""
     try:
         return str(EndpointRule.parse(target)) if name == "http_fetch" else target
     except MalformedInput:
@@ -158,22 +161,22 @@ async def _for_peer(
 ) -> Offer:
     options = list(zip(argv[::2], argv[1::2], strict=True))
     allow, caps, tags = (
-        [value for key, value in options if key == one] for one in ("--allow", "--cap", "--tag")
+        [value for key, value in options if key == flag] for flag in ("--allow", "--cap", "--tag")
     )
     pays = "--spend" in argv
     does = [
-        *(f"go to {one.removeprefix('a2a:')}" for one in allow),
+        *(f"go to {right.removeprefix('a2a:')}" for right in allow),
         *([f"use {', '.join(map(capability, caps))}"] if caps else []),
     ]
     known = await view.call(trust_operations.list_) if is_here else []
-    did = next((one.did for one in known if (one.kind, one.name) == ("fleet", did)), did)
-    lines = [one for one in known if one.did == did and (one.kind == "fleet") == bool(tags)]
-    has = next((one for one in lines if {*tags} <= {*one.tags}), None)
+    did = next((entry.did for entry in known if (entry.kind, entry.name) == ("fleet", did)), did)
+    lines = [entry for entry in known if entry.did == did and (entry.kind == "fleet") == bool(tags)]
+    has = next((entry for entry in lines if {*tags} <= {*entry.tags}), None)
     if not is_here:
         who = "A task of yours"
     elif not tags:
         who = f"A task of {await _name_of(view, did)}"
-    else:  # with a tag, the DID of anything but a fleet would become a trusted node
+    else:  # Only offer this for a known fleet. Any other DID would become a trusted node.
         who = f"A task of any member with the tag {tags[0]}" if lines else ""
     is_held = has is not None and all(
         (
@@ -194,7 +197,7 @@ async def _for_peer(
 
 
 async def _name_of(view: View, did: str) -> str:
-    """Return the name of a peer or of a member."""
+    """Return the name of a peer or fleet member, falling back to its abbreviated DID."""
     name = view.names.get(did, did)
     if name == did:
         with suppress(ControlError):

@@ -1,7 +1,7 @@
-"""A sentence for each kind of change that the audit log records: docs/spec/audit.md, "Events".
+"""Human-readable descriptions of the changes in the audit log (docs/spec/audit.md, "Events").
 
-A test fails for a code that has none. In a sentence, `node` is the name of the machine that the
-record is about, `fleet` that of the fleet, and `subject` the name of anything else.
+A test checks that every code has one. In the templates, `node` and `fleet` are the affected machine
+and fleet, and `subject` is any other affected item.
 """
 
 from collections.abc import Mapping
@@ -11,24 +11,24 @@ from akshi_mesh.features.audit.operations import AuditLine
 
 _TRUST: Final = {
     "added": "You trust {node}",
-    "changed": "You changed the rights of {node}",
+    "changed": "You changed the permissions of {node}",
     "removed": "You no longer trust {node}",
     "revoked": "The key of {node} was revoked",
-    "forked": "Two histories of one journal were signed by {node}",
-    "fork-accepted": "You accepted the two histories of {node}",
+    "forked": "Conflicting histories of a journal were signed by {node}",
+    "fork-accepted": "You accepted a journal fork by {node}",
     "browser-paired": "You paired the browser {subject}",
     "browser-removed": "You removed the browser {subject}",
-    "client-added": "You gave a token to the program {subject}",
-    "client-removed": "You removed the token of the program {subject}",
-    "grant-given": "You lent rights to {node}",
-    "grant-held": "Rights were lent to {node}",
-    "grant-shown": "Rights that were lent to {node} were shown here",
-    "grant-dropped": "This node gave up rights that were lent to it",
-    "grant-withdrawn": "The rights that were lent to {node} were taken back",
-    "invitation-made": "You made an invitation",
+    "client-added": "You issued a token to the client {subject}",
+    "client-removed": "You revoked the token of the client {subject}",
+    "grant-given": "You issued a grant to {node}",
+    "grant-held": "A grant was issued to {node}",
+    "grant-shown": "A grant issued to {node} was presented here",
+    "grant-dropped": "This node discarded a grant that it held",
+    "grant-withdrawn": "A grant issued to {node} was revoked",
+    "invitation-made": "You created an invitation",
     "invitation-used": "Your invitation was used by {node}",
     "invitation-joined": "This node joined {node}",
-    "invitation-withdrawn": "You took back an invitation",
+    "invitation-withdrawn": "You revoked an invitation",
     "deploy-allowed": "You let {deployer} deploy agents here",
     "deploy-denied": "You no longer let {deployer} deploy agents here",
     "fleet-added": "You trust {fleet}",
@@ -36,12 +36,12 @@ _TRUST: Final = {
     "fleet-removed": "You no longer trust {fleet}",
     "fleet-joined": "This node joined a fleet as {name}",
     "fleet-left": "This node left {fleet}",
-    "tag-given": "You gave rights to {members} of {fleet}",
-    "tag-removed": "You took the rights of {members} of {fleet}",
-    "member-shown": "The machine {name} proved that it is in its fleet",
+    "tag-given": "You granted permissions to {members} of {fleet}",
+    "tag-removed": "You revoked the permissions of {members} of {fleet}",
+    "member-shown": "The machine {name} proved its fleet membership",
     "members-revoked": "A new list of revoked machines came from {fleet}",
-    "fleet-made": "You founded {fleet}",
-    "fleet-line-made": "You made an invitation to {fleet}",
+    "fleet-made": "You created {fleet}",
+    "fleet-line-made": "You created an invitation to {fleet}",
     "fleet-line-ended": "An invitation to {fleet} has ended",
     "fleet-line-revoked": "You revoked an invitation to {fleet}",
     "fleet-admitted": "The machine {name} joined your fleet",
@@ -52,8 +52,8 @@ _TRUST: Final = {
     "pinned": "The server {server} gave {agent} its tools",
     "offered": "The server {server} has new or changed tools, which {agent} gets if you approve",
     "approved": "You approved tools of the server {server} for {agent}",
-    "reads": "You marked which tools of the server {server} only read, for {agent}",
-    "writes": "You marked which tools of the server {server} may change things, for {agent}",
+    "reads": "You marked tools of the server {server} as read-only for {agent}",
+    "writes": "You marked tools of the server {server} as not read-only for {agent}",
 }
 _AGENT: Final = {
     "started": "You started {agent}",
@@ -63,27 +63,27 @@ _AGENT: Final = {
     "approved": "You approved the file of {agent}",
     "developed": "You tried out {agent}",
     "purged": "You deleted the data of {agent}",
-    "cleared": "You cleared the labels of what {agent} has stored",
-    "packed": "You made a package of {agent}",
-    "card": "The node asked the server of {agent} what it can do",
+    "cleared": "You cleared the labels on the data that {agent} stored",
+    "packed": "You packaged {agent}",
+    "card": "The node fetched the agent card of {agent}",
     "cancel": "The node told the server of {agent} that a task is cancelled",
-    "database": "The database of {agent} is damaged or gone",
-    "runtime": "The node brought a new Python for {agent} and its other agents",
+    "database": "The database of {agent} is corrupt or missing",
+    "runtime": "The node updated the Python runtime for {agent} and its other agents",
     "workspace-refused": "A task was not allowed to work in the repository of {agent}",
-    "deploy-started": "You began a deployment of {agent}",
+    "deploy-started": "You started deploying {agent}",
     "deploy-ordered": "The deployment of {agent} was sent {where}",
-    "deploy-proven": "The new version of {agent} has passed its trial",
+    "deploy-proven": "The new version of {agent} passed its test run",
     "deploy-halted": "The deployment of {agent} was halted",
-    "deploy-forgotten": "You gave up the deployment of {agent} {where}",
+    "deploy-forgotten": "You stopped managing the deployment of {agent} {where}",
     "deploy-received": "A deployment of {agent} arrived {where}",
-    "deploy-busy": "The deployment of {agent} {where} waits for room",
+    "deploy-busy": "The deployment of {agent} {where} is waiting for capacity",
     "deploy-fetching": "The deployment of {agent} {where} is being fetched",
-    "deploy-waiting": "The deployment of {agent} {where} waits for the owner",
+    "deploy-waiting": "The deployment of {agent} {where} is waiting for approval",
     "deploy-installing": "The deployment of {agent} {where} is being installed",
-    "deploy-running": "The deployment of {agent} {where} runs",
-    "deploy-stopped": "The deployment of {agent} {where} is installed, and does not run",
-    "deploy-removed": "The deployment of {agent} {where} is removed",
-    "deploy-withdrawn": "The deployment of {agent} {where} was taken back",
+    "deploy-running": "The deployment of {agent} {where} is running",
+    "deploy-stopped": "The deployment of {agent} {where} is installed but not running",
+    "deploy-removed": "The deployment of {agent} {where} was removed",
+    "deploy-withdrawn": "The deployment of {agent} {where} was cancelled",
     "deploy-failed": "The deployment of {agent} {where} did not start",
     "deploy-refused": "The deployment of {agent} {where} was refused",
 }
@@ -93,10 +93,10 @@ _SECRET: Final = {
     "removed": "You removed the secret {subject}",
     "revoked": "You revoked the secret {subject}",
     "restored": "You restored the secret {subject}",
-    "failed": "A change of the secret {subject} failed",
+    "failed": "The secret {subject} could not be changed",
     "used": "The node used the secret {subject}",
-    "redacted": "The node removed the secret {subject} from an answer",
-    "leak": "The node stopped a request that held the secret {subject}",
+    "redacted": "The node redacted the secret {subject} from a response",
+    "leak": "The node blocked a request that contained the secret {subject}",
 }
 SENTENCES: Final[Mapping[str, Mapping[str, str]]] = {
     "trust": _TRUST,
@@ -111,11 +111,11 @@ SENTENCES: Final[Mapping[str, Mapping[str, str]]] = {
     "kill-switch": {"on": "Payments were stopped", "off": "Payments were allowed again"},
 }
 _UNKNOWN: Final = "A change was recorded that this version cannot describe"
-KEY_CHARS: Final = 11  # that tell two machines apart, and fit into the picture of the mesh
+KEY_CHARS: Final = 11  # enough to distinguish machines, and fits in the mesh diagram
 
 
 def sentence(line: AuditLine, names: Mapping[str, str]) -> str:
-    """Return a record of a change in words; `names` has the names of nodes by their DID."""
+    """Describe the change in an audit record. `names` maps DIDs to node names."""
     facts = line["facts"]
     subject = facts.get("subject", "")
     name = facts.get("name", "")
@@ -123,8 +123,8 @@ def sentence(line: AuditLine, names: Mapping[str, str]) -> str:
     members = f"the members with the tag {tag}" if tag not in ("", "*") else "all members"
     node = name_of(subject, {subject: name, **names})
     other = name_of(facts.get("to") or facts.get("from", ""), names)
-    words = SENTENCES.get(line["event"], {}).get(line["code"], _UNKNOWN)
-    return words.format(
+    template = SENTENCES.get(line["event"], {}).get(line["code"], _UNKNOWN)
+    return template.format(
         subject=subject,
         name=name,
         node=node,
@@ -138,7 +138,7 @@ def sentence(line: AuditLine, names: Mapping[str, str]) -> str:
 
 
 def server_of(line: AuditLine) -> str:
-    """Return the MCP server whose tool a change is about, or nothing."""
+    """Return the MCP server that a tool change refers to, or an empty string for other records."""
     is_tool = (line["event"], line["function"]) == ("trust", "mcp.call-tool")
     return line["detail"].partition("/")[0] if is_tool else ""
 

@@ -1,19 +1,18 @@
-"""Serve the dashboard: check each request, log browsers in, call the page.
+"""The dashboard's HTTP server: request checks, login and routing.
 
-Who may see a page? A browser that used a login link. `akshi-node dashboard` asks the node for the
-link over the Unix socket, which only the owner can open.
+Only a browser that has used a login link can see a page. `akshi-node dashboard` obtains the link
+over the node's Unix socket, which only the owner can open.
 
-Browsers send a cookie to every port of a host, so a program of another user on this machine could
-receive the cookies of 127.0.0.1. Therefore the dashboard has a host name of its own,
-`akshi-….localhost`, which other users do not know. Each start has a new one, since pages that are
-still open tell the old one to whoever gets the port next. The check of the name also stops DNS
-rebinding.
+Browsers send a host's cookies to all of its ports, so another local user's server could receive
+cookies for 127.0.0.1. The dashboard therefore uses a random host name, `akshi-….localhost`. The
+name changes at each start, because open pages reveal the old name to whoever binds the port next.
+Checking the name also prevents DNS rebinding.
 
-Browsers resolve the name to ::1 and to 127.0.0.1, and try ::1 first. So the dashboard listens at
-both, or another user could receive the login link at the other one.
+Browsers resolve that name to both ::1 and 127.0.0.1, and try ::1 first. The dashboard listens on
+both, so that another user cannot intercept the login link on the unused address.
 
-Behind a proxy, or with a certificate, the address lasts, and browsers can be paired. The cookie
-then travels only over TLS. The address comes from the configuration: no header of a proxy is read.
+With a reverse proxy or a certificate, the URL is stable and browsers can be paired. The cookie is
+then sent only over TLS. The URL comes from the configuration; proxy headers are never trusted.
 """
 
 import pkgutil
@@ -77,18 +76,19 @@ if has("peers", "operations"):
 if has("spend", "operations"):
     from akshi_mesh.features.spend import operations as spend_operations
 
-REQUEST_S: Final = 30.0  # from the head of a request to the end of its answer
-SLOW_S: Final = 1_800.0  # the same for a form that installs something, or asks a model
+REQUEST_S: Final = 30.0  # from the request headers to the end of the response
+SLOW_S: Final = 1_800.0  # the limit for forms that install something or call a model
 FORM_BYTES_MAX: Final = 64 * 1024
 FIELDS_MAX: Final = 1_000
 CONNECTIONS_MAX: Final = 64
-NAME_BYTES: Final = 8  # other users of this machine must not guess it
+NAME_BYTES: Final = 8  # entropy of the host name, which other users must not guess
 COOKIE: Final = "akshi"
-PUBLIC_COOKIE: Final = "__Host-akshi"  # which no other host of the same domain can set
+PUBLIC_COOKIE: Final = "__Host-akshi"  # the prefix stops sibling subdomains from setting it
 PAIRED_S: Final = 400 * 86_400  # the longest that browsers keep a cookie; each page renews it
-# The routes of a limited pairing. Chats, requests and notifications link to the page of a task.
+# The routes open to a limited pairing. Task pages are included because chats, approval requests and
+# notifications link to them.
 LIMITED: Final = re.compile(r"/(chat|approvals)(/.*)?|/tasks/\{id\}(/cancel|/file)?|/logout")
-# The links of notifications. Each has an id, so that another site cannot open a page unasked.
+# Links in notifications. Each contains an ID, so another site cannot guess one and open a page.
 OPENED: Final = re.compile(
     r"/open(/approvals/\w[\w:]*/apr-[0-9a-f]{16}|/tasks/[0-9a-f]{32,64}"
     r"|/chat/[\w@][\w:@.-]*/\w[\w.-]*\?c=[\w%.~-]+)",
@@ -132,18 +132,18 @@ async def serve_dashboard(
     """Serve the dashboard until cancelled.
 
     Args:
-        config: the address, the certificate and the limits.
-        api: performs the operations that the pages call.
-        cleaned: removes secrets from a text.
-        pairings: the browsers that stay logged in.
-        task_status: gets the dashboard once it answers.
+        config: The listen address, TLS certificate and rate limits.
+        api: Performs the operations that pages call.
+        cleaned: Redacts secrets from a string.
+        pairings: The browsers that stay logged in.
+        task_status: Receives the dashboard once it is listening.
 
     Raises:
-        Unavailable: no port near the configured one is free, or the certificate is unusable.
+        Unavailable: No port near the configured one is free, or the certificate is unusable.
     """
     tls = tls_of(config, "dashboard")
     found = await trio.to_thread.run_sync(templates, cleaned)
-    ports = PORTS_TRIED if config.public_url is None else 1  # a proxy knows only one
+    ports = PORTS_TRIED if config.public_url is None else 1  # a proxy needs a fixed port
     with (
         listening_at(config.socket)
         if config.socket
@@ -158,7 +158,7 @@ async def serve_dashboard(
             dashboard,
             tls=tls.context if tls else None,
             connections_max=CONNECTIONS_MAX,
-            share=LoopShare(takes_idle_time=lambda: True),  # anybody can connect
+            share=LoopShare(takes_idle_time=lambda: True),  # connections are unauthenticated
         )
         async with trio.open_nursery() as nursery:
             if tls:
@@ -168,7 +168,7 @@ async def serve_dashboard(
 
 
 class Dashboard:
-    """The ASGI application, and the login links to it."""
+    """The dashboard's ASGI application, which also issues login links."""
 
     def __init__(
         self,
@@ -216,7 +216,7 @@ class Dashboard:
         )
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Answer one request within REQUEST_S; a slow form of the owner gets SLOW_S."""
+        """Handle one request within REQUEST_S, or SLOW_S for an authenticated slow form."""
         with trio.move_on_after(REQUEST_S) as scope["akshi.limit"]:
             request = Request(scope, receive)
             is_live = "x-akshi-live" in request.headers
@@ -247,19 +247,20 @@ class Dashboard:
         now_s = trio.current_time()
         path = request.scope["path"]
         limit = self._strangers if session is None else session.requests
-        # Links come without the cookie. They are exempt, so that others cannot keep the owner out.
+        # Login and notification links arrive without a cookie. Exempt them from the shared rate
+        # limit, so that others cannot lock the owner out.
         if not path.startswith(("/login/", "/open/")) and not limit.take(now_s):
             wait_s = str(round(limit.wait_s(now_s)) + 1)
             return PlainTextResponse("too many requests\n", 429, {"retry-after": wait_s})
         if _host_of(request) != self.host:
-            # No redirect: it would tell the name to a program of another user.
+            # A redirect would reveal the secret host name.
             return self._closed(421)
         if request.method == "POST" and not self._is_ours(request):
             return self._closed(403)
         if path.startswith("/static/"):
             return _static(path.removeprefix("/static/"))
         if path.startswith("/login/"):
-            if "sec-purpose" in request.headers:  # a prefetch of the browser
+            if "sec-purpose" in request.headers:  # a prefetch must not consume the link
                 return Response(status_code=503)
             return self._log_in(path.removeprefix("/login/"), cookie, now_s)
         query = request.scope["query_string"].decode("ascii", "replace")
@@ -278,7 +279,7 @@ class Dashboard:
         return request.headers.get("origin") == (self._url if self._config.public_url else origin)
 
     def _closed(self, status: int, why: str = "") -> Response:
-        """Return what everybody may see; it says nothing about the node."""
+        """Return the logged-out page, which reveals nothing about the node."""
         html = self._templates.get_template("closed.j2").render(
             why=why, to="", can_pair=self._pairings is not None
         )
@@ -292,17 +293,18 @@ class Dashboard:
             return self._closed(403, str(refused))
         except (OperatorError, AkshiError) as failure:
             log.warning("dashboard.refused", why=str(failure))
-            return self._closed(503, "The node could not store this. Its log says why.")
+            return self._closed(503, "The node could not save this login. See its log for details.")
         response = self._lead_to("/")
         self._set_cookie(response, cookie, self._sessions.find(cookie, now_s, is_use=False))
         return response
 
     def _lead_to(self, path: str) -> Response:
-        """Return a page that goes on to `path`, and gives no right.
+        """Return a page that forwards to `path` without granting any access.
 
-        Not a redirect: after a click in another program, browsers would not send the cookie.
+        An HTTP redirect would not work: browsers omit a SameSite=Strict cookie when the navigation
+        started in another application.
         """
-        to = escape(path)  # a text would be searched for secrets, which would confirm a guess
+        to = escape(path)  # bypass secret redaction, which would let a visitor confirm a guess
         return html_response(self._templates.get_template("closed.j2").render(why="", to=to))
 
     def _set_cookie(self, response: Response, cookie: str, session: BrowserSession | None) -> None:
@@ -316,7 +318,7 @@ class Dashboard:
         )
 
     async def _page(self, request: Request, session: BrowserSession, *, is_live: bool) -> Response:
-        """Return the page for a browser that is logged in, or the reason of a refusal as a page."""
+        """Run the page handler for a logged-in browser, rendering any ControlError as a page."""
         try:
             form = await _form(request)
             query = _fields(request.scope["query_string"])
@@ -349,7 +351,7 @@ class Dashboard:
         )
         try:
             if request.method == "POST" and not session.allows(form.get("csrf", "")):
-                raise Denied("this form is from an old page; go back and load the page again")
+                raise Denied("this form has expired; go back and reload the page")
             if isinstance(route, Post) and route.is_slow:
                 request.scope["akshi.limit"].relative_deadline = SLOW_S
             response = await _shown(route, view)
@@ -365,14 +367,14 @@ class Dashboard:
         """Return the pages that the menu leaves out."""
         spent = None
         if has("spend", "operations"):
-            with suppress(ControlError):  # then the menu has its page, which says why
+            with suppress(ControlError):  # on failure, keep the page so that it can show the error
                 spent = await self._api.call(CALLER, spend_operations.show)
         has_browsers = bool(self._pairings and self._pairings.listed())
         return unused_pages(status, spent, has_browsers=has_browsers)
 
 
 async def _shown(route: Get | Post, view: View) -> Response:
-    """Return the page of `route`; for a form that is refused, the page of that form."""
+    """Run the route's handler. If a form is rejected, display it again with the error."""
     try:
         return await route.page(view)
     except ControlError as error:
@@ -394,15 +396,15 @@ async def _unused(request: Request) -> Response:  # noqa: ARG001 - as every rout
     raise AssertionError("`_find` uses only the path of a route")
 
 
-# The pages are imported with this module, which a node loads in a thread.
-# A path with a fixed word comes before one that takes any word in its place.
+# The pages are imported with this module, which the node loads in a thread. Sorting puts literal
+# path segments before parameters that would also match them.
 ROUTES: Final = tuple(sorted(_routes(), key=lambda found: found[0].path.count("{")))
 
 
 def _find(
     routes: Iterable[tuple[Route, Get | Post]], scope: Scope
 ) -> tuple[str, Get | Post, Mapping[str, str]]:
-    """Return the path of the route that matches, its declaration, and the parts of the path."""
+    """Return the matching route's path pattern, its declaration, and the path parameters."""
     for route, page in routes:
         match, found = route.matches(scope)
         if match is Match.FULL:
@@ -433,10 +435,10 @@ def _static(name: str) -> Response:
 
 
 def _cookie_of(request: Request, name: str) -> str:
-    """Return the value of our cookie, or an empty text.
+    """Return the value of the cookie `name`, or an empty string.
 
-    `request.cookies` takes seconds for a long value in quotes before Python 3.11.10 and 3.12.6
-    (CVE-2024-7592). Ours has no quotes.
+    This avoids `request.cookies`, which takes seconds on a long quoted value before Python 3.11.10
+    and 3.12.6 (CVE-2024-7592). Our cookie is never quoted.
     """
     cookies = f"; {request.headers.get('cookie', '')}"
     _, found, rest = cookies.rpartition(f"; {name}=")
@@ -450,10 +452,10 @@ def _host_of(request: Request) -> str:
 
 
 async def _form(request: Request) -> Fields:
-    """Return the fields of a form. A file has only the CSRF token; its page function reads it.
+    """Parse a form body. For a file upload, return only the CSRF token and leave the body unread.
 
     Raises:
-        BadRequest: the body is too long, or is not a form.
+        BadRequest: The body is too large or malformed.
     """
     if request.headers.get("content-type") == "application/octet-stream":
         return ImmutableMultiDict(csrf=request.headers.get("x-akshi-csrf", ""))
@@ -462,7 +464,7 @@ async def _form(request: Request) -> Fields:
         async for chunk in chunks:
             data += chunk
             if len(data) > FORM_BYTES_MAX:
-                raise BadRequest(f"a form has at most {FORM_BYTES_MAX} bytes")
+                raise BadRequest(f"the form exceeds {FORM_BYTES_MAX} bytes")
     return _fields(bytes(data))
 
 

@@ -1,13 +1,13 @@
-"""Login links and browser sessions: in memory, except for pairings; the time is an argument.
+"""Login links and browser sessions. Everything except pairings is held in memory.
 
     link ──60 s──▶ expired
-      └─ first use ──▶ session ── idle, too old, logged out ──▶ over
-           second use by another browser within 60 s ──▶ over
+      └─ first use ──▶ session ── idle, too old, logged out ──▶ ended
+           second use by another browser within 60 s ──▶ ended
 
-The session of a paired browser is over only when its pairing is removed.
+A paired browser's session ends only when its pairing is removed.
 
-A link that is used twice may have been stolen, and nobody can tell who came first. So the second
-use ends the session of the first, and both must ask for a new link.
+A link that is used twice may have been stolen, and there is no way to tell which use was
+legitimate. So the second use also ends the first session, and the owner needs a new link.
 """
 
 import hashlib
@@ -22,10 +22,10 @@ from akshi_mesh.features.dashboard.pairings import Pairings
 from sandbox.pacing.rate import TokenBucket
 
 LINK_S: Final = 60.0
-IDLE_S: Final = 8 * 3_600.0  # a working day; a page that asks by itself does not count as use
+IDLE_S: Final = 8 * 3_600.0  # a working day; background polling does not count as use
 LIFE_S: Final = 7 * 86_400.0
-LINKS_MAX: Final = 16  # the oldest goes
-SESSIONS_MAX: Final = 16  # the oldest goes
+LINKS_MAX: Final = 16  # the oldest is evicted
+SESSIONS_MAX: Final = 16  # the oldest is evicted
 SECRET_BYTES: Final = 24
 
 
@@ -38,9 +38,9 @@ class BrowserSession:
     used_s: float
     requests: TokenBucket
     flash: str = ""  # the result of the last form, for the next page
-    # What a form has sent and no page may show, until that form is done: keys by their stand-ins.
+    # API keys from an unfinished form, by placeholder. They must never appear on a page.
     keys: dict[str, str] = field(default_factory=dict, repr=False)
-    has_ended: bool = False  # the person logged out
+    has_ended: bool = False  # the user logged out
     paired: PairedBrowser | None = None
 
     @property
@@ -59,7 +59,7 @@ class BrowserSession:
 
 @dataclass(frozen=True, slots=True)
 class NewPairing:
-    """The pairing that a link makes; without a `name`, it gets a free one."""
+    """The pairing that a login link will create. If `name` is None, one is generated."""
 
     name: str | None
     is_limited: bool
@@ -74,13 +74,13 @@ class _LoginLink:
 
 @dataclass(slots=True)
 class BrowserSessions:
-    """All login links and sessions. Secrets are kept as hashes.
+    """All login links and sessions. Only the hashes of their secrets are stored.
 
     Args:
-        draw: returns random text of a number of bytes.
-        bucket: returns the limit of requests for a new session that begins at a time.
-        pairings: the stored browsers; None if the dashboard has no address that lasts.
-        url: that address.
+        draw: Returns a random token with the given number of bytes.
+        bucket: Creates a session's rate limiter, given the current time.
+        pairings: The paired browsers, or None if the dashboard has no stable URL.
+        url: The dashboard's URL.
     """
 
     draw: Callable[[int], str]
@@ -92,7 +92,7 @@ class BrowserSessions:
     _sessions: dict[bytes, BrowserSession] = field(default_factory=dict)
 
     def make_link(self, now_s: float, pairing: NewPairing | None = None) -> str:
-        """Return the secret of a new login link, which works once and for LINK_S."""
+        """Return the secret of a new single-use login link that expires after LINK_S."""
         self._forget(now_s)
         while len(self._links) >= LINKS_MAX:
             del self._links[next(iter(self._links))]
@@ -101,28 +101,28 @@ class BrowserSessions:
         return secret
 
     def log_in(self, secret: str, cookie: str, now_s: float) -> str:
-        """Use a login link; return the cookie of the new session.
+        """Redeem a login link's `secret` and return the session cookie.
 
-        Args:
-            secret: from the link.
-            cookie: the cookie of the browser, or empty.
-            now_s: the current time.
+        `cookie` is the browser's current cookie, or an empty string.
 
         Raises:
-            Refused: the link does not work, or no more.
-            OperatorError: the pairing could not be stored.
+            Refused: The link is invalid, expired or already used.
+            OperatorError: The pairing could not be stored.
         """
         self._forget(now_s)
         link = self._links.get(_hashed(secret))
         if link is None:
-            raise Refused("This link is too old, or was never valid.")
+            raise Refused("This link has expired or is invalid.")
         if link.session is not None:
             if link.session == _hashed(cookie) and self.find(cookie, now_s, is_use=False):
                 return cookie  # the same browser loads the link again
             self._end(link.session)
-            raise Refused("This link was used already. Whoever used it is logged out now.")
+            raise Refused(
+                "This link was already used. The browser that used it has been logged out."
+            )
         paired = self._pairing_of(_hashed(cookie))
-        if paired is None or paired.is_limited or link.pairing is not None:  # else it needs no more
+        # A fully paired browser keeps its cookie, unless it is being paired again.
+        if paired is None or paired.is_limited or link.pairing is not None:
             if paired is not None:  # the browser is about to lose that cookie
                 self._end(_hashed(cookie))
             cookie = self._begin(link.pairing, now_s)
@@ -130,7 +130,7 @@ class BrowserSessions:
         return cookie
 
     def find(self, cookie: str, now_s: float, *, is_use: bool) -> BrowserSession | None:
-        """Return the session of a cookie, or None; `is_use` is False if a page asks by itself."""
+        """Return the session for a cookie, or None. Pass `is_use=False` for background polling."""
         session = self._sessions.get(_hashed(cookie))
         if session is None:
             return self._find_paired(cookie, now_s, is_use=is_use) if cookie else None
@@ -161,12 +161,12 @@ class BrowserSessions:
                 del self._sessions[next(iter(self._sessions))]
             self._sessions[key] = self._session(cookie, now_s, None)
         else:
-            assert self.pairings is not None, "the service makes no such link without them"
+            assert self.pairings is not None, "pairing links require a pairing store"
             self.pairings.add(key, pairing.name, url=self.url, is_limited=pairing.is_limited)
         return cookie
 
     def _session(self, cookie: str, now_s: float, paired: PairedBrowser | None) -> BrowserSession:
-        # The token follows from the cookie, so that an open form outlasts a restart of the node.
+        # Derive the token from the cookie, so that an open form survives a node restart.
         csrf = hmac.new(cookie.encode(), b"csrf", "sha256").hexdigest()
         return BrowserSession(csrf, now_s, now_s, self.bucket(now_s), paired=paired)
 
@@ -176,9 +176,13 @@ class BrowserSessions:
             self.pairings.remove(paired.name)
 
     def _forget(self, now_s: float) -> None:
-        self._links = {key: one for key, one in self._links.items() if now_s <= one.until_s}
-        self._sessions = {key: one for key, one in self._sessions.items() if not one.is_over(now_s)}
-        self._paired = {key: one for key, one in self._paired.items() if self._pairing_of(key)}
+        self._links = {key: link for key, link in self._links.items() if now_s <= link.until_s}
+        self._sessions = {
+            key: session for key, session in self._sessions.items() if not session.is_over(now_s)
+        }
+        self._paired = {
+            key: session for key, session in self._paired.items() if self._pairing_of(key)
+        }
 
 
 def _hashed(secret: str) -> bytes:

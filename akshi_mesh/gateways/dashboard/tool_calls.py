@@ -1,7 +1,7 @@
-"""Find the steps and the tools that ran for the tasks of a conversation.
+"""Collect the steps and tool calls of a conversation's tasks.
 
-Steps are kept with a task. The calls of tools come from the audit log of the agent's node;
-another node tells them only to an own device.
+Steps are stored with the task. Tool calls come from the audit log of the agent's node, which shares
+them only with the owner's own devices.
 """
 
 from collections.abc import Sequence
@@ -17,18 +17,18 @@ from akshi_mesh.gateways.dashboard.host_calls import ShownCall, host_calls
 from akshi_mesh.gateways.dashboard.view import View
 from akshi_mesh.process.machine_clock import wall_ms
 
-TASKS_MAX: Final = 20  # the latest of a conversation; each is one search in the log
+TASKS_MAX: Final = 20  # latest tasks per conversation; each needs an audit log search
 KEPT_MAX: Final = 128  # tasks in `_ended`
-SETTLED_MS: Final = 5_000  # after an answer, all records of its task are in the log
-STEPS_MAX: Final = 50  # the latest of each task; its own page has all
-FOLDED_MIN: Final = 4  # downloads of one task
+SETTLED_MS: Final = 5_000  # this long after a result, all its audit records are written
+STEPS_MAX: Final = 50  # latest steps per task; the task page shows the rest
+FOLDED_MIN: Final = 4  # this many downloads are collapsed into one row
 _NO_TOOLS: Final = ("inference.", "mcp.list-", "a2a.wait", "a2a.cancel")
-_ended: dict[str, list[ShownCall]] = {}  # by task; an open page asks every few seconds
+_ended: dict[str, list[ShownCall]] = {}  # cache by task ID; open pages poll often
 
 
 @dataclass(frozen=True, slots=True)
 class Downloads:
-    """The GET requests of one task that went well, and asked nobody."""
+    """A task's successful GET requests that needed no approval."""
 
     at_ms: int
     urls: list[str]
@@ -44,7 +44,7 @@ class Downloads:
 
 @dataclass(frozen=True, slots=True)
 class TaskWork:
-    """What ran for one task."""
+    """The steps, tool calls and downloads of one task."""
 
     steps: list[AgentStep]
     calls: list[ShownCall]
@@ -52,7 +52,10 @@ class TaskWork:
 
 
 def fold_downloads(calls: Sequence[ShownCall]) -> tuple[list[ShownCall], Downloads | None]:
-    """Return the other calls of a task, and its downloads if they are many."""
+    """Split calls into (other calls, downloads).
+
+    Fewer than FOLDED_MIN downloads are not split off.
+    """
     found = list(filter(_is_download, calls))
     if len(found) < FOLDED_MIN:
         return list(calls), None
@@ -66,7 +69,7 @@ def _is_download(call: ShownCall) -> bool:
 
 
 async def tools_of(view: View, turns: Sequence[Turn]) -> dict[str, TaskWork]:
-    """Return what ran for the latest tasks, by task."""
+    """Return the steps and tool calls of the latest tasks, keyed by task ID."""
     calls = await _calls_of(view, turns)
     found = {}
     task_ids = list(dict.fromkeys(turn["task_id"] for turn in turns))[-TASKS_MAX:]
@@ -82,7 +85,7 @@ async def tools_of(view: View, turns: Sequence[Turn]) -> dict[str, TaskWork]:
 
 
 async def _calls_of(view: View, turns: Sequence[Turn]) -> dict[str, list[ShownCall]]:
-    """Return the calls of the latest tasks, by task."""
+    """Return the tool calls of the latest tasks, keyed by task ID."""
     began = {turn["task_id"]: turn["at_ms"] for turn in reversed(turns)}
     last = list({turn["task_id"]: turn for turn in turns}.values())
     found = {task_id: _ended[task_id] for task_id in began if task_id in _ended}
@@ -91,7 +94,7 @@ async def _calls_of(view: View, turns: Sequence[Turn]) -> dict[str, list[ShownCa
             continue
         until_ms = turn["at_ms"] + SETTLED_MS if turn["kind"] == "answer" else wall_ms()
         lines = None
-        with suppress(ControlError):  # a pool, or a node that is not trusted any more
+        with suppress(ControlError):  # a pool, or a node that is no longer trusted
             lines = await view.call(
                 audit_operations.calls_at,
                 view.path["node"],
@@ -114,5 +117,8 @@ async def _calls_of(view: View, turns: Sequence[Turn]) -> dict[str, list[ShownCa
 
 
 def _is_tool(call: ShownCall) -> bool:
-    """Return False also for a call that waits for its approval, which the page shows in full."""
+    """Return whether to list a call as tool use.
+
+    Calls awaiting approval are displayed separately.
+    """
     return bool(call.capability) and call.kind != "you" and not call.function.startswith(_NO_TOOLS)

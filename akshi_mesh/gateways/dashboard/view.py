@@ -1,18 +1,17 @@
-"""Define the argument of a page function of the dashboard, and its results.
+"""The request context, route declarations and template environment for page handlers.
 
     async def tasks(view: View) -> Response:
         found = await view.call(task_operations.list_, limit=100)
         return view.page("tasks.j2", tasks=found)
 
-    async def answer(view: View) -> Response:                # the CSRF token is checked already
+    async def answer(view: View) -> Response:  # the CSRF token was already checked
         await view.call(approvals_operations.answer, view.path["id"], ...)
         return view.go("/approvals", flash="Allowed once.")
 
     ROUTES = (Get("/tasks", tasks), Post("/approvals/{id}", answer))
 
-A page asks for itself again while somebody looks at it, and gets 304 if it is still the same. So
-its HTML must not change with the time alone: `ui.until`, `ui.ago` and `ui.at` write times that the
-script keeps fresh.
+A visible page polls its own URL and gets a 304 if nothing changed, so its HTML must not depend on
+the current time. Use `ui.until`, `ui.ago` and `ui.at`, whose timestamps the script updates.
 """
 
 import hashlib
@@ -54,20 +53,20 @@ HERE: Final = Path(__file__).parent
 
 @dataclass(frozen=True, slots=True)
 class Get:
-    """A page at `path`, in which `{name}` matches a part."""
+    """A GET route. In `path`, `{name}` matches one segment."""
 
     path: str
     page: "PageFunction"
-    needs: str | None = None  # an optional feature, without which there is no such page
+    needs: str | None = None  # an optional feature that the route requires
 
 
 @dataclass(frozen=True, slots=True)
 class Post:
-    """A form that is sent to `path`.
+    """A POST route that handles a form.
 
     Attributes:
-        again: the page of the form. After a refusal, it shows the reason and what was typed.
-        is_slow: its work may take minutes, such as an installation.
+        again: The handler that redisplays the form, with the user's input, after an error.
+        is_slow: Whether the request may take minutes, as an installation does.
     """
 
     path: str
@@ -79,15 +78,15 @@ class Post:
 
 @dataclass(frozen=True, slots=True)
 class View:
-    """One request of a browser that is logged in.
+    """One request from a logged-in browser.
 
     Attributes:
-        path: the parts of the path that the route names.
-        query: the parameters in the URL.
-        form: the fields of a form; empty for a `Get`.
-        node: the state of the node, which the frame of each page shows.
-        knocks: unknown nodes that want to connect.
-        problem: why the form was refused, if its page is shown again.
+        path: The path parameters.
+        query: The query parameters.
+        form: The form fields; empty for a `Get`.
+        node: The node's status, which every page's layout displays.
+        knocks: Unknown nodes that tried to connect.
+        problem: The error that rejected the form, when the form is redisplayed.
     """
 
     path: Mapping[str, str]
@@ -96,9 +95,9 @@ class View:
     node: NodeStatus
     knocks: "Sequence[PendingPeer]"
     _: KW_ONLY
-    body: Callable[[], AsyncGenerator[bytes, None]]  # of a file that the script sends
+    body: Callable[[], AsyncGenerator[bytes, None]]  # streams an uploaded file
     here: str
-    is_live: bool  # the page asks by itself, so the person does not see `flash`
+    is_live: bool  # a background poll, which must not consume the flash message
     pages: frozenset[str]
     api: Api
     caller: Caller
@@ -108,15 +107,15 @@ class View:
     problem: ControlError | None = None
 
     def typed(self, name: str) -> str:
-        """Return a field of the form, without blanks around it."""
+        """Return a form field with surrounding whitespace removed."""
         return self.form.get(name, "").replace("\r\n", "\n").strip()
 
     def lines(self, name: str) -> list[str]:
         """Return the lines of a field that are not empty."""
-        return [line for one in self.typed(name).split("\n") if (line := one.strip())]
+        return [line for raw in self.typed(name).split("\n") if (line := raw.strip())]
 
     def back(self, default: str) -> str:
-        """Return the page on which the form stood, if it says so."""
+        """Return the form's `back` path if it is a dashboard page, otherwise `default`."""
         found = self.form.get("back", "")
         return found if _OWN_PAGE.fullmatch(found) else default
 
@@ -128,7 +127,7 @@ class View:
 
     @property
     def waiting(self) -> dict[str, int]:
-        """Count what waits for the owner, by the path of the page that shows it."""
+        """The number of items that need the owner's attention, by page path."""
         offers = sum(len(peer["offers"]) for peer in self.node["peers"])
         counts = {
             "/approvals": self.node["approvals_waiting"],
@@ -141,15 +140,15 @@ class View:
     async def call(
         self, operation: Operation[P, ResultT], /, *args: P.args, **kwargs: P.kwargs
     ) -> ResultT:
-        """Call an operation of the node as the owner, and return its result.
+        """Call a node operation as the owner and return its result.
 
         Raises:
-            ControlError: the node refuses; the person sees its message and its hint.
+            ControlError: The operation failed. The user is shown the message and hint.
         """
         return await self.api.call(self.caller, operation, *args, **kwargs)
 
     def page(self, template: str, *, status: int = 200, **data: Any) -> Response:
-        """Return the page that `template` makes of `data`."""
+        """Render `template` with `data` and the variables common to all pages."""
         flash = ""
         if not self.is_live:
             flash = self.session.flash
@@ -168,16 +167,16 @@ class View:
         )
         status = self.problem.http_status if self.problem else status
         response = html_response(html, status=status)
-        response.headers["x-akshi-page"] = "1"  # the script takes over nothing else
+        response.headers["x-akshi-page"] = "1"  # the script only applies marked responses
         return response
 
     def _needs_entry(self, path: str) -> bool:
-        """Return whether the person is on the page at `path` or below it, or it has news."""
+        """Return whether a menu entry is the current section or has pending items."""
         return f"{self.here}/".startswith(f"{path}/") or bool(self.waiting.get(path))
 
     def go(self, to: str, *, flash: str = "") -> Response:
-        """Go on to the page at the path `to`, which then shows `flash`."""
-        assert to.startswith("/"), "a page of this dashboard"
+        """Redirect to the path `to`, and display the message `flash` there."""
+        assert to.startswith("/"), "redirects must stay within the dashboard"
         self.session.flash = flash
         return Response(status_code=303, headers={"location": to})
 
@@ -193,11 +192,11 @@ def html_response(html: str, *, status: int = 200) -> Response:
 
 
 def templates(cleaned: Callable[[str], str]) -> jinja2.Environment:
-    """Return the templates. Every text in them is escaped, and `cleaned` removes secrets from it.
+    """Build the template environment, which escapes all strings and redacts secrets with `cleaned`.
 
-    The texts are cleaned before they are escaped, since a secret with `&` looks different after it.
-    Characters that are invisible or reverse a line are shown as escapes. All templates are compiled
-    here, which takes 0.1 s.
+    Redaction comes first, because HTML escaping would disguise a secret that contains `&`.
+    Invisible and bidirectional control characters are displayed as escapes. All templates are
+    compiled here, which takes 0.1 s.
     """
 
     def shown(text: str) -> str:
@@ -225,7 +224,7 @@ def templates(cleaned: Callable[[str], str]) -> jinja2.Environment:
 
 
 def clock(ms: int) -> str:
-    """Return a time for people: `18:31` if it is of today, else `24 Dec 18:31`."""
+    """Format a timestamp as `18:31` (today), `24 Dec 18:31` (this year) or `24 Dec 2025`."""
     at = time.localtime(ms / 1_000)
     now = time.localtime()
     if (at.tm_year, at.tm_yday) == (now.tm_year, now.tm_yday):
@@ -234,17 +233,17 @@ def clock(ms: int) -> str:
 
 
 def iso(ms: int) -> str:
-    """Return a time for programs, in UTC."""
+    """Format a timestamp as ISO 8601 in UTC."""
     return time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(ms / 1_000))
 
 
 def capital(text: str) -> str:
-    """Return `text` with its first letter as a capital."""
+    """Capitalize the first letter of `text`, leaving the rest unchanged."""
     return text[:1].upper() + text[1:]
 
 
 def pasted_path(text: str) -> str:
-    """Return a path without what file managers put around it: quotation marks, or a URL."""
+    """Strip the quotation marks or `file://` prefix that file managers add to a copied path."""
     if len(text) > 1 and text[0] + text[-1] in ('""', "''", "“”"):
         text = text[1:-1]
     return unquote(text.removeprefix("file://")) if text.startswith("file:///") else text
@@ -258,11 +257,11 @@ def short_did(did: str) -> str:
 
 @cache
 def static_file(name: str) -> bytes:
-    """Return a file of `static/`."""
+    """Read a file from `static/`."""
     return (HERE / "static" / name).read_bytes()
 
 
 @cache
 def static_url(name: str) -> str:
-    """Return the URL of a file of `static/`; it changes with the file, so browsers may keep it."""
+    """Return a static file's URL, which includes a content hash so that browsers can cache it."""
     return f"/static/{name}?{hashlib.blake2b(static_file(name), digest_size=6).hexdigest()}"

@@ -1,4 +1,4 @@
-"""Write in words what happened, and what nodes and agents may do."""
+"""Human-readable descriptions of audit events and permissions."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -14,21 +14,21 @@ from akshi_mesh.gateways.dashboard.host_calls import CAPABILITY_NAMES, act
 from akshi_mesh.gateways.dashboard.sentences import SENTENCES, name_of, sentence, server_of
 from akshi_mesh.presentation.escape import TRACEBACK
 
-# The steps of a deployment that are news; the audit page has all.
+# The deployment steps shown as recent activity. The audit page shows all steps.
 _DEPLOYED: Final = {
-    "deploy-waiting": "waits for the owner",
-    "deploy-running": "runs",
-    "deploy-removed": "is removed",
+    "deploy-waiting": "is waiting for approval",
+    "deploy-running": "is running",
+    "deploy-removed": "was removed",
     "deploy-failed": "did not start",
     "deploy-refused": "was refused",
 }
-# Another record says the same, or the node does it in passing.
+# Codes omitted from recent activity, because they are routine or duplicate another record.
 _NO_NEWS: Final = frozenset({"invitation-used", "grant-shown", "card", "cancel"})
 _BAD_NEWS: Final = frozenset({"forked", "database", "workspace-refused"})
 
 
 def read_from(line: AuditLine) -> str:
-    """Return where an agent has read text of others, by a record of its call; else nothing."""
+    """Return the untrusted source that an audited call read from, or an empty string."""
     if line["event"] not in {"allowed", "done"}:
         return ""
     match line["function"]:
@@ -43,7 +43,7 @@ def read_from(line: AuditLine) -> str:
 
 
 def right(text: str) -> str:
-    """Return a right of another node in words.
+    """Describe a peer's permission.
 
     >>> right("a2a:clerk"), right("a2a:*"), right("journal:notes")
     ('send tasks to clerk', 'send tasks to any agent', 'share the journal notes')
@@ -59,7 +59,7 @@ def right(text: str) -> str:
 
 
 def capability(text: str) -> str:
-    """Return a capability in words.
+    """Return a capability's display name.
 
     >>> capability("a2a"), capability("mcp:files/read")
     ('other agents', 'tools files/read')
@@ -92,7 +92,10 @@ def reason(why: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class ActivityLine:
-    """A sentence about a record of the audit log: `agent` `did` `rest`: `why`."""
+    """A line of recent activity, displayed as "`agent` `did` `rest`: `why`".
+
+    `did` is a verb phrase.
+    """
 
     at_ms: int
     agent: str
@@ -102,29 +105,29 @@ class ActivityLine:
     is_bad: bool = False
 
 
-# What the audit page calls an event: a verdict about a call or a payment, or what changed.
+# Display labels for events on the audit page.
 EVENTS: Final = {
     "unknown": "outcome unknown",
-    "violation": "broke its jail",
+    "violation": "jail violation",
     "killed": "stopped",
     "admitted": "may start",
     "asked": "asked you",
     "approved": "you allowed",
     "denied": "you denied",
     "expired": "nobody answered",
-    "withdrawn": "taken back",
+    "withdrawn": "withdrawn",
     "consumed": "answer used",
-    "reserved": "set aside",
+    "reserved": "reserved",
     "spent": "paid",
     "released": "not paid",
-    "spend-unknown": "perhaps paid",
+    "spend-unknown": "possibly paid",
     "kill-switch": "payments",
-    "trust": "rights",
+    "trust": "permissions",
     "config": "settings",
-    "pruned": "log shortened",
+    "pruned": "log pruned",
     "receipt": "signed by both",
     "uncountersigned": "signed by one",
-    "contradicted": "two versions",
+    "contradicted": "conflicting versions",
 }
 
 
@@ -135,11 +138,11 @@ def change_in_words(line: AuditLine, names: Mapping[str, str]) -> str:
     if line["event"] not in SENTENCES:
         return line["code"].replace("-", " ")
     rights = ", ".join(map(right, line["facts"].get("rights", "").split()))
-    return sentence(line, names) + (f". Rights: {rights}." if rights else "")
+    return sentence(line, names) + (f". Permissions: {rights}." if rights else "")
 
 
 def _deployed(line: AuditLine, names: Mapping[str, str]) -> ActivityLine | None:
-    """Return a step of a deployment in words; None for one on the way."""
+    """Describe a deployment step, or return None for an intermediate step."""
     code = line["code"]
     facts = line["facts"]
     if code not in _DEPLOYED:
@@ -153,7 +156,7 @@ def _deployed(line: AuditLine, names: Mapping[str, str]) -> ActivityLine | None:
 
 
 def happenings(lines: Sequence[AuditLine], names: Mapping[str, str]) -> list[ActivityLine]:
-    """Return records in words, the newest first. The tools of one server make one line."""
+    """Describe audit records, newest first, merging consecutive changes to one server's tools."""
     found = []
     for (_, server, _), same in groupby(reversed(lines), key=_about_tools):
         run = list(same)
@@ -164,16 +167,13 @@ def happenings(lines: Sequence[AuditLine], names: Mapping[str, str]) -> list[Act
 
 
 def _about_tools(line: AuditLine) -> tuple[str, str, str]:
-    """Return a key that is equal for the records of one act on the tools of a server."""
+    """Return a key that groups the records of a single change to a server's tools."""
     is_adding = line["code"] in ("pinned", "reads", "writes")
     return line["agent"], server_of(line), "" if is_adding else line["code"]
 
 
 def happening(line: AuditLine, names: Mapping[str, str]) -> ActivityLine | None:
-    """Return a record in words; None if another record says the same.
-
-    `names` has the names of nodes by their DID.
-    """
+    """Describe an audit record, or return None if it is redundant. `names` maps DIDs to names."""
     event = line["event"]
     agent = line["agent"]
     code = line["code"]
@@ -216,7 +216,7 @@ def happening(line: AuditLine, names: Mapping[str, str]) -> ActivityLine | None:
 
 
 def _wanted(line: AuditLine) -> str:
-    """Return the act of a question, from "to" on. The record has its summary or a person's note."""
+    """Describe the action in an approval record as a phrase that starts with "to"."""
     function = line["function"]
     detail = line["detail"]
     about = detail.removeprefix(function).strip()

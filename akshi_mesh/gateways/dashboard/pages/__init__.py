@@ -1,6 +1,7 @@
-"""The pages of the dashboard. `server.py` serves the `ROUTES` of each module here.
+"""The dashboard's page handlers. `server.py` serves the `ROUTES` of every module here.
 
-A module is one subject of the menu. Its functions call operations as the owner, and give the
-results to a template; a form calls the operation that the command calls. So a page decides nothing,
-and knows no service. `spending.py` is a small example. ADR 0018 says why the pages are plain HTML.
+Each module covers one section. Handlers call operations as the owner and pass the results to a
+template. Forms call the same operations as the CLI, so pages contain no policy and never access
+services directly. Start with `spending.py`, a small example. ADR 0018 explains why the pages are
+plain HTML.
 """

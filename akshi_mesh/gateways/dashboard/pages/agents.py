@@ -1,4 +1,4 @@
-"""Agents: what each may do, what one did, its log, memory and money; start, stop and rights."""
+"""The agent pages: permissions, activity, logs, resource use, and start and stop controls."""
 
 import time
 from typing import Any, Final
@@ -20,8 +20,8 @@ from akshi_mesh.gateways.dashboard.refusals import BLANKS, offers_of
 from akshi_mesh.gateways.dashboard.view import Get, Post, View, pasted_path
 from akshi_mesh.gateways.dashboard.wording import capability
 
-RECORDS: Final = 80  # of the audit log; a call has one to four
-LOOKED_AT: Final = 10_000  # records; an agent that did nothing since then has none here
+RECORDS: Final = 80  # audit records to display; each call has one to four
+LOOKED_AT: Final = 10_000  # how many of the latest audit records are searched
 LOG_LINES: Final = 100
 EVENTS: Final = [
     *("allowed", "done", "failed", "unknown", "refused"),
@@ -30,36 +30,36 @@ EVENTS: Final = [
 _CONDITIONS: Final = {
     "ready": ("fine", "ready", ""),
     "starting": ("fine", "starting", "clock"),
-    "backing-off": ("warn", "fails; starts again soon", ""),
+    "backing-off": ("warn", "failed; restarting soon", ""),
     "stopped": ("warn", "stopped", "stop"),
 }
 
 
 def _state(agent: AgentInfo, questions: dict[str, str]) -> tuple[str, str, str]:
-    """Return the kind of state, the words and the symbol."""
+    """Return the style, label and icon of an agent's status badge."""
     if agent["name"] in questions and agent["state"] != "stopped":
-        return "you", "waits for you", ""
+        return "you", "waiting for you", ""
     if (state := readiness(agent)) != agent["state"]:
         return "warn", in_words(state), ""
     if agent["state"] == "ready" and agent["tasks_running"]:
-        return "fine", "at work", "clock"
+        return "fine", "working", "clock"
     if agent["state"] == "ready" and (parked := agent.get("tasks_parked")):
         return "fine", f"ready, {parked:,} parked", "clock"
     return _CONDITIONS.get(agent["state"], ("warn", agent["state"], ""))
 
 
 async def _questions(view: View) -> dict[str, str]:
-    """Return the next question of each agent here that waits for this person."""
+    """Map each local agent to the ID of its next pending approval request."""
     if not view.node["approvals_waiting"]:
         return {}
     found = await view.call(approvals_operations.list_, state="pending")
-    own = [one for one in found if one["name"] == "self" and one["answer"] is None]
-    return {one["agent"]: one["id"] for one in reversed(own)}
+    own = [request for request in found if request["name"] == "self" and request["answer"] is None]
+    return {request["agent"]: request["id"] for request in reversed(own)}
 
 
 async def agents(view: View) -> Response:
     questions = await _questions(view)
-    today = {one.agent: one for one in await view.call(task_operations.today)}
+    today = {totals.agent: totals for totals in await view.call(task_operations.today)}
     rows = []
     for agent in view.node["agents"]:
         rights = await view.call(operations.caps, agent["name"])
@@ -79,7 +79,7 @@ async def agents(view: View) -> Response:
 
 
 def _mark(approval: str | None) -> str:
-    """Return `may`, `asks` for a capability whose every use a person allows, or nothing."""
+    """Return `asks` if every use needs approval, `may` if otherwise granted, or an empty string."""
     if approval is None:
         return ""
     return "asks" if approval.startswith("always") else "may"
@@ -87,16 +87,18 @@ def _mark(approval: str | None) -> str:
 
 async def agent(view: View) -> Response:
     name = view.path["name"]
-    info = next((one for one in view.node["agents"] if one["name"] == name), None)
+    info = next((entry for entry in view.node["agents"] if entry["name"] == name), None)
     if info is None:
-        raise NotFound(f"no agent {name[:64]} here", hint="akshi-node agents list")
+        raise NotFound(f"agent {name[:64]} not found", hint="akshi-node agents list")
     questions = await _questions(view)
     records = await view.call(
         audit_operations.tail, limit=RECORDS, agent=name, events=EVENTS, depth=LOOKED_AT
     )
     calls = host_calls(records)
     log = await view.call(operations.logs, name, limit=LOG_LINES)
-    ended = next((one for one in await view.call(task_operations.today) if one.agent == name), None)
+    ended = next(
+        (totals for totals in await view.call(task_operations.today) if totals.agent == name), None
+    )
     spent = await spent_today(view)
     money = () if spent is None else spent.agents
     caps = await view.call(operations.caps, name)
@@ -110,7 +112,7 @@ async def agent(view: View) -> Response:
         today=ended,
         calls=sum(info["calls"].values()),
         refused=sum(info["calls_refused"].values()),
-        budget=next((one for one in money if one.name == name), None),
+        budget=next((budget for budget in money if budget.name == name), None),
         done=calls[::-1],
         picture=_picture(calls),
         rights=_rights(caps, info),
@@ -121,11 +123,11 @@ async def agent(view: View) -> Response:
             for line in log
             if line.kind != "called"
         ],
-        offers=[one for one in await offers_of(view, reversed(records)) if not one.is_held],
+        offers=[offer for offer in await offers_of(view, reversed(records)) if not offer.is_held],
         capabilities={key: name for key, name in CAPABILITY_NAMES.items() if key != "mcp"},
         build=await view.call(operations.build, name),
         settings=await view.call(operations.settings, name),
-        models=[one.name for one in await routes_of(view)],
+        models=[route.name for route in await routes_of(view)],
     )
 
 
@@ -153,7 +155,7 @@ def _rights(rights: operations.AgentCaps, info: AgentInfo) -> list[dict[str, Any
 
 
 def _grants(name: str, covers: list[str]) -> list[tuple[str, str]]:
-    """Return what can be taken back: each in words, and as `agents deny` names it."""
+    """Return a capability's revocable grants as (label, argument for `agents deny`) pairs."""
     if name in BLANKS and len(covers) > 1:
         return [(target, f"{name}:{target}") for target in covers]
     return [(", ".join(covers), name)]
@@ -168,7 +170,10 @@ def _by_capability(calls: dict[str, int]) -> dict[str, int]:
 
 
 def _picture(calls: list[ShownCall]) -> dict[str, Any] | None:
-    """Return the calls as marks, a lane for each capability, from the first call to the last."""
+    """Lay out host calls on a timeline with one lane per capability.
+
+    Return None if there are none.
+    """
     if not calls:
         return None
     began = calls[0].at_ms
@@ -194,18 +199,18 @@ async def change(view: View) -> Response:
         "restart": (operations.restart, "Restarted."),
     }
     if to not in changes:
-        raise BadRequest("an agent can be started, stopped and restarted")
+        raise BadRequest("unknown action; expected start, stop or restart")
     operation, flash = changes[to]
     await view.call(operation, name)
     return view.go(f"/agents/{name}", flash=flash)
 
 
 async def approve(view: View) -> Response:
-    """Approve the file that the person saw, and no other."""
+    """Approve the build that the page displayed, identified by its CID."""
     name = view.path["name"]
     cid = view.form.get("cid", "")
     if not cid:
-        raise BadRequest("this form is incomplete; load the page again")
+        raise BadRequest("this form is incomplete; reload the page")
     await view.call(operations.reload, name, cid=cid)
     return view.go(f"/agents/{name}", flash="Approved. New tasks run with the new build.")
 
@@ -219,18 +224,18 @@ async def configure(view: View) -> Response:
         model=view.typed("model"),
         python="python" in view.form,
     )
-    return view.go(f"/agents/{name}", flash="Saved. It counts from the next message on.")
+    return view.go(f"/agents/{name}", flash="Saved. The settings apply from the next message.")
 
 
 async def allow(view: View) -> Response:
-    """Give an agent one right, or a budget."""
+    """Grant an agent a permission or a budget."""
     name = view.path["name"]
     wanted = view.typed("capability")
     target = view.typed("target")
     target = pasted_path(target) if wanted == "filesystem" else target
     if wanted in BLANKS and not target:
         label, example = BLANKS[wanted]
-        raise BadRequest(f"write the {label.lower()} that it may use, such as {example}")
+        raise BadRequest(f"enter the {label.lower()} that the agent may use, such as {example}")
     rights = [f"{wanted}:{target}" if target else wanted] if wanted else []
     given = await view.call(operations.allow, name, rights, budget=view.typed("budget") or None)
     does = f"use {capability(rights[0])}" if rights else f"spend {given.daily} a day"
@@ -242,7 +247,7 @@ async def deny(view: View) -> Response:
     rights = view.form.getlist("right")
     await view.call(operations.deny, name, rights, budget="money" in view.form)
     does = f"use {capability(rights[0])}" if rights else "spend money"
-    return view.go(f"/agents/{name}", flash=f"{name} may not {does} any more.")
+    return view.go(f"/agents/{name}", flash=f"{name} may no longer {does}.")
 
 
 ROUTES = (

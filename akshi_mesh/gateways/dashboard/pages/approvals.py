@@ -1,4 +1,4 @@
-"""Approvals: what agents ask for, one whole request, and the answer of a person."""
+"""The pages for listing, reviewing and answering approval requests."""
 
 import re
 from collections.abc import Iterable, Mapping
@@ -20,30 +20,30 @@ from akshi_mesh.gateways.dashboard.view import Get, Post, View
 from akshi_mesh.gateways.dashboard.wording import read_from
 from sandbox.pacing.rate import settle
 
-WORD_CHARS_MAX: Final = 200  # a word to the agent
-ANSWERED_MAX: Final = 25  # in the list; the audit log has all
-RECORDS_MAX: Final = 200  # of the task that asks
-SOURCES_MAX: Final = 3  # of text from outside, by name
-IN_PLACE_BYTES_MAX: Final = 4_000  # of a request that a chat shows in full
+WORD_CHARS_MAX: Final = 200  # length of a note to the agent
+ANSWERED_MAX: Final = 25  # older requests are only in the audit log
+RECORDS_MAX: Final = 200  # audit records read for the requesting task
+SOURCES_MAX: Final = 3  # untrusted sources listed by name
+IN_PLACE_BYTES_MAX: Final = 4_000  # the largest request that a chat displays in full
 CHAT: Final = re.compile(r"/chat/[!-~]+")  # the path of a conversation
 RISKS: Final = {"url": "address", "append": "an entry cannot be removed", "charge": "spends money"}
-# What became of a question: kind of state, words, symbol.
+# The status badge for each outcome: (style, label, icon).
 OUTCOMES: Final = {
     "approved": ("fine", "allowed once", "tick"),
     "used": ("fine", "allowed once", "tick"),
     "always": ("fine", "allowed always", "tick"),
     "denied": ("bad", "denied", "cross"),
     "expired": ("warn", "no answer", "clock"),
-    "withdrawn": ("fine", "taken back", "cross"),
-    "pending": ("you", "waits for you", "hand"),
+    "withdrawn": ("fine", "withdrawn", "cross"),
+    "pending": ("you", "waiting for you", "hand"),
 }
 
 
 def asked(info: ApprovalInfo, words: Wording, view: View) -> dict[str, Any]:
-    """Return what templates need of a question, and of its request in words."""
+    """Return the template variables for an approval request and its description."""
     risks = [_risk(field, info["capability"]) for field in info["fields"]]
     node = "self" if info["name"] == "self" else info["node"]
-    # The warning of a label is all the reason why a tool asks.
+    # If a label violation triggered a tool's request, its warning replaces the risk score.
     is_plain = bool(info.get("objection")) and info["function"] == "mcp.call-tool"
     return {
         **info,
@@ -64,7 +64,7 @@ def asked(info: ApprovalInfo, words: Wording, view: View) -> dict[str, Any]:
 
 
 def _plain(name: str) -> str:
-    """Return the name of a tool's argument, such as `edits 1.oldText`, in words."""
+    """Return a readable label for a tool argument path such as `edits 1.oldText`."""
     return ", ".join(map(name_in_words, name.split(".")))
 
 
@@ -77,20 +77,22 @@ def _risk(field: str, capability: str) -> tuple[str, str, str]:
 
 
 async def waiting(view: View) -> list[dict[str, Any]]:
-    """Return the questions that wait for this person, the next to expire first."""
+    """Return the pending approval requests, soonest to expire first."""
     return await _open(view, await view.call(operations.list_))
 
 
 async def _open(view: View, infos: Iterable[ApprovalInfo]) -> list[dict[str, Any]]:
     found = await _rows(filter(_waits, infos), view)
-    for one in found:
-        if one["is_whole"]:  # a list has no room for the warning about text from outside
-            one["is_whole"] = not (await _context(view, one))[1]
+    for row in found:
+        # A list row has no space for the warning about untrusted input, so such requests must be
+        # opened before they can be approved.
+        if row["is_whole"]:
+            row["is_whole"] = not (await _context(view, row))[1]
     return found
 
 
 async def _rows(infos: Iterable[ApprovalInfo], view: View) -> list[dict[str, Any]]:
-    """Return what lists need of questions. Agents and peers can ask hundreds of long ones."""
+    """Build a list row for each request, yielding between rows since there may be hundreds."""
     found = []
     for info in infos:
         found.append(asked(info, in_short(info), view))
@@ -116,12 +118,12 @@ async def approvals(view: View) -> Response:
 async def approval(view: View) -> Response:
     info = await view.call(operations.show, _id(view))
     asks = await waiting(view)
-    places = [number for number, one in enumerate(asks) if one["id"] == info["id"]]
+    places = [number for number, request in enumerate(asks) if request["id"] == info["id"]]
     at = places[0] if places else -1
     before = await view.call(
         operations.list_, state="all", agent=info["agent"], capability=info["capability"]
     )
-    states = [one["state"] for one in before if one["node"] == info["node"]]
+    states = [request["state"] for request in before if request["node"] == info["node"]]
     title, outside = await _context(view, info)
     is_open = _waits(info)
     rules, no_rule = await _rules(view) if is_open else ([], "")
@@ -145,19 +147,22 @@ async def approval(view: View) -> Response:
 
 
 async def in_full(view: View, info: ApprovalInfo) -> dict[str, Any]:
-    """Return what a chat needs of a question. It may be allowed there only if it `fits`."""
+    """Return the template variables for a request shown in a chat.
+
+    Only one that `fits` can be approved there.
+    """
     fits = not info["is_cut"] and len(info["request"]) <= IN_PLACE_BYTES_MAX
     found = asked(info, in_words(info) if fits else in_short(info), view)
     return found | {"fits": fits, "outside": (await _context(view, info))[1]}
 
 
 async def _context(view: View, info: Mapping[str, Any]) -> tuple[str, list[str]]:
-    """Return the text of the task, and what it has read from outside before it asked."""
+    """Return the task's title and the untrusted sources that it read before requesting approval."""
     if info["name"] != "self":
         return "", []
     try:
         task = await view.call(task_operations.get, info["task_id"])
-    except ControlError:  # it is long over
+    except ControlError:  # the task is no longer stored
         return "", []
     lines = await view.call(
         audit_operations.of_tasks,
@@ -171,7 +176,7 @@ async def _context(view: View, info: Mapping[str, Any]) -> tuple[str, list[str]]
 
 
 async def _rules(view: View) -> tuple[list[AlwaysRule], str]:
-    """Return the rules that "always" can write, or the reason why there is none."""
+    """Return the rules that "Allow always" can add, or the reason why none is available."""
     try:
         return await view.call(operations.choices, _id(view)), ""
     except ControlError as refusal:
@@ -179,14 +184,14 @@ async def _rules(view: View) -> tuple[list[AlwaysRule], str]:
 
 
 async def answer(view: View) -> Response:
-    """Answer the question as it was shown, and go on to the next one."""
+    """Record the decision on the displayed request, then redirect to the next one."""
     try:
         shown = bytes.fromhex(view.form.get("hash", ""))
     except ValueError:
         shown = b""
     chosen = view.form.get("answer")
     if not shown or chosen not in {"allow", "always", "deny"}:
-        raise BadRequest("this answer is incomplete; load the page again")
+        raise BadRequest("this answer is incomplete; reload the page")
     flash = await (_always(view, shown) if chosen == "always" else _once(view, shown))
     if CHAT.fullmatch(back := view.form.get("from", "")):
         return view.go(back)
@@ -214,7 +219,7 @@ async def _once(view: View, shown: bytes) -> str:
 
 
 async def _always(view: View, shown: bytes) -> str:
-    """Write the rule that was shown, allow this request, and let the rule take effect."""
+    """Save the displayed rule, approve this request, and reload the configuration."""
     after = view.form.get("rule", "")
     rule = await view.call(operations.always, _id(view), hash=shown, after=after)
     if view.path.get("node") not in {"self", view.node["did"]}:
@@ -222,8 +227,8 @@ async def _always(view: View, shown: bytes) -> str:
     try:
         await view.call(node_operations.reload)
     except ControlError as refusal:
-        return f"Allowed. The rule is written, but does not count yet: {refusal}."
-    return f"Allowed. From now on {rule.agent} does not ask for this."
+        return f"Allowed. The rule was saved, but is not active yet: {refusal}."
+    return f"Allowed. {rule.agent} will not ask for this again."
 
 
 def _id(view: View) -> str:

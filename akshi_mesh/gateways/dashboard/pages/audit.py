@@ -1,4 +1,4 @@
-"""The audit log: what agents and people did, filtered, checked and exported."""
+"""The pages for filtering, verifying and exporting the audit log."""
 
 import json
 import re
@@ -20,9 +20,9 @@ from akshi_mesh.gateways.dashboard.wording import (
 )
 
 PAGE: Final = 50
-SEARCHED: Final = 10_000  # records for one page; 50 ms of CPU time
-EXPORTED: Final = 200  # records at a time, so that other work gets its turn
-# The choices of the filter: name, text, events.
+SEARCHED: Final = 10_000  # records searched per page; 50 ms of CPU time
+EXPORTED: Final = 200  # records per batch, so that an export does not block the event loop
+# Filter options, as name: (label, events).
 VERDICTS: Final[Mapping[str, tuple[str, Sequence[str]]]] = {
     "refused": ("refused and denied", ("refused", "denied", "violation", "killed")),
     "failed": ("failed", ("failed", "unknown", "spend-unknown", "contradicted", "uncountersigned")),
@@ -43,11 +43,11 @@ _KINDS: Final = {
 }
 _HAPPENED: Final = frozenset({"allowed", "done"})
 _BY_OWNER: Final = frozenset({"trust", "secret", "agent", "config", "kill-switch"})
-HASH_CHARS_MIN: Final = 40  # such a word is cut; the export has all of it
+HASH_CHARS_MIN: Final = 40  # longer hashes are abbreviated on the page, but not in exports
 
 
 async def audit(view: View) -> Response:
-    """Show the newest records that pass the filter. A search goes on where it has ended."""
+    """Show the newest matching records, with a link to continue the search."""
     filters = _filters(view)
     extent = await view.call(operations.extent)
     given = re.fullmatch(r"[0-9]{1,15}", view.query.get("before", ""))
@@ -62,7 +62,7 @@ async def audit(view: View) -> Response:
     return view.page(
         "audit.j2",
         rows=[_row(line, names) for line in reversed(lines)],
-        offers=[one for one in await offers_of(view, reversed(lines)) if not one.is_held],
+        offers=[offer for offer in await offers_of(view, reversed(lines)) if not offer.is_held],
         check=await view.call(operations.last_check),
         verdicts=VERDICTS,
         filters=filters,
@@ -88,7 +88,7 @@ def _arguments(filters: Mapping[str, str]) -> dict[str, Any]:
 
 
 def _row(line: AuditLine, names: Mapping[str, str]) -> dict[str, object]:
-    """Return who did what and why, for people."""
+    """Format an audit record as a table row."""
     facts = line["facts"]
     event = line["event"]
     detail = money(line["detail"].removeprefix(line["function"]).strip())
@@ -101,7 +101,7 @@ def _row(line: AuditLine, names: Mapping[str, str]) -> dict[str, object]:
         why = line["code"].replace("-", " ")
     else:
         what = change_in_words(line, names)
-        detail = "" if event == "admitted" else detail  # it is in words already
+        detail = "" if event == "admitted" else detail  # `what` already includes it
     if _KINDS.get(event) in {"bad", "warn"}:
         why = detail or why
         detail = ""
@@ -128,15 +128,15 @@ def _without_hashes(text: str) -> str:
 
 
 async def verify(view: View) -> Response:
-    """Check the whole log."""
+    """Verify the entire audit log."""
     await view.call(operations.verify)
     return view.go("/audit")
 
 
 async def export(view: View) -> Response:
-    """Send all records that pass the filter as JSON lines, the newest first."""
+    """Stream all matching records as JSON Lines, newest first."""
     clean = view.templates.finalize
-    assert clean is not None, "it removes secrets"
+    assert clean is not None, "the finalizer is needed to redact secrets"
 
     async def lines() -> AsyncIterator[str]:
         wanted = _arguments(_filters(view))

@@ -1,4 +1,4 @@
-"""Browsers: those that are paired, and the ways to log one out."""
+"""The list of paired browsers, and logout."""
 
 from starlette.responses import Response
 
@@ -13,7 +13,7 @@ async def browsers(view: View) -> Response:
 async def remove(view: View) -> Response:
     name = view.path["name"]
     await view.call(operations.remove, name)
-    return view.go("/browsers", flash=f"{name} is removed, and logged out.")
+    return view.go("/browsers", flash=f"Removed {name} and logged it out.")
 
 
 async def log_out(view: View) -> Response:

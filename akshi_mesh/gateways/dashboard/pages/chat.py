@@ -1,7 +1,7 @@
-"""Chat: the agents that the owner may ask, and one conversation with one of them.
+"""The chat pages: the list of agents and conversations, and a single conversation.
 
-The page of a conversation shows all that the node knows of it. While an agent works, its script
-reads `live`, which sends the text so far and ends as soon as anything else has changed.
+The conversation page is fully rendered on the server. While an agent works, the page's script reads
+the `live` stream, which carries the text so far and closes when anything else changes.
 """
 
 import hashlib
@@ -41,11 +41,11 @@ if has("directory", "operations"):
     from akshi_mesh.features.directory import operations as directory_operations
 
 PAGE: Final = 30  # conversations
-APPROVALS_MAX: Final = 8  # that are shown at once
-LIVE_S: Final = 20.0  # of one stream; the server ends each request after 30 s
-POLL_S: Final = 0.5  # without new text, until the next poll for other changes
-PAUSE_S: Final = 0.05  # between two texts of a stream
-REST_FACTOR: Final = 4  # a stream rests so many times as long as its HTML took
+APPROVALS_MAX: Final = 8  # approval requests displayed at a time
+LIVE_S: Final = 20.0  # stream duration; the server cancels requests after 30 s
+POLL_S: Final = 0.5  # how long to wait for text before checking for other changes
+PAUSE_S: Final = 0.05  # minimum delay between stream updates
+REST_FACTOR: Final = 4  # sleep for this multiple of the rendering time, to limit CPU use
 
 
 def _target(view: View) -> str:
@@ -60,12 +60,12 @@ async def _conversations(view: View, target: str | None, **page: Any) -> list[di
 def _rows(view: View, found: Sequence[ConversationInfo]) -> list[dict[str, Any]]:
     names = view.names | {view.node["did"]: "self"}
     rows = []
-    for one in found:
-        did, _, agent = one["target"].partition("/")
+    for info in found:
+        did, _, agent = info["target"].partition("/")
         node = names.get(did, did)
-        path = path_of(f"{node}/{agent}", one["context_id"])
-        device = names.get(one.get("device", ""), one.get("device", ""))
-        rows.append({**one, "node": node, "agent": agent, "path": path, "device": device})
+        path = path_of(f"{node}/{agent}", info["context_id"])
+        device = names.get(info.get("device", ""), info.get("device", ""))
+        rows.append({**info, "node": node, "agent": agent, "path": path, "device": device})
     return rows
 
 
@@ -90,7 +90,7 @@ async def chats(view: View) -> Response:
 
 @dataclass(frozen=True, slots=True)
 class OpenTask:
-    """A task that has not ended, and what it waits for; `written` is its text so far."""
+    """An unfinished task, with its streamed text, progress message and pending approvals."""
 
     info: TaskInfo
     written: str
@@ -107,22 +107,22 @@ class OpenTask:
         asked = await view.call(approvals_operations.list_)
         ours = {span.id for span in await view.call(operations.spans, task_id)} if asked else set()
         about = (
-            one
-            for one in asked
+            request
+            for request in asked
             if approvals_operations.is_about(
-                one, ours, why=info["why"], wait_reason=info.get("wait_reason")
+                request, ours, why=info["why"], wait_reason=info.get("wait_reason")
             )
         )
-        waiting = [one for one in about if one["answer"] is None]
+        waiting = [request for request in about if request["answer"] is None]
         return cls(info, info["piece"], progress, waiting[:APPROVALS_MAX])
 
     @property
     def mark(self) -> str:
-        """A word that changes with everything that the page shows of the task, except its text."""
+        """A hash of the task's displayed state, excluding its streamed text."""
         info = self.info
-        asked = [one["id"] for one in self.approvals]
-        said = [info["final"], info["question"], info["why"], self.progress, asked]
-        return hashlib.blake2b(json.dumps(said).encode(), digest_size=8).hexdigest()
+        asked = [request["id"] for request in self.approvals]
+        state = [info["final"], info["question"], info["why"], self.progress, asked]
+        return hashlib.blake2b(json.dumps(state).encode(), digest_size=8).hexdigest()
 
 
 async def conversation(view: View) -> Response:
@@ -132,7 +132,7 @@ async def conversation(view: View) -> Response:
     turns = await view.call(operations.turns, target, name) if name else []
     kept = _rows(view, [await view.call(operations.conversation, target, name)] if turns else [])
     turns = shown_turns(turns)
-    unended = [one["task_id"] for one in turns if one["state"] and not _state(one).is_final]
+    unended = [turn["task_id"] for turn in turns if turn["state"] and not _state(turn).is_final]
     task = await OpenTask.of(view, unended[-1]) if unended else None
     diff_key, diff = await _last_diff(view, turns)
     page = partial(
@@ -159,7 +159,7 @@ async def conversation(view: View) -> Response:
 
 
 async def _offers(view: View, last: Turn) -> list[Offer]:
-    """Return the rules for what was refused in the last task, also if the agent went on."""
+    """Suggest rules for the calls refused during the last task, even if it succeeded."""
     if not last["state"]:
         return []
     info = await view.call(operations.get, last["task_id"])
@@ -168,16 +168,20 @@ async def _offers(view: View, last: Turn) -> list[Offer]:
 
 
 async def _last_diff(view: View, turns: Sequence[Turn]) -> tuple[str, Diff | None]:
-    """Return the last answer with a patch, and that patch: it has the changes of earlier ones."""
+    """Return the message key and diff of the latest patch, which includes all earlier changes."""
     answers = (turn for turn in reversed(turns) if turn["kind"] == "answer")
-    last = next((one for one in answers if any(map(is_patch, one["message"]["parts"]))), None)
+    last = next(
+        (answer for answer in answers if any(map(is_patch, answer["message"]["parts"]))), None
+    )
     if last is None:
         return "", None
     return _key(last), await diff_in(view, last["task_id"], last["message"]["parts"])
 
 
 def _last_asked(turns: Sequence[Turn]) -> Turn | None:
-    """Return the task that can be sent again. The words of a push would go to the model."""
+    """Return the last task for resending, unless it is a git request, whose text would go to the
+    model.
+    """
     last = next((turn for turn in reversed(turns) if turn["kind"] == "task"), None)
     return None if last is None or is_git_request(last) else last
 
@@ -187,7 +191,10 @@ def _state(turn: Turn) -> TaskState:
 
 
 def _messages(turns: Sequence[Turn], target: str, name: str) -> list[dict[str, Any]]:
-    """Return what the template needs of each message; `end` is of a task without an answer."""
+    """Return the template variables for each message.
+
+    `end` labels a task that ended with no result.
+    """
     last = {turn["task_id"]: turn for turn in turns}
     messages = []
     for turn in turns:
@@ -213,7 +220,7 @@ def _messages(turns: Sequence[Turn], target: str, name: str) -> list[dict[str, A
 
 
 def _key(turn: Turn) -> str:
-    """Return a name for a message that stays the same, and that an agent cannot choose."""
+    """Return a stable message key that the agent cannot choose."""
     named = json.dumps([turn["task_id"], turn["kind"], turn["at_ms"], turn["message"]["messageId"]])
     return hashlib.blake2b(named.encode(), digest_size=8).hexdigest()
 
@@ -225,7 +232,7 @@ async def live(view: View) -> Response:
 
 
 async def _written(view: View, task_id: str, mark: str) -> AsyncGenerator[bytes, None]:
-    """Yield the HTML of the text so far whenever that grows, until the task's `mark` changes."""
+    """Yield the streamed text as HTML each time it grows, until the task's `mark` changes."""
     to_html: Callable[..., str] = view.templates.filters["markdown"]
     end_s = trio.current_time() + LIVE_S
     text = ""
@@ -243,16 +250,16 @@ async def _written(view: View, task_id: str, mark: str) -> AsyncGenerator[bytes,
             took_s = trio.current_time() - began_s
             yield json.dumps(html).encode() + b"\n"
             await trio.sleep(max(PAUSE_S, REST_FACTOR * took_s))
-    except ControlError:  # the page shows it
+    except ControlError:  # the page reports the error when it refreshes
         return
 
 
 async def send(view: View) -> Response:
-    """Send a task, or the reply to the question that the page has shown."""
+    """Send a new task, or a reply to the displayed question."""
     form = view.form
     target = _target(view)
     text = form.get("text", "").replace("\r\n", "\n")
-    parts = [_uploaded(one) for one in form.getlist("part")]
+    parts = [_uploaded(field) for field in form.getlist("part")]
     if text.strip() or not any(kind_of(part) == "text" for part in parts):
         if not text.strip() and not parts:
             raise BadRequest("write a message first")
@@ -282,13 +289,13 @@ async def send(view: View) -> Response:
 
 
 async def again(view: View) -> Response:
-    """Send the last task of a conversation once more, with its files."""
+    """Resend the conversation's last task, including its files."""
     target = _target(view)
     name = view.form.get("c", "")
     asked = _last_asked(shown_turns(await view.call(operations.turns, target, name)))
     if asked is None:
         raise NotFound("this conversation has no message to send again")
-    if asked["task_id"] == view.form.get("task"):  # else the button was pressed twice
+    if asked["task_id"] == view.form.get("task"):  # otherwise this is a double click
         parts = asked["message"]["parts"]
         await view.call(operations.send, target, parts=parts, context_id=name, is_lasting=True)
     return view.go(path_of(target, name))
@@ -317,7 +324,7 @@ async def rename(view: View) -> Response:
 
 async def forget(view: View) -> Response:
     done = await view.call(operations.forget, _target(view), view.query.get("c", ""))
-    flash = "The conversation is deleted." if not done.why else f"It is deleted here; {done.why}."
+    flash = "Deleted the conversation." if not done.why else f"Deleted on this node; {done.why}."
     return view.go("/chat", flash=flash)
 
 
@@ -330,7 +337,7 @@ async def cancel(view: View) -> Response:
 
 
 async def upload(view: View) -> Response:
-    """Store a slice of a file. After the last one, the answer is the `url` of its part."""
+    """Store one chunk of a file. The response to the final chunk is the blob's URL."""
     key, size, offset = (number_in(view, name) for name in ("upload", "size", "offset"))
     url = ""
     async with aclosing(view.body()) as chunks:
@@ -343,7 +350,7 @@ async def upload(view: View) -> Response:
 
 
 def _uploaded(field: str) -> dict[str, Any]:
-    """Return the part for a file that the script has uploaded. An empty file needs no upload."""
+    """Return the message part for an uploaded file. An empty file needs no upload."""
     try:
         url, name, media = map(str, json.loads(field))
     except (ValueError, TypeError, RecursionError) as malformed:
@@ -358,9 +365,9 @@ def _uploaded(field: str) -> dict[str, Any]:
 
 
 async def download(view: View) -> Response:
-    """Return a file of a message, in such a way that browsers save it and never show it."""
+    """Serve a message's file as a download, so that browsers never render it."""
     turns = await view.call(operations.turns, _target(view), view.query.get("c", ""))
-    turn = next((one for one in turns if _key(one) == view.query.get("message")), None)
+    turn = next((item for item in turns if _key(item) == view.query.get("message")), None)
     if turn is None:
         raise NotFound("this conversation has no such file")
     return await file_in(view, turn["task_id"], turn["message"]["parts"])

@@ -1,4 +1,4 @@
-"""Deploy a package to other machines, take that back, and say who may deploy here."""
+"""The forms for deploying packages, undoing deployments, and authorizing deployers."""
 
 from collections import Counter
 from typing import Any, Final
@@ -13,8 +13,8 @@ from akshi_mesh.gateways.dashboard.view import Post, View
 if has("deploy", "operations"):
     from akshi_mesh.features.deploy import operations
 
-TARGETS_SHOWN: Final = 8  # of one deployment; the others are counted
-# The states of a node that need a look, the worst first, with their kinds.
+TARGETS_SHOWN: Final = 8  # per deployment; the rest are only counted
+# Target states that need attention, most severe first, with their badge styles.
 _ERROR_STATES: Final = {
     **dict.fromkeys(("failed", "refused", "stopped", "unable"), "bad"),
     **dict.fromkeys(("waiting", "absent"), "warn"),
@@ -22,20 +22,22 @@ _ERROR_STATES: Final = {
 
 
 async def deployments(view: View) -> list[dict[str, Any]]:
-    """Return what the page of machines needs of each deployment; those with errors come first."""
+    """Return a row for each deployment on the Machines page, failing deployments first."""
     found = await view.call(operations.status) if has("deploy", "operations") else []
     rows = []
-    for one in found:
+    for deployment in found:
         failing = [
             target
             for state in _ERROR_STATES
-            for target in one.targets
+            for target in deployment.targets
             if target.shown_state == state
         ]
         rows.append(
             {
-                "deployment": one,
-                "counts": Counter(target.shown_state for target in one.targets).most_common(),
+                "deployment": deployment,
+                "counts": Counter(
+                    target.shown_state for target in deployment.targets
+                ).most_common(),
                 "failing": [
                     (_ERROR_STATES[each.shown_state], each) for each in failing[:TARGETS_SHOWN]
                 ],
@@ -51,7 +53,7 @@ def _words(view: View, name: str) -> list[str]:
 
 async def start(view: View) -> Response:
     begun = await view.call(operations.start, view.typed("upload"), to=_words(view, "to"))
-    return view.go("/machines", flash=f"{begun.agent} {begun.version} is on its way.")
+    return view.go("/machines", flash=f"Deploying {begun.agent} {begun.version}.")
 
 
 async def change(view: View) -> Response:
@@ -59,16 +61,16 @@ async def change(view: View) -> Response:
     match view.path["to"]:
         case "rollback":
             await view.call(operations.rollback, agent)
-            flash = f"{agent} goes back to what each machine had before."
+            flash = f"Rolling back {agent} to each machine's previous version."
         case "remove":
             await view.call(operations.remove, agent)
-            flash = f"{agent} is being removed from all machines. Its data stays there, until"
-            flash += f" their owners type: akshi-node agents remove {agent} --purge"
+            flash = f"{agent} is being removed from all machines. Its data stays there until"
+            flash += f" their owners run: akshi-node agents remove {agent} --purge"
         case "forget":
             await view.call(operations.forget, agent)
-            flash = f"This node no longer looks after {agent}. Each machine keeps what it has."
+            flash = f"This node no longer manages {agent}. It stays installed on each machine."
         case _:
-            raise BadRequest("a deployment can be rolled back, removed and forgotten")
+            raise BadRequest("unknown action; expected rollback, remove or forget")
     return view.go("/machines", flash=flash)
 
 
@@ -86,7 +88,7 @@ async def allow(view: View) -> Response:
 async def deny(view: View) -> Response:
     who, _, tag = view.typed("who").partition(" --tag ")
     taken = await view.call(operations.deny, who, tag=tag or None)
-    return view.go("/packages", flash=f"What {taken.who} sends waits for your approval again.")
+    return view.go("/packages", flash=f"Deployments from {taken.who} need your approval again.")
 
 
 ROUTES = (

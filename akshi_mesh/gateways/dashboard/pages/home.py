@@ -1,4 +1,4 @@
-"""Home: what waits for a person, whether all is well, what happened, and the first steps."""
+"""The home page: pending actions, node health, recent activity and first steps."""
 
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -27,27 +27,27 @@ if has("spend", "operations"):
     from akshi_mesh.features.spend.operations import SpendInfo
 
 HAPPENED_MAX: Final = 8
-READ_MAX: Final = 256  # records for these lines; a server has one or two for each of its tools
-LOOKED_AT: Final = 5_000  # records of the audit log, for what has happened lately
+READ_MAX: Final = 256  # audit records read; an MCP server adds one or two per tool
+LOOKED_AT: Final = 5_000  # how many of the latest audit records are searched
 TASKS_MAX: Final = 5
-NAMED_MAX: Final = 3  # peers with a problem, or strangers; their page has all
-# Events of the audit log that a person wants to hear of without asking.
+NAMED_MAX: Final = 3  # down or unknown peers listed; the Peers page has the rest
+# The audit events that appear under recent activity.
 _EVENTS: Final = (
     *("asked", "approved", "denied", "expired", "refused", "failed", "unknown", "violation"),
     *("killed", "spent", "kill-switch", "trust", "agent"),
 )
 
 
-# Warnings with these words are left out, since Home lists them already.
+# Skip warnings that mention these commands or notes; the page has its own rows for them.
 _LISTED: Final = (" task resume ", " peers pending", NO_MODEL_NOTE)
 
 
 @dataclass(frozen=True, slots=True)
 class Health:
-    """One part of the line that says whether all is well."""
+    """One item in the home page's health summary."""
 
     kind: str  # fine, warn or bad
-    path: str  # the page about it
+    path: str  # the page with details
     text: str
     rest: str = ""
 
@@ -64,7 +64,7 @@ async def home(view: View) -> Response:
     check = await view.call(audit_operations.last_check)
     tasks = await latest(view)
     asks = await waiting(view)
-    asking = {one["task_id"] for one in asks}  # these wait for an answer first
+    asking = {request["task_id"] for request in asks}  # these tasks are waiting for approval
     peers = [row(peer) for peer in node["peers"]]
     drawn, own_y, height = picture(peers) if 0 < len(peers) <= DRAWN_MAX else ([], 0, 0)
     is_new = not node["agents"] and not node["peers"]
@@ -87,7 +87,11 @@ async def home(view: View) -> Response:
         knocks=view.knocks[:NAMED_MAX],
         knocks_left_out=max(0, len(view.knocks) - NAMED_MAX),
         offers=[(peer, journal) for peer in peers for journal in peer["offers"]],
-        warnings=[one for one in node["warnings"] if not any(known in one for known in _LISTED)],
+        warnings=[
+            warning
+            for warning in node["warnings"]
+            if not any(known in warning for known in _LISTED)
+        ],
         tasks=tasks[:TASKS_MAX],
         held=[task for task in tasks if task["is_held"] and task["id"] not in asking],
         drawn=drawn,
@@ -95,16 +99,16 @@ async def home(view: View) -> Response:
         height=height,
         happened=happened[:HAPPENED_MAX],
     )
-    return await trio.to_thread.run_sync(page)  # it has a row for each of hundreds of questions
+    return await trio.to_thread.run_sync(page)  # there may be hundreds of rows
 
 
 def _peers(peers: list[PeerInfo]) -> Iterator[Health]:
-    """Yield the peers that are down, else the number of those that are linked."""
+    """Yield the peers that are down or, if none are, the number that are connected."""
     wanted = [peer for peer in peers if peer["state"] != "idle"]
     down = [peer for peer in wanted if peer["state"] != "linked"]
     for peer in down[:NAMED_MAX]:
         queued = peer["tasks"]["queued"]
-        tasks = "1 task waits" if queued == 1 else f"{queued} tasks wait"
+        tasks = "1 task is waiting" if queued == 1 else f"{queued} tasks are waiting"
         name = peer["name"] or short(peer["did"])
         yield Health("warn", "/peers", f"{name} is down", f", {tasks} for it" if queued else "")
     if len(down) > NAMED_MAX:
@@ -132,7 +136,7 @@ def _rest(view: View, spent: "SpendInfo | None", check: AuditCheck | None) -> It
     if spent is not None and spent.halted:
         yield Health("bad", "/spending", "Payments are stopped")
     elif spent is not None and spent.agents:
-        sums = ", ".join(money(str(one)) for one in spent.node_spent) or "Nothing"
+        sums = ", ".join(money(str(amount)) for amount in spent.node_spent) or "Nothing"
         yield Health("fine", "/spending", sums, " spent today")
     if check is not None and check["problems"]:
         yield Health("bad", "/audit", "The audit log was changed")

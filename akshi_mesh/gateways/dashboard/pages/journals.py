@@ -1,4 +1,4 @@
-"""Journals: read, search, check and write them."""
+"""The pages for reading, searching, verifying and appending to journals."""
 
 import re
 from collections.abc import Iterator, Mapping, Sequence
@@ -14,12 +14,12 @@ from akshi_mesh.gateways.dashboard.view import Get, Post, View
 from sandbox.capabilities.journal import Mode
 
 PAGE: Final = 50
-CHARS_MAX: Final = 200_000  # of the entries of one page; longer ones are on the next pages
-FOUND_MAX: Final = 200  # of which those of a writer are shown
-COMPARED: Final = 10_000  # matches of a search for one page; each costs 2 to 5 µs of CPU time
-WORDS_MAX: Final = 32  # of a query; search ignores the rest, too
+CHARS_MAX: Final = 200_000  # total entry text per page
+FOUND_MAX: Final = 200  # matches fetched before filtering by author
+COMPARED: Final = 10_000  # matches ranked per page; each costs 2 to 5 µs of CPU time
+WORDS_MAX: Final = 32  # search also ignores query words after this many
 _WORD: Final = re.compile(r"\w+")
-TEXT_CHARS: Final = 600  # of an entry; the rest opens
+TEXT_CHARS: Final = 600  # longer entries are collapsed
 
 
 async def journals(view: View) -> Response:
@@ -51,11 +51,11 @@ async def journals(view: View) -> Response:
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """The entries of one page.
+    """One page of journal entries.
 
     Attributes:
-        notes: why entries are missing.
-        older: the parameters of the next page; empty at the end.
+        notes: Explanations for missing entries.
+        older: The query parameters of the next page; their values are empty on the last page.
     """
 
     entries: list[EntryInfo]
@@ -69,7 +69,7 @@ async def _found(view: View, name: str, query: str, mode: str, author: str) -> F
         arguments = {"journal": name, "author": author or None, "after": after, "limit": PAGE}
         page = await view.call(operations.newest, **operations.newest.arguments(arguments))
         count = _fitting(page["entries"])
-        if count < len(page["entries"]):  # again, for the place where the next page begins
+        if count < len(page["entries"]):  # query again to get the cursor for the shorter page
             arguments["limit"] = count
             page = await view.call(operations.newest, **operations.newest.arguments(arguments))
         return Found(page["entries"], page["notes"], {"after": page["after"] or ""})
@@ -90,7 +90,7 @@ async def _found(view: View, name: str, query: str, mode: str, author: str) -> F
 
 
 def _fitting(entries: Sequence[EntryInfo]) -> int:
-    """Return how many of these entries one page shows: at least one, if there is one."""
+    """Return how many of the entries fit on one page. The first entry always fits."""
     chars = 0
     for count, entry in enumerate(entries[:PAGE]):
         chars += len(entry["text"])
@@ -100,7 +100,7 @@ def _fitting(entries: Sequence[EntryInfo]) -> int:
 
 
 def marked(text: str, query: str) -> Iterator[tuple[str, bool]]:
-    """Yield `text` in parts, with True for each word of `query`."""
+    """Split `text` into (segment, is_highlighted) pairs, highlighting the words of `query`."""
     wanted = {word.casefold() for word in _WORD.findall(query)[:WORDS_MAX]}
     end = 0
     for found in _WORD.finditer(text):
@@ -121,7 +121,7 @@ async def verify(view: View) -> Response:
     if wrong:
         why = "; ".join(f"{finding['what']}: {finding['why']}" for finding in wrong)
         return view.page("error.j2", why=why, hint=f"akshi-node journal verify {name}")
-    return view.go(f"/journals/{name}", flash="Every hash and signature is right.")
+    return view.go(f"/journals/{name}", flash="All hashes and signatures are valid.")
 
 
 async def append(view: View) -> Response:

@@ -1,4 +1,4 @@
-"""The labels of an agent: its rules, the sources that the owner vouches for, and its stores."""
+"""The page for an agent's data flow labels: allow rules, trusted sources and labeled storage."""
 
 from typing import Final
 
@@ -10,19 +10,19 @@ from akshi_mesh.features.approvals.choices import joined, meaning_of, name_in_wo
 from akshi_mesh.features.approvals.reasons import source_in_words
 from akshi_mesh.gateways.dashboard.view import Get, Post, View
 
-INCOMPLETE: Final = "this form is incomplete; load the page again"
+INCOMPLETE: Final = "this form is incomplete; reload the page"
 
 
 async def labels(view: View) -> Response:
     found = await view.call(operations.labels, view.path["name"])
     sources = dict.fromkeys((*found.sources, *found.trusted))
-    held = ((one.name, {*one.label.outside, *one.label.private}) for one in found.stores)
+    held = ((store.name, {*store.label.outside, *store.label.private}) for store in found.stores)
     return view.page(
         "labels.j2",
         found=found,
         rules=[(line, _tool_of(line), meaning_of([line])) for line in found.allow],
-        sources=[(one, source_in_words(one), one in found.trusted) for one in sources],
-        public=[(one, source_in_words(one)) for one in found.public],
+        sources=[(source, source_in_words(source), source in found.trusted) for source in sources],
+        public=[(source, source_in_words(source)) for source in found.public],
         stores=[
             (source_in_words(name), joined(sorted(map(source_in_words, read))))
             for name, read in held
@@ -32,29 +32,31 @@ async def labels(view: View) -> Response:
 
 
 def _tool_of(line: str) -> str:
-    """Return the tool of a line in words; an empty text for another line."""
+    """Describe the tool in an allow rule, or return an empty string if the rule is not for a
+    tool.
+    """
     act, _, rest = line.partition(" ")
     server, _, tool = rest.partition(" ")[0].partition("/")
     return f"{name_in_words(tool)}, using {server}" if act == "call-tool" else ""
 
 
 async def change(view: View) -> Response:
-    """Make one change; `value` is the source or the line that it is about."""
+    """Apply one change to an agent's labels. The form's `value` is the affected source or rule."""
     name = view.path["name"]
     value = view.form.get("value", "")
     match view.path["change"]:
         case "on":
             await view.call(operations.set_labels, name, on=True)
-            flash = f"{name} has labels."
+            flash = f"Enabled labels for {name}."
         case "clear":
             await view.call(operations.clear_labels, name)
-            flash = "What it has stored counts as yours."
+            flash = "Cleared the labels on the agent's stored data."
         case "trust":
             await view.call(operations.change_labels, name, trusted=[value])
-            flash = f"Text from {source_in_words(value)} counts as yours."
+            flash = f"Text from {source_in_words(value)} is now trusted."
         case "remove" if (key := view.form.get("key")) in ("trusted", "public", "allow"):
             await view.call(operations.change_labels, name, remove=[value], only=key)
-            flash = f"Removed. {name} asks for that again."
+            flash = f"Removed. {name} will ask for approval again."
         case _:
             raise BadRequest(INCOMPLETE)
     return view.go(f"/agents/{name}/labels", flash=flash)

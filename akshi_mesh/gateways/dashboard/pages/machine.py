@@ -1,4 +1,4 @@
-"""This machine: how it isolates agents, what is missing, and how to get it."""
+"""The page that reports which isolation features this machine has, and how to fix missing ones."""
 
 from collections import Counter
 from typing import Final
@@ -15,26 +15,26 @@ if has("mcp", "operations"):
 
 KINDS: Final = {
     "components": ("WebAssembly in a jail", "Python files, components"),
-    "programs": ("Native program in a jail", "Coding agents, other programs, servers of tools"),
-    "microvms": ("Native program in a microVM", "Programs that you give a virtual machine"),
+    "programs": ("Native program in a jail", "Coding agents, other programs, MCP servers"),
+    "microvms": ("Native program in a microVM", "Programs configured to run in a virtual machine"),
 }
 # docs/explanation/sandbox.md, "The jail".
 GUARANTEES: Final = (
-    ("No network connection of its own", "seccomp"),
-    ("No look at your files", "seccomp, landlock"),
-    ("No view of other programs", "seccomp"),
-    ("No more memory or time than you gave", "resource limits, fuel"),
-    ("No key and no secret in its reach", "own process, holds none"),
+    ("No direct network access", "seccomp"),
+    ("No direct access to your files", "seccomp, landlock"),
+    ("No access to other processes", "seccomp"),
+    ("Limited memory and run time", "resource limits, fuel"),
+    ("No access to keys or secrets", "separate process"),
 )
 
 
 async def machine(view: View) -> Response:
-    """Show the last check of the machine."""
+    """Show the results of the most recent system check."""
     report = await view.call(operations.machine)
     return view.page(
         "machine.j2",
         report=report,
-        components=next(one for one in report["isolation"] if one["kind"] == "components"),
+        components=next(tier for tier in report["isolation"] if tier["kind"] == "components"),
         findings=sorted(report["findings"], key=lambda finding: finding["ok"]),
         wrong=sum(not finding["ok"] for finding in report["findings"]),
         kinds=KINDS,
@@ -45,11 +45,11 @@ async def machine(view: View) -> Response:
 
 
 async def _held(view: View) -> dict[int, str]:
-    """Return in words what each tier holds; a tier that holds nothing is left out."""
+    """Describe how many agents and MCP servers run in each isolation tier, omitting empty tiers."""
     agents = view.node["agents"]
     tiers = Counter(agent.get("tier", 1) for agent in agents)
     held = {tier: [plural(count, "agent")] for tier, count in tiers.items()}
-    if has("mcp", "operations") and any("mcp" in one.get("capabilities", ()) for one in agents):
+    if has("mcp", "operations") and any("mcp" in info.get("capabilities", ()) for info in agents):
         servers = await view.call(mcp_operations.list_)
         if count := sum("://" not in server.where for server in servers):
             held.setdefault(2, []).append(f"{plural(count, 'server')} of tools")

@@ -1,4 +1,4 @@
-"""All machines on one page, with what is wrong first."""
+"""The overview of all machines, with problems listed first."""
 
 import re
 from typing import Any, Final
@@ -18,8 +18,8 @@ if has("directory", "operations"):
     from akshi_mesh.features.directory import operations
 
 PAGE: Final = 50
-AGENTS_SHOWN: Final = 8  # of one machine
-SWITCH_ON: Final = "Check that it is switched on, and that its node runs."
+AGENTS_SHOWN: Final = 8  # per machine
+SWITCH_ON: Final = "Check that the machine is switched on and its node is running."
 
 
 async def machines(view: View) -> Response:
@@ -47,10 +47,10 @@ async def machines(view: View) -> Response:
 
 
 def _row(machine: "operations.Machine", peer: PeerInfo | None) -> dict[str, Any]:
-    agents = sorted(machine.agents, key=lambda one: not (one.health and one.health.is_wrong))
+    agents = sorted(machine.agents, key=lambda agent: not (agent.health and agent.health.is_wrong))
     why = machine.why
     hint = machine.hint
-    if machine.state == "absent":  # `peers` has tried for longer
+    if machine.state == "absent":  # the peer record reflects more connection attempts
         why = (peer and peer["why"]) or why
         hint = (peer and peer["hint"]) or hint or SWITCH_ON
     return {

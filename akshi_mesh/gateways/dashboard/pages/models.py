@@ -1,4 +1,4 @@
-"""Models: list, test and remove them; add one with its key, its prices and a test prompt."""
+"""The pages for listing, adding, testing and removing models."""
 
 from typing import Any, Final
 
@@ -30,7 +30,7 @@ OFFERED_MAX: Final = 500
 
 
 async def routes_of(view: View) -> "list[RouteInfo]":
-    """Return the models of the node; none if it lacks the feature."""
+    """Return the node's model routes, or an empty list without the inference feature."""
     return await view.call(operations.routes) if has("inference", "operations") else []
 
 
@@ -40,25 +40,30 @@ async def models(view: View) -> Response:
 
 
 async def _without_budget(view: View, routes: "list[RouteInfo]") -> list[str]:
-    """Return the agents that may ask models, and could not pay the default one."""
+    """Return the agents that may call models but have no budget for the paid default model."""
     if not any(route.is_default and route.price_in for route in routes):
         return []
-    askers = [one["name"] for one in view.node["agents"] if "inference" in one["capabilities"]]
+    askers = [
+        agent["name"] for agent in view.node["agents"] if "inference" in agent["capabilities"]
+    ]
     return [name for name in askers if not (await view.call(agents_operations.caps, name)).budget]
 
 
 async def new(view: View, **step: Any) -> Response:
-    """Show the form. A step adds the models to choose from, or the prices to look at."""
+    """Show the form for adding a model.
+
+    `step` supplies models to choose from or prices to confirm.
+    """
     shown = {"offered": None, "prices": None, "seen": view.typed("seen"), **step}
     return view.page("model_new.j2", providers=PROVIDERS, has_key=_has_key(view), **shown)
 
 
 async def add(view: View) -> Response:
-    """Add the model; first ask for its name and its prices, where these are open."""
+    """Add a model, first prompting for its name and prices if they are not yet confirmed."""
     provider = view.typed("provider")
     url = view.typed("url") or None
     if not provider and not url:
-        raise BadRequest("write the address of the server")
+        raise BadRequest("enter the address of the server")
     given: dict[str, Any] = {"url": url if provider else None, "name": view.typed("name") or None}
     provider = provider or url or ""
     model = view.typed("model")
@@ -67,7 +72,7 @@ async def add(view: View) -> Response:
     replace = "replace" in view.form
     if proposed.is_taken and not replace:
         name = proposed.route["name"]
-        raise BadRequest(f"there is a model {name} already; choose another name, or replace it")
+        raise BadRequest(f"a model named {name} already exists; choose another name, or replace it")
     if key is None and proposed.needs_key and not proposed.is_taken:
         raise BadRequest(f"{proposed.route['name']} needs an API key")
     if not model:
@@ -80,8 +85,8 @@ async def add(view: View) -> Response:
     if proposed.has_price:
         seen = f"{model} at {route['base_url']}"
         if view.typed("seen") != seen:
-            return await new(view, prices=[route.get(one, "") for one in PRICES], seen=seen)
-        route = operations.with_prices(route, **{one: view.typed(one) for one in PRICES})
+            return await new(view, prices=[route.get(field, "") for field in PRICES], seen=seen)
+        route = operations.with_prices(route, **{field: view.typed(field) for field in PRICES})
     how = {"default": "default" in view.form, "test": "no_test" not in view.form}
     added = await view.call(operations.add, route, key, replace=replace, **how)
     view.session.keys.clear()
@@ -90,7 +95,7 @@ async def add(view: View) -> Response:
 
 
 def _key(view: View, address: str) -> str | None:
-    """Return the key that was typed now, or in an earlier step for the same address."""
+    """Return the API key entered in this step, or in an earlier step for the same address."""
     keys = view.session.keys
     key = view.typed("key") or (keys.get(address) if "has_key" in view.form else None)
     keys.clear()
@@ -104,14 +109,14 @@ def _has_key(view: View) -> bool:
 
 
 def _answer(test: "operations.RouteTest") -> str:
-    said = " ".join(test.text.split())
-    return f"It answers in {test.seconds:g} s" + (f": “{said}”" if said else ".")
+    reply = " ".join(test.text.split())
+    return f"The model responded in {test.seconds:g} s" + (f": “{reply}”" if reply else ".")
 
 
 async def check(view: View) -> Response:
     (test,) = await view.call(operations.check, view.path["name"])
     if not test.ok:
-        raise BadRequest(f"{test.name} does not answer: {test.why}")
+        raise BadRequest(f"{test.name} failed the test: {test.why}")
     return view.go("/models", flash=_answer(test))
 
 

@@ -1,4 +1,4 @@
-"""Add an agent that comes with the node, or a file of this machine; remove an agent."""
+"""The pages for adding a built-in agent or a local file, and for removing an agent."""
 
 from starlette.responses import Response
 
@@ -11,12 +11,12 @@ from sandbox.rules.budget import Money
 
 async def new(view: View) -> Response:
     routes = await routes_of(view)
-    prices = [Money.parse_written(one.price_in) for one in routes if one.price_in]
+    prices = [Money.parse_written(route.price_in) for route in routes if route.price_in]
     currency = next((price.currency for price in prices if price.micro), "")
     return view.page(
         "agent_new.j2",
-        builtins={key: one for key, one in sorted(BUILTINS.items()) if key != PYTHON},
-        models=[one.name for one in routes],
+        builtins={key: builtin for key, builtin in sorted(BUILTINS.items()) if key != PYTHON},
+        models=[route.name for route in routes],
         has_model=bool(routes),
         budget=currency and f"2.00{currency}",
     )
@@ -38,7 +38,7 @@ async def add_builtin(view: View) -> Response:
         python="python" in view.form,
     )
     page = f"/chat/self/{name}" if "/chat" in view.pages else f"/agents/{name}"
-    return view.go(page, flash=f"{name} is added. Its first start takes some seconds.")
+    return view.go(page, flash=f"Added {name}. Its first start takes a few seconds.")
 
 
 async def add_file(view: View) -> Response:
@@ -54,7 +54,7 @@ async def add_file(view: View) -> Response:
         labels="no_labels" not in view.form,
         approval_s=operations.PERSON_APPROVAL_S,
     )
-    flash = f"{added.name} is added. It may do nothing until you allow it."
+    flash = f"Added {added.name}. It has no permissions until you grant them."
     return view.go(f"/agents/{added.name}", flash=flash)
 
 
@@ -68,7 +68,7 @@ async def remove(view: View) -> Response:
     removed = await view.call(operations.remove, view.path["name"], purge="purge" in view.form)
     deleted = f", with its {' and '.join(removed.purged)}" if removed.purged else ""
     note = f"; {removed.note}" if removed.note else ""
-    return view.go("/agents", flash=f"{removed.name} is removed{deleted}{note}.")
+    return view.go("/agents", flash=f"Removed {removed.name}{deleted}{note}.")
 
 
 ROUTES = (

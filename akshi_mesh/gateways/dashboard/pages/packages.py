@@ -1,4 +1,4 @@
-"""Packages: look at one before it is added or updates an agent; roll back, pack and deploy."""
+"""The pages for reviewing, installing, updating, rolling back and building packages."""
 
 from collections.abc import Sequence
 from contextlib import aclosing
@@ -17,7 +17,7 @@ from akshi_mesh.process.uploads import UPLOAD_BYTES_MAX
 if has("deploy", "operations"):
     from akshi_mesh.features.deploy import operations as deploy_operations
 
-PIECE_BYTES: Final = 1 << 20  # of an upload, in memory at a time
+PIECE_BYTES: Final = 1 << 20  # upload data buffered in memory
 
 
 async def packages(view: View) -> Response:
@@ -33,7 +33,7 @@ async def packages(view: View) -> Response:
 
 
 async def upload(view: View) -> Response:
-    """Take the file that the script sends, and answer with its id. The node bounds its size."""
+    """Store an uploaded package and return its upload ID. The operation enforces the size limit."""
     key = ""
     piece = bytearray()
     async with aclosing(view.body()) as chunks:
@@ -48,11 +48,11 @@ async def upload(view: View) -> Response:
 
 
 async def look(view: View) -> Response:
-    """Show who has signed a package, what it wants, and what it would change."""
+    """Show a package's signer, its requested permissions, and what installing it would change."""
     key = view.typed("upload")
     url = view.typed("url")
     if not key and not url:
-        raise BadRequest("choose a file, or write the address of one")
+        raise BadRequest("choose a package file, or enter its URL")
     key = key or await view.call(operations.download, url)
     return await _shown(view, key, is_own="own" in view.form)
 
@@ -77,7 +77,7 @@ async def _shown(view: View, key: str, *, is_own: bool) -> Response:
 
 
 def _wanted(rights: Sequence[str]) -> list[tuple[str, tuple[str, str] | None]]:
-    """Return each right that a form can give, with the field for a target that it leaves open."""
+    """Return each permission that the form can grant, with an input field if it needs a target."""
     return [(right, BLANKS.get(right)) for right in rights if right != "mcp"]
 
 
@@ -86,7 +86,7 @@ def _is_other_signer(preview: PackagePreview) -> bool:
 
 
 def _rights(view: View) -> list[str]:
-    """Return the rights that the person has marked, or given a target."""
+    """Return the permissions that the user selected or entered a target for."""
     typed = [f"{name}:{target}" for name in BLANKS for target in view.lines(name)]
     return [*view.form.getlist("allow"), *typed]
 
@@ -103,7 +103,7 @@ async def add(view: View) -> Response:
         labels="no_labels" not in view.form,
         approval_s=operations.PERSON_APPROVAL_S,
     )
-    return _done(view, added, "is added")
+    return _done(view, added, "was added")
 
 
 async def update(view: View) -> Response:
@@ -118,22 +118,22 @@ async def update(view: View) -> Response:
         settings="settings" in view.form,
         replaces=view.typed("replaces"),
     )
-    return _done(view, updated, "takes the new tasks")
+    return _done(view, updated, "now handles new tasks")
 
 
 async def rollback(view: View) -> Response:
-    return _done(view, await view.call(operations.rollback, view.path["name"]), "is back")
+    return _done(view, await view.call(operations.rollback, view.path["name"]), "was restored")
 
 
 def _done(view: View, agent: InstalledAgent, does: str) -> Response:
     flash = f"{f'{agent.name} {agent.version}'.strip()} {does}."
     if lacks := agent.lacks.in_words():
-        flash += f" It wants, and does not have: {', '.join(lacks)}."
+        flash += f" Requested but not granted: {', '.join(lacks)}."
     return view.go(f"/agents/{agent.name}", flash=f"{flash} {agent.note}".strip())
 
 
 async def pack(view: View) -> Response:
-    """Send the package of an agent, signed by this node."""
+    """Download an agent as a package signed by this node."""
     packed = await _packed(view)
     file = f"{packed.name}-{packed.version}.akshi"
     headers = {"content-disposition": f'attachment; filename="{file}"'}

@@ -1,4 +1,4 @@
-"""The mesh: links as a picture and a table, one peer, and invitations."""
+"""The peer pages: the mesh diagram and table, peer details, and invitations."""
 
 import time
 from dataclasses import dataclass
@@ -27,20 +27,20 @@ if has("invite", "operations"):
 if has("peers", "operations"):
     from akshi_mesh.features.peers import operations as peers_operations
 
-KNOCKS_MAX: Final = 5  # anybody can knock
-LISTED_MAX: Final = 100  # the page of machines has all
+KNOCKS_MAX: Final = 5  # unknown nodes listed; anyone can try to connect
+LISTED_MAX: Final = 100  # the Machines page lists all of them
 DRAWN_MAX: Final = 6  # with more peers, the table is clearer than a picture
-SOON_S: Final = 10.0  # a next try within this time needs no clock
-NAME_CHARS: Final = 11  # that fit into a node of the picture
+SOON_S: Final = 10.0  # no countdown is shown for a retry this soon
+NAME_CHARS: Final = 11  # the longest name that fits in a diagram node
 HOURS: Final = {"1": "for 1 hour", "24": "for 1 day", "168": "for 7 days"}
-# Where nodes stand in the picture, in percent and pixels; the two rows of peers and this node.
+# Diagram layout: x positions in percent, by the number of peers in a row, and row height in pixels.
 _COLUMNS: Final = {1: (50.0,), 2: (25.0, 75.0), 3: (17.0, 50.0, 83.0)}
 _ROW: Final = 118
 
 
 @dataclass(frozen=True, slots=True)
 class DrawnNode:
-    """A node of the picture."""
+    """A peer's box in the mesh diagram."""
 
     name: str
     path: str
@@ -48,37 +48,37 @@ class DrawnNode:
     y: int
     kind: str
     words: str
-    label: str  # of the link
+    label: str  # shown on the link
 
 
 def row(peer: PeerInfo) -> dict[str, Any]:
-    """Return what templates need of a peer."""
+    """Return the template variables for a peer."""
     waiting = peer["tasks"]["queued"]
     kind = "fine"
-    words = "linked"
+    label = "linked"
     if peer["state"] == "linked":
-        words = f"linked by {peer['via']}" if peer["via"] else "linked"
+        label = f"linked by {peer['via']}" if peer["via"] else "linked"
     elif peer["state"] == "idle":
         kind = "warn"
-        words = "waits for it"
+        label = "not connected"
     else:
         kind = "warn"
-        words = "down"
+        label = "down"
     next_s = peer["next_try_s"]
     turn = ""
     if peer["state"] != "linked" and not peer["hint"]:
         is_ours = next_s is not None or peer["state"] == "dialling"
-        turn = "This node goes on trying." if is_ours else "It has to connect to this node."
+        turn = "This node keeps retrying." if is_ours else "The peer must connect to this node."
     return {
         **peer,
         "title": peer["name"] or short(peer["did"]),
         "path": f"/peers/{peer['did']}",
         "kind": kind,
-        "words": words,
+        "words": label,
         "why": peer["why"],
         "turn": turn,
         "waiting": waiting,
-        # To the next minute: a page that changes all the time is sent all the time.
+        # Round up to the minute, so that the page's ETag does not change on every poll.
         "next_ms": None if next_s is None or next_s < SOON_S else _minute(next_s),
     }
 
@@ -92,14 +92,14 @@ def now_ms() -> int:
 
 
 def short(did: str) -> str:
-    """Return the start of a DID's key, which tells two nodes apart."""
+    """Return a prefix of a DID's key that is long enough to distinguish nodes."""
     return did.rpartition(":")[2][:KEY_CHARS]
 
 
 def picture(rows: list[dict[str, Any]]) -> tuple[list[DrawnNode], int, int]:
-    """Return the peers as nodes of the picture, the place of this node, and the height.
+    """Lay out the mesh diagram. Return the peers, this node's y position, and the total height.
 
-    This node stands between two rows, so that no link passes behind another node.
+    This node sits between two rows of peers, so that no link passes behind another node.
     """
     above = rows[3:] if len(rows) > 3 else []
     below = rows[:3]
@@ -122,9 +122,11 @@ def picture(rows: list[dict[str, Any]]) -> tuple[list[DrawnNode], int, int]:
 async def peers(view: View) -> Response:
     knocks = view.knocks
     rows = [row(peer) for peer in view.node["peers"]]
-    rows.sort(key=lambda peer: peer["kind"] == "fine")  # what needs a look comes first
+    rows.sort(key=lambda peer: peer["kind"] == "fine")  # problems first
     drawn, own_y, height = picture(rows) if 0 < len(rows) <= DRAWN_MAX else ([], 0, 0)
-    trusted = [one for one in await view.call(trust_operations.list_) if one.state == "trusted"]
+    trusted = [
+        entry for entry in await view.call(trust_operations.list_) if entry.state == "trusted"
+    ]
     fleets: dict[str, list[trust_operations.TrustedInfo]] = {}
     for line in trusted:
         if line.kind == "fleet":
@@ -139,8 +141,8 @@ async def peers(view: View) -> Response:
         height=height,
         knocks=knocks[:KNOCKS_MAX],
         knocks_left_out=max(0, len(knocks) - KNOCKS_MAX),
-        rights={one.did: one.allow for one in trusted if one.kind == "node"},
-        approvers={one.did for one in trusted if one.approves},
+        rights={entry.did: entry.allow for entry in trusted if entry.kind == "node"},
+        approvers={entry.did for entry in trusted if entry.approves},
         fleets=fleets,
         invitations=await view.call(invite_operations.list_) if has("invite", "operations") else [],
         **_choices(view),
@@ -150,9 +152,9 @@ async def peers(view: View) -> Response:
 async def peer(view: View) -> Response:
     found = [peer for peer in view.node["peers"] if peer["did"] == view.path["did"]]
     if not found:
-        raise NotFound("this node neither trusts nor knows such a peer", hint="akshi-node peers")
+        raise NotFound("peer not found", hint="akshi-node peers")
     known = await view.call(trust_operations.list_)
-    trusted = next((one for one in known if one.did == view.path["did"]), None)
+    trusted = next((entry for entry in known if entry.did == view.path["did"]), None)
     choices = _choices(view)
     allowed = set(trusted.allow) if trusted else set()
     return view.page(
@@ -164,9 +166,9 @@ async def peer(view: View) -> Response:
             for key, name in choices["capabilities"].items()
             if trusted and key not in trusted.caps
         },
-        agents=[one for one in choices["agents"] if not allowed & {f"a2a:{one}", "a2a:*"}],
+        agents=[name for name in choices["agents"] if not allowed & {f"a2a:{name}", "a2a:*"}],
         journals=[
-            one for one in choices["journals"] if not allowed & {f"journal:{one}", "journal:*"}
+            name for name in choices["journals"] if not allowed & {f"journal:{name}", "journal:*"}
         ],
     )
 
@@ -178,20 +180,22 @@ async def dial(view: View) -> Response:
 
 async def remove(view: View) -> Response:
     done = await view.call(trust_operations.remove, view.path["did"])
-    return view.go("/peers", flash=f"This node no longer trusts it: {done['note']}.")
+    return view.go("/peers", flash=f"This node no longer trusts the peer: {done['note']}.")
 
 
 async def take_right(view: View) -> Response:
     right_text = view.form.get("right", "")
     await view.call(trust_operations.remove, view.path["did"], right=right_text)
-    return view.go(f"/peers/{view.path['did']}", flash=f"It may no longer {right(right_text)}.")
+    return view.go(
+        f"/peers/{view.path['did']}", flash=f"The peer may no longer {right(right_text)}."
+    )
 
 
 async def take_cap(view: View) -> Response:
     did = view.path["did"]
     cap = view.typed("cap")
     await view.call(trust_operations.remove, did, cap=cap)
-    return view.go(f"/peers/{did}", flash=f"Its tasks may no longer use {capability(cap)}.")
+    return view.go(f"/peers/{did}", flash=f"The peer's tasks may no longer use {capability(cap)}.")
 
 
 async def take_approving(view: View) -> Response:
@@ -200,14 +204,14 @@ async def take_approving(view: View) -> Response:
 
 
 async def allow(view: View) -> Response:
-    """Give a trusted node more rights, or the members of a fleet that have a tag."""
+    """Grant more permissions to a trusted node, or to the fleet members with a given tag."""
     tags = {"tags": [view.typed("tag")]} if "tag" in view.form else {}
     await view.call(trust_operations.add, view.path["did"], **await _rights(view) | tags)
     return view.go(view.back(f"/peers/{view.path['did']}"), flash="Allowed.")
 
 
 async def take_line(view: View) -> Response:
-    """Take all rights from the members of a fleet that have a tag."""
+    """Revoke the permissions granted to a fleet tag."""
     done = await view.call(trust_operations.remove, view.path["did"], tag=view.typed("tag"))
     return view.go("/peers", flash=f"{done['note'].capitalize()}.")
 
@@ -217,18 +221,18 @@ async def trust(view: View) -> Response:
     name = view.typed("called") or None
     address = view.typed("address") or None
     added = await view.call(trust_operations.add, view.typed("did"), name=name, address=address)
-    flash = "Trusted. It may connect, and do nothing else until you allow more."
+    flash = "Trusted. The node may connect, but has no other permissions yet."
     return view.go(f"/peers/{added.did}", flash=flash)
 
 
 async def _rights(view: View) -> dict[str, Any]:
-    """Return the rights that a form gives to another node."""
+    """Read the permissions to grant to another node from the submitted form."""
     allow = view.form.getlist("allow")
     caps = view.form.getlist("caps")
     daily = view.typed("spend")
     if "own_device" in view.form:
         spent = await spent_today(view)
-        budgets = [Money.parse_written(str(one.daily)) for one in spent.agents] if spent else []
+        budgets = [Money.parse_written(str(agent.daily)) for agent in spent.agents] if spent else []
         daily = daily or str(max(budgets, key=lambda money: money.micro, default=""))
         allow = [*dict.fromkeys(("a2a:*", *allow))]
         caps = caps_of_own_device(pays=bool(daily))
@@ -246,12 +250,14 @@ async def accept(view: View) -> Response:
         name=view.form.get("name", "").strip() or None,
         allow=view.form.getlist("allow"),
     )
-    return view.go(f"/peers/{view.path['did']}", flash="Accepted. It connects by itself.")
+    return view.go(
+        f"/peers/{view.path['did']}", flash="Accepted. The peer will connect automatically."
+    )
 
 
 async def ignore(view: View) -> Response:
     await view.call(peers_operations.ignore, view.path["did"])
-    return view.go("/peers", flash="Ignored. It is not shown again.")
+    return view.go("/peers", flash="Ignored. This node will not be listed again.")
 
 
 async def accept_journal(view: View) -> Response:
@@ -270,10 +276,12 @@ async def invite(view: View) -> Response:
 
 
 def _choices(view: View) -> dict[str, Any]:
-    used = {one for agent in view.node["agents"] for one in agent["capabilities"]}
+    used = {name for agent in view.node["agents"] for name in agent["capabilities"]}
     return {
         "agents": [agent["name"] for agent in view.node["agents"]],
-        "journals": [one["name"] for one in view.node["journals"] if one["scope"] == "mesh"],
+        "journals": [
+            journal["name"] for journal in view.node["journals"] if journal["scope"] == "mesh"
+        ],
         "capabilities": {
             key: name for key, name in CAPABILITY_NAMES.items() if key in used and key != "spend"
         },
@@ -282,7 +290,7 @@ def _choices(view: View) -> dict[str, Any]:
 
 
 async def make_invitation(view: View) -> Response:
-    """Show a new invitation. It has a secret, so it is in this answer only, and in no URL."""
+    """Create and display an invitation. It contains a secret, so it must never appear in a URL."""
     import segno  # few pages need it
 
     form = view.form
@@ -318,10 +326,10 @@ async def undo_invitation(view: View) -> Response:
 
 
 async def join(view: View) -> Response:
-    """Use an invitation of another machine."""
+    """Accept an invitation from another machine."""
     line = view.form.get("line", "").strip()
     if not line:
-        raise BadRequest("paste the line that the other machine shows")
+        raise BadRequest("paste the invitation from the other machine")
     name = view.form.get("name", "").strip() or None
     joined = await view.call(invite_operations.join, line, name=name)
     flash = "Joined. Both machines trust each other now."

@@ -1,4 +1,4 @@
-"""Spending: today against the caps, past days, payments, and the switch that stops them."""
+"""The spending page: today's totals and limits, daily history, payments and the kill switch."""
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
@@ -16,22 +16,21 @@ if has("spend", "operations"):
 
 PAGE: Final = 20
 PLOT_HEIGHT: Final = 150.0
-# State, words and picture of a payment.
+# The status badge for each payment state: (style, label, icon).
 STATES: Final = {
-    "reserved": ("you", "on its way", "clock"),
+    "reserved": ("you", "in progress", "clock"),
     "committed": ("fine", "paid", ""),
     "released": ("fine", "not paid", "cross"),
-    "aborted_unknown": ("warn", "end unknown, counted as paid", ""),
+    "aborted_unknown": ("warn", "outcome unknown, counted as paid", ""),
 }
 
 
 async def spent_today(view: View) -> "SpendInfo | None":
-    """Return the payments of today for other pages; None on a node without the feature."""
+    """Return today's spending, or None if the node has no spend feature."""
     return await view.call(operations.show) if has("spend", "operations") else None
 
 
 async def spending(view: View) -> Response:
-    """Show all about money."""
     info = await view.call(operations.show)
     days = await view.call(operations.days)
     before = view.query.get("before") or None
@@ -51,7 +50,7 @@ async def spending(view: View) -> Response:
 
 @dataclass(frozen=True, slots=True)
 class CapUse:
-    """The money that one agent, or all together, spent today, and the cap."""
+    """Today's spending and daily limit, for one agent or for the whole node."""
 
     name: str
     spent: Money
@@ -68,7 +67,7 @@ def _caps(info: "SpendInfo") -> Iterable[CapUse]:
         yield CapUse("All agents", _in(info.node_spent, info.node_daily), info.node_daily)
     for agent in info.agents:
         rules = [
-            f"at most {_spaced(agent.per_action)} a payment" if agent.per_action else "",
+            f"at most {_spaced(agent.per_action)} per payment" if agent.per_action else "",
             f"by {', '.join(agent.rails)}" if agent.rails else "for models only",
             "simulated: nothing is paid" if agent.simulation else "",
         ]
@@ -82,17 +81,22 @@ def _spaced(money: Money) -> str:
 
 
 def _in(amounts: Iterable[Money], cap: Money) -> Money:
-    """Return the amount in the currency of `cap`."""
-    return next((one for one in amounts if one.currency == cap.currency), Money(0, cap.currency))
+    """Pick the amount that has the same currency as `cap`, defaulting to zero."""
+    return next(
+        (amount for amount in amounts if amount.currency == cap.currency), Money(0, cap.currency)
+    )
 
 
 @dataclass(frozen=True, slots=True)
 class SpendPlot:
-    """The sums of days in one currency as columns: (day, amount, height in pixels)."""
+    """A bar chart of daily spending in one currency.
+
+    Columns are (day, amount, height in pixels).
+    """
 
     currency: str
     columns: Sequence[tuple[str, Money, float]]
-    lines: Sequence[tuple[str, float]]  # amounts at the side, each with its height
+    lines: Sequence[tuple[str, float]]  # gridlines, as (label, height)
 
 
 def _plots(days: "Sequence[DaySpent]") -> Iterable[SpendPlot]:
@@ -114,7 +118,7 @@ def _plots(days: "Sequence[DaySpent]") -> Iterable[SpendPlot]:
 
 
 def _step(highest: int) -> int:
-    """Return the distance of two lines, so that there are at most five: 1, 2 or 5 · 10ⁿ."""
+    """Return a gridline interval of 1, 2 or 5 · 10ⁿ that needs at most five lines."""
     step = 1
     while True:
         for factor in (1, 2, 5):
@@ -126,14 +130,16 @@ def _step(highest: int) -> int:
 async def stop(view: View) -> Response:
     """Stop all payments."""
     done = await view.call(operations.kill)
-    cut = f"{done.cut_off} cut off on their way." if done.cut_off else "None was cut off."
+    cut = (
+        f"Payments interrupted: {done.cut_off}." if done.cut_off else "No payment was interrupted."
+    )
     return view.go("/spending", flash=f"All payments are stopped. {cut}")
 
 
 async def resume(view: View) -> Response:
     """Allow payments again."""
     await view.call(operations.resume)
-    return view.go("/spending", flash="Agents may spend again, within their caps.")
+    return view.go("/spending", flash="Agents may spend again, within their limits.")
 
 
 ROUTES = (

@@ -1,4 +1,4 @@
-"""Tasks: the list, one task on a line of time with all that it led to, and sending one."""
+"""The task pages: the list, the form for sending a task, and a task's timeline."""
 
 import re
 from collections.abc import Sequence
@@ -28,10 +28,10 @@ PAGE: Final = 50
 LANES_MAX: Final = 12
 RECORDS_MAX: Final = 300
 AFTER_MS: Final = 60_000  # the other node signs the result after the task has ended
-STATES: Final = {"open": "not ended"} | {
+STATES: Final = {"open": "unfinished"} | {
     state: state.label for state in TaskState if state.is_final
 }
-_KINDS: Final = {"normal": "fine", "warning": "warn", "error": "bad"}  # of badges, by severity
+_KINDS: Final = {"normal": "fine", "warning": "warn", "error": "bad"}  # badge styles
 
 
 def title_of(task: TaskInfo | TaskSpan) -> str:
@@ -40,7 +40,7 @@ def title_of(task: TaskInfo | TaskSpan) -> str:
 
 
 def took(ms: int) -> str:
-    """Return a duration for people.
+    """Format a duration for display.
 
     >>> took(0), took(183), took(2_040), took(90_000)
     ('0 ms', '183 ms', '2.0 s', '1 min 30 s')
@@ -55,19 +55,19 @@ def took(ms: int) -> str:
 
 
 def row(task: TaskInfo, names: dict[str, str], asking: set[str]) -> dict[str, Any]:
-    """Return what templates need of a task."""
+    """Return the template variables for a task."""
     state = TaskState(task["state"])
     kind = _KINDS[state.severity]
-    words = state.label
+    label = state.label
     icon = "clock" if not state.is_final else "cross" if kind == "warn" else ""
     is_held = " task resume " in task["hint"]
     if task["id"] in asking or is_held:
         kind = "you"
-        words = "waits for you"
+        label = "waiting for you"
         icon = ""
     elif not task["final"] and task["why"]:
         kind = "warn"
-        words = "waits"
+        label = "waiting"
         icon = "clock"
     peer = names.get(task["peer"], task["peer"])
     is_sent = task["direction"] == "sent"
@@ -76,7 +76,7 @@ def row(task: TaskInfo, names: dict[str, str], asking: set[str]) -> dict[str, An
         "title": title_of(task),
         "is_held": is_held,
         "kind": kind,
-        "words": words,
+        "words": label,
         "icon": icon,
         "where": f"on {peer}" if is_sent else "",
         "by": "" if is_sent or task["direction"] == "local" else f"for {peer}",
@@ -85,18 +85,20 @@ def row(task: TaskInfo, names: dict[str, str], asking: set[str]) -> dict[str, An
 
 
 async def asking_tasks(view: View) -> dict[str, str]:
-    """Return the questions of agents here to this person, by the task that waits."""
+    """Map each local task that is waiting for approval to the ID of its request."""
     if not view.node["approvals_waiting"]:
         return {}
     questions = await view.call(approvals_operations.list_)
-    own = (one for one in questions if one["name"] == "self" and one["answer"] is None)
-    return {one["task_id"]: one["id"] for one in own}
+    own = (
+        request for request in questions if request["name"] == "self" and request["answer"] is None
+    )
+    return {request["task_id"]: request["id"] for request in own}
 
 
 async def latest(view: View) -> list[dict[str, Any]]:
-    """Return what lists need of the newest tasks; those that have not ended come first.
+    """Return rows for the newest tasks, unfinished ones first.
 
-    It looks at one page of tasks only: to find older ones that are open takes a look at all.
+    Only one page is read, because finding older unfinished tasks would require a full scan.
     """
     found = await view.call(operations.list_, is_brief=True, limit=PAGE)
     asking = set(await asking_tasks(view))
@@ -135,7 +137,7 @@ async def send(view: View) -> Response:
     target = view.form.get("target", "").strip()
     text = view.form.get("text", "")
     if not text.strip():
-        raise BadRequest("a task needs a text")
+        raise BadRequest("enter the text of the task")
     if "/" not in target:
         target = f"self/{target}"
     task = await view.call(operations.send, target, text, is_lasting=True)
@@ -149,7 +151,7 @@ async def cancel(view: View) -> Response:
 
 async def resume(view: View) -> Response:
     await view.call(operations.resume, view.path["id"])
-    return view.go(f"/tasks/{view.path['id']}", flash="It runs again.")
+    return view.go(f"/tasks/{view.path['id']}", flash="Resumed the task.")
 
 
 # --- one task -------------------------------------------------------------------------------------
@@ -178,11 +180,11 @@ async def task(view: View) -> Response:
         labelled=await view.call(agents_operations.task_label, bytes.fromhex(info["id"])),
         line=Timeline.of(spans, host_calls(lines), has_steps=bool(steps)),
     )
-    return await trio.to_thread.run_sync(page)  # Markdown takes its time
+    return await trio.to_thread.run_sync(page)  # rendering Markdown can be slow
 
 
 def _said(info: TaskInfo) -> tuple[list[dict[str, Any]], str]:
-    """Return the parts and the text of a task's open question, or else of its answer."""
+    """Return the parts and text of a task's open question or, if there is none, its result."""
     if question := info.get("question"):
         return question["message"]["parts"], question["text"]
     artifacts = (info.get("result") or {}).get("artifacts", ())
@@ -205,7 +207,7 @@ async def download(view: View) -> Response:
 
 
 async def records_of(view: View, spans: Sequence[TaskSpan]) -> list[AuditLine]:
-    """Return what the audit log says of the tasks that ran on this node."""
+    """Return this node's audit records for the given tasks."""
     ends = [span.ended_ms for span in spans]
     return await view.call(
         audit_operations.of_tasks,
@@ -218,18 +220,18 @@ async def records_of(view: View, spans: Sequence[TaskSpan]) -> list[AuditLine]:
 
 @dataclass(frozen=True, slots=True)
 class Lane:
-    """An agent on the line of time, with its tasks as bars and its host calls as marks."""
+    """One agent's row in the timeline, with its tasks as bars and its host calls as marks."""
 
     agent: str
     node: str
     y: int
-    bars: list[tuple[float, float]]  # from, width; in percent
+    bars: list[tuple[float, float]]  # (start, width) in percent
     marks: list[tuple[float, str]]
 
 
 @dataclass(frozen=True, slots=True)
 class LineStep:
-    """A row of the table beside the picture."""
+    """A row in the table that accompanies the timeline."""
 
     after: str
     agent: str
@@ -241,12 +243,12 @@ class LineStep:
 
 @dataclass(frozen=True, slots=True)
 class Timeline:
-    """A task and all that it led to, with places in percent."""
+    """The timeline of a task and its subtasks. Horizontal positions are percentages."""
 
     lanes: list[Lane]
-    sends: list[tuple[float, int, int]]  # place, from lane, to lane
+    sends: list[tuple[float, int, int]]  # (x, source lane y, destination lane y)
     ticks: list[tuple[float, str]]
-    border_y: int  # between this node and others; 0 if there is no other
+    border_y: int  # the divider between local and remote lanes, or 0
     height: int
     steps: list[LineStep]
     left_out: int
@@ -263,7 +265,7 @@ class Timeline:
         def place(at_ms: int) -> float:
             return round(1 + (min(max(at_ms, began), ended) - began) * scale, 2)
 
-        # This node first: a border separates the others.
+        # Local lanes come first, with a divider before the remote ones.
         names = sorted({(span.node != "self", span.node, span.agent) for span in spans})
         first = (spans[0].node != "self", spans[0].node, spans[0].agent)
         names.sort(key=lambda name: (name[0], name != first))
@@ -305,9 +307,10 @@ class Timeline:
 def _steps(
     spans: Sequence[TaskSpan], calls: Sequence[ShownCall], began: int, *, has_steps: bool
 ) -> list[LineStep]:
-    """Return the host calls, and the tasks for other agents, in their order.
+    """Return host calls and subtasks in chronological order.
 
-    If the task `has_steps`, these stand for its progress, and its downloads are one row.
+    If the agent reported steps (`has_steps`), progress calls are omitted and downloads are
+    collapsed into one row.
     """
     agents = {
         span.id: span.agent if span.node == "self" else f"{span.agent} on {span.node}"
@@ -315,7 +318,7 @@ def _steps(
     }
     steps = []
     if has_steps:
-        calls, folded = fold_downloads([one for one in calls if one.function != "task.progress"])
+        calls, folded = fold_downloads([call for call in calls if call.function != "task.progress"])
         if folded is not None:
             after = took(max(0, folded.at_ms - began))
             what = f"{folded.count} downloads from"
@@ -323,7 +326,7 @@ def _steps(
             steps.append((folded.at_ms, line))
     for call in calls:
         if call.function == "a2a.send" and call.kind == "fine":
-            continue  # the task is a step itself
+            continue  # the subtask gets its own row below
         who = agents.get(call.task_id, call.agent)
         does = DOES[call.function] if call.kind == "fine" else call.function
         after = took(max(0, call.at_ms - began))
@@ -336,7 +339,7 @@ def _steps(
         what = f"asked {agents[span.id]}"
         after = took(max(0, span.began_ms - began))
         steps.append((span.began_ms, LineStep(after, maker, what, title_of(span), kind, words)))
-    return [step for _, step in sorted(steps, key=lambda one: one[0])]
+    return [step for _, step in sorted(steps, key=lambda pair: pair[0])]
 
 
 ROUTES = (

@@ -1,4 +1,4 @@
-"""Tools: add an MCP server to an agent, approve its tools, give it to another agent, remove it."""
+"""The pages for adding, sharing and removing MCP servers, and for approving their tools."""
 
 import json
 import re
@@ -26,7 +26,7 @@ async def tools(view: View) -> Response:
 
 
 async def new(view: View) -> Response:
-    """Show the form; after a refusal, with stand-ins for the keys that were typed."""
+    """Show the form for adding a server. After an error, any API keys entered are masked."""
     fields = dict(view.form)
     problem = view.problem
     if problem is not None:
@@ -43,7 +43,7 @@ async def new(view: View) -> Response:
         "tool_new.j2",
         typed=ImmutableMultiDict(fields),
         problem=problem,
-        agents=[one["name"] for one in view.node["agents"]],
+        agents=[agent["name"] for agent in view.node["agents"]],
         chosen=view.query.get("agent", ""),
     )
 
@@ -58,7 +58,7 @@ async def add(view: View) -> Response:
     keys = dict(view.session.keys)
     recipe, settings = (with_keys(view.typed(name), keys) for name in ("recipe", "settings"))
     if has_stand_in(recipe + settings):
-        raise BadRequest("a key that you typed before is not kept any more; type it again")
+        raise BadRequest("a key that you entered earlier is no longer stored; enter it again")
     given: dict[str, list[str]] = {"=": [], ":": []}
     for number, line in enumerate(filter(str.strip, settings.splitlines()), 1):
         if not (found := _SETTING.fullmatch(line.strip())):
@@ -85,20 +85,20 @@ async def add(view: View) -> Response:
 async def server(view: View) -> Response:
     place = _place(view)
     servers = await view.call(operations.list_)
-    info = next((one for one in servers if (one.agent, one.server) == place), None)
+    info = next((entry for entry in servers if (entry.agent, entry.server) == place), None)
     if info is None:
         raise NotFound("this agent has no such server", hint="akshi-node mcp list")
     found = await view.call(operations.tools, *place)
-    owners = {one.agent for one in servers if one.server == info.server}
-    is_confirmed = any(one.reads for one in found)
+    owners = {entry.agent for entry in servers if entry.server == info.server}
+    is_confirmed = any(tool.reads for tool in found)
     return view.page(
         "tool_server.j2",
         server=info,
         path=_path(view),
-        offered=[one for one in found if one.offered is not None],
-        approved=[_row(one) for one in found if one.state == "approved"],
+        offered=[tool for tool in found if tool.offered is not None],
+        approved=[_row(tool) for tool in found if tool.state == "approved"],
         is_confirmed=is_confirmed,
-        others=[one["name"] for one in view.node["agents"] if one["name"] not in owners],
+        others=[agent["name"] for agent in view.node["agents"] if agent["name"] not in owners],
     )
 
 
@@ -124,17 +124,17 @@ def _path(view: View) -> str:
 
 
 def _pinned(field: str) -> tuple[str, bytes]:
-    """Return the name of a tool, and the hash of the definition that the page has shown."""
+    """Parse a form field into a tool's name and the hash of its displayed definition."""
     pin, _, tool = field.partition(" ")
     try:
         return tool, bytes.fromhex(pin)
     except ValueError as malformed:
-        raise BadRequest("this form is incomplete; load the page again") from malformed
+        raise BadRequest("this form is incomplete; reload the page") from malformed
 
 
 async def look(view: View) -> Response:
     found = await view.call(operations.look, *_place(view))
-    return view.go(_path(view), flash=f"It has started. Tools: {len(found)}.")
+    return view.go(_path(view), flash=f"The server started. Tools: {len(found)}.")
 
 
 async def approve(view: View) -> Response:

@@ -1,4 +1,4 @@
-"""The workspaces on the page of a coding agent."""
+"""The workspace list on a coding agent's page."""
 
 from typing import Any, Final
 
@@ -11,7 +11,7 @@ from akshi_mesh.gateways.dashboard.view import Post, View
 if has("workspace", "operations"):
     from akshi_mesh.features.workspace import operations
 
-MEASURE_S: Final = 1.0  # a larger workspace has its size when the page asks again
+MEASURE_S: Final = 1.0  # if measuring takes longer, the size appears on a later refresh
 
 
 async def workspaces_of(view: View, agent: str) -> list[dict[str, Any]]:
@@ -21,18 +21,18 @@ async def workspaces_of(view: View, agent: str) -> list[dict[str, Any]]:
     found = await view.call(operations.list_, agent, measure_s=MEASURE_S)
     return [
         {
-            "info": one,
-            "size": "" if one.size_bytes is None else size(one.size_bytes),
-            "limit": "" if one.limit_bytes is None else size(one.limit_bytes),
+            "info": workspace,
+            "size": "" if workspace.size_bytes is None else size(workspace.size_bytes),
+            "limit": "" if workspace.limit_bytes is None else size(workspace.limit_bytes),
         }
-        for one in found
+        for workspace in found
     ]
 
 
 async def remove(view: View) -> Response:
     name = view.path["name"]
     await view.call(operations.remove, view.path["id"], agent=name)
-    return view.go(f"/agents/{name}", flash="The workspace is removed.")
+    return view.go(f"/agents/{name}", flash="Removed the workspace.")
 
 
 ROUTES = (Post("/agents/{name}/workspaces/{id}/remove", remove, needs="workspace", is_slow=True),)

@@ -130,7 +130,7 @@ const refresh = async () => {
   if (forms() !== stood) movedAt = performance.now();
   document.title = page.title;
   const more = waiting() - before;
-  if (more > 0) say(more === 1 ? "One more thing waits for you" : `${more} more things wait for you`);
+  if (more > 0) say(more === 1 ? "One more item is waiting for you" : `${more} more items are waiting for you`);
   renewed();
 };
 
@@ -203,7 +203,7 @@ const press = (event) => {
 const keysButton = () => {
   for (const button of document.querySelectorAll("button[data-turn-keys]")) {
     button.hidden = false;
-    button.textContent = areKeysOff() ? "Turn keys on" : "Turn keys off";
+    button.textContent = areKeysOff() ? "Turn shortcuts on" : "Turn shortcuts off";
   }
 };
 

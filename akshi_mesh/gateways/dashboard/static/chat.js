@@ -80,7 +80,7 @@ const listen = async () => {
 
 const post = async (address, body, headers = {}) => {
   const answer = await fetch(address, { method: "POST", body, headers }).catch(() => {
-    throw new Error("The node does not answer. Try again.");
+    throw new Error("The node is not responding. Try again.");
   });
   if (answer.ok) return answer;
   const text = await answer.text();
@@ -184,7 +184,7 @@ const listFiles = () => {
 const attach = (files) => {
   const most = Number(composer.dataset.bytesMax);
   const large = [...files].find((file) => file.size > most);
-  complain(large ? `${large.name} has more than ${most / 2 ** 20} MiB: split it.` : "");
+  complain(large ? `${large.name} exceeds the limit of ${most / 2 ** 20} MiB. Split it into smaller files.` : "");
   attached.push(...[...files].filter((file) => file.size <= most));
   listFiles();
 };

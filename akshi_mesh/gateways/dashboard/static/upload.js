@@ -6,10 +6,10 @@ const failure = document.querySelector("#failure");
 
 const upload = async (form, file) => {
   const most = Number(chooser.dataset.bytesMax);
-  if (file.size > most) throw new Error(`A package has at most ${Math.floor(most / 2 ** 20)} MiB, and ${file.name} has more.`);
+  if (file.size > most) throw new Error(`${file.name} exceeds the package size limit of ${Math.floor(most / 2 ** 20)} MiB.`);
   const headers = { "Content-Type": "application/octet-stream", "X-Akshi-Csrf": form.elements.csrf.value };
   const answer = await fetch("/packages/upload", { method: "POST", body: file, headers }).catch(() => {
-    throw new Error("The node does not answer. Try again.");
+    throw new Error("The node is not responding. Try again.");
   });
   if (answer.ok) return answer.json();
   const page = new DOMParser().parseFromString(await answer.text(), "text/html");

@@ -88,4 +88,4 @@ def test_another_port_than_configured_is_said(
     home: Home, capsys: pytest.CaptureFixture[str]
 ) -> None:
     dashboard(cast("Session", _Session(home, wanted_port=3210)))
-    assert "port 3210 is taken" in capsys.readouterr().err
+    assert "port 3210 is in use" in capsys.readouterr().err

@@ -104,11 +104,11 @@ async def test_closing_removes_the_paired_browsers(nursery):
 @pytest.mark.parametrize(
     ("name", "url", "error", "words"),
     [
-        (None, None, Denied, "only this machine"),
+        (None, None, Denied, "only reachable from this machine"),
         ("a b", None, BadRequest, "letters"),
         ("tablet", None, Denied, "already"),
         (None, "http://node.example.net", BadRequest, "without TLS"),
-        (None, "https://example.net/akshi", BadRequest, "of their own"),
+        (None, "https://example.net/akshi", BadRequest, "its own host name"),
         (None, "https://me:word@example.net", BadRequest, "https address"),
     ],
 )

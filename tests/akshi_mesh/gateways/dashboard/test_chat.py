@@ -86,7 +86,7 @@ def test_a_turn_is_denied_stopped_or_fails_on_a_phone(page, node):
     page.set_viewport_size(PHONE)
     page.goto(f"{home_of(page)}/chat/self/clerk")
     say(page, "note " + "gin " * 2_000)
-    expect(page.locator(".request")).to_contain_text("too long for this place")
+    expect(page.locator(".request")).to_contain_text("too long to show here")
     expect(page.get_by_role("button", name="Allow once")).to_have_count(0)
     press(page, "Stop")
     expect(page.locator("li.note")).to_contain_text("Cancel")
@@ -122,13 +122,13 @@ def test_a_conversation_is_repeated_renamed_found_and_deleted(page, node):
     assert list(find_problems(page)) == []
     press(page, "Rename")
     page.goto(f"{home_of(page)}/chat")
-    page.get_by_label("Words in a title").fill("SÜSSES tea")
+    page.get_by_label("Search titles").fill("SÜSSES tea")
     press(page, "Search")
     assert list(find_problems(page)) == []
     page.get_by_role("link", name="<Süßes> & more").click()
     page.get_by_role("link", name="Rename or delete").click()
     press(page, "Delete the conversation")
-    expect(page.locator("#flash")).to_contain_text("is deleted")
+    expect(page.locator("#flash")).to_contain_text("Deleted the conversation")
     expect(page.get_by_role("link", name="Süßes")).to_have_count(0)
 
 
@@ -151,6 +151,6 @@ def test_a_refused_message_stays_and_an_upload_needs_the_token(chromium, node):
     with page.expect_response("**/chat/upload?*") as answered:
         page.get_by_role("button", name="Send").click()
     assert answered.value.status == 403
-    expect(page.get_by_role("alert")).to_contain_text("old page")
+    expect(page.get_by_role("alert")).to_contain_text("form has expired")
     expect(page.get_by_label("Message")).to_have_value("hello")
     page.context.close()

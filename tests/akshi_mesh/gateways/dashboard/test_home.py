@@ -71,7 +71,7 @@ async def test_home_lists_and_counts_waiting_items_first() -> None:
     text = await page(
         {node_operations.status: status, approvals_operations.list_: [waits, answered]}
     )
-    assert "1 thing waits for you" in text
+    assert "1 item is waiting for you" in text
     assert "“milk”" in text
     assert "“bread”" not in text
 
@@ -83,7 +83,7 @@ async def test_home_says_what_the_node_does_and_for_whom() -> None:
     status = STATUS | {"agents": [AGENT], "peers": [PEER | {"did": TASK_INFO["peer"]}]}
     text = await page({node_operations.status: status, task_operations.list_: [failed, working]})
     assert text.index(">milk</a>") < text.index("failed</span>"), "it has not ended"
-    assert "at work" in text
+    assert "working" in text
     assert "for studio" in text
     assert "<script>alert" not in text
 
@@ -93,7 +93,7 @@ async def test_an_interrupted_task_waits_for_a_person() -> None:
     warning = "task abab waits for a person: akshi-node task resume abab"
     status = STATUS | {"agents": [AGENT], "tasks_held": 1, "warnings": [warning]}
     text = await page({node_operations.status: status, task_operations.list_: [held]})
-    assert "1 thing waits for you" in text
+    assert "1 item is waiting for you" in text
     assert "was interrupted at “milk”" in text
     assert warning not in text, "once is enough"
 
@@ -105,7 +105,7 @@ async def test_the_menu_counts_what_waits_on_each_page() -> None:
     knock = PendingPeer("did:key:z6MkStranger", "192.0.2.1", 0, 0, 1, "pending")
     text = await page({node_operations.status: status, peers_operations.pending: [knock]})
     assert "<title>(3) Home" in text
-    assert "3 things wait for you" in text
+    assert "3 items are waiting for you" in text
     for name, count in (("Agents", 1), ("Peers", 2)):
         assert f'{name}<span class="count"><span class="hidden">, waiting: </span>{count}<' in text
     assert "<b>studio</b> offers you its journal “recipes”" in text
@@ -143,7 +143,7 @@ async def test_an_agent_without_a_model_is_not_ready_and_home_says_so_in_words()
     note = "'inference' is granted without [[router.routes]], so there is no model to ask"
     status = STATUS | {"agents": [AGENT | {"lacks": [lack]}], "warnings": [note]}
     text = await page({node_operations.status: status})
-    assert "1 thing waits for you" in text
+    assert "1 item is waiting for you" in text
     assert "This node has no model" in text
     assert 'href="/models/new"' in text
     assert "0 of 1 agents" in text
@@ -183,7 +183,7 @@ async def test_unknown_machines_that_knock_wait_and_their_number_is_bounded() ->
     text = await page(
         {node_operations.status: status, peers_operations.pending: [*knocks, ignored]}
     )
-    assert "9 things wait for you" in text
+    assert "9 items are waiting for you" in text
     assert text.count("An unknown machine</b>") == 3
     assert "6 more want to connect" in text
     assert "<script>alert" not in text

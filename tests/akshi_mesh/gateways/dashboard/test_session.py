@@ -33,7 +33,7 @@ def test_a_link_logs_one_browser_in(sessions: BrowserSessions) -> None:
 
 def test_a_link_is_refused_after_a_minute(sessions: BrowserSessions) -> None:
     link = sessions.make_link(0)
-    with pytest.raises(Refused, match="too old"):
+    with pytest.raises(Refused, match="expired"):
         sessions.log_in(link, "", LINK_S + 1)
 
 
@@ -46,7 +46,7 @@ def test_a_link_that_is_used_twice_logs_both_out(sessions: BrowserSessions) -> N
     """Nobody can tell which of the two stole it."""
     link = sessions.make_link(0)
     cookie = sessions.log_in(link, "", 1)
-    with pytest.raises(Refused, match="used already"):
+    with pytest.raises(Refused, match="already used"):
         sessions.log_in(link, "", 2)
     assert sessions.find(cookie, 2, is_use=True) is None
     with pytest.raises(Refused, match="This link"):

@@ -53,4 +53,4 @@ async def test_a_workspace_and_an_own_device_are_shown_as_rights() -> None:
         agents, peers = (await browser.ask("/agents")).text, (await browser.ask("/peers")).text
     assert '<td data-is="Code">' in agents
     assert "changes and runs a copy of /srv/shop" in agents
-    assert "Your own device: it sees all requests of agents" in peers
+    assert "Your own device: it sees all approval requests" in peers

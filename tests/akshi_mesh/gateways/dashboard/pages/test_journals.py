@@ -37,6 +37,6 @@ async def test_the_rest_of_what_was_found_is_on_the_next_page() -> None:
     assert "skip=3" in text
     text, _ = await pages("/journals/notes?q=x&skip=6", *["x " * 32_000] * 9)
     assert "3 more found" in text
-    assert "Go on searching" in text
+    assert "Continue searching" in text
     assert "after=c9" in text
     assert "skip=" not in text

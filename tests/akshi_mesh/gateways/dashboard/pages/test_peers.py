@@ -32,9 +32,9 @@ def test_a_peer_says_whose_turn_it_is() -> None:
         "on the other machine: akshi-node run",
         "",
     )
-    assert "goes on trying" in row(peer())["turn"]  # type: ignore[arg-type]
+    assert "keeps retrying" in row(peer())["turn"]  # type: ignore[arg-type]
     waits = row(peer(next_try_s=None))  # type: ignore[arg-type]
-    assert "has to connect to this node" in waits["turn"]
+    assert "must connect to this node" in waits["turn"]
     relayed = row(peer(state="linked", why="", via="barn"))  # type: ignore[arg-type]
     assert relayed["words"] == "linked by barn"
 
