@@ -149,7 +149,9 @@ async def _contents(body: bytearray) -> list[_Content]:
     """Locate the content of each message part in the JSON `body`."""
     found: list[_Content] = []
     keys: list[bytes] = []  # for each open bracket, its current key
-    content, depth, marks = None, 0, 0  # the content that has begun, and where it ends
+    content = None  # the content being scanned
+    depth = 0  # the nesting depth at which that content ends
+    marks = 0
     for start, end in _tokens(body):
         if start == end:
             await settle()
@@ -158,7 +160,8 @@ async def _contents(body: bytearray) -> list[_Content]:
             keys.append(b"")
         elif body[start] in b"]}":
             del keys[-1:]
-        marks += content is None
+        if content is None:
+            marks += 1
         if len(keys) > DEPTH_MAX or marks > MARKS_MAX or len(found) > NAMED_MAX:
             raise BadRequest(
                 "the request is nested too deeply, has too many values, or has more than "

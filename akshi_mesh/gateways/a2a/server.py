@@ -67,7 +67,7 @@ _REST: Final = {  # "ID" is a placeholder for any path parameter
     **{re.sub(r"{\w+}", "ID", route): method for method, (route, _) in METHODS.items()},
     "GET tasks/ID:subscribe": "SubscribeToTask",
 }
-_SAY_1_0: Final = "for 1.0, send the header A2A-Version: 1.0"
+_VERSION_HINT: Final = "for 1.0, send the header A2A-Version: 1.0"
 _FLAGS: Final = {"includeArtifacts", "include_artifacts"}
 
 
@@ -167,7 +167,7 @@ class A2AServer:
             call = _Call(caller, target, params, request)
             if call.version == V0_3:
                 raise A2AError(
-                    errors.VERSION, f"A2A 0.3 is only supported over JSON-RPC; {_SAY_1_0}"
+                    errors.VERSION, f"A2A 0.3 is only supported over JSON-RPC; {_VERSION_HINT}"
                 )
             found = await self._perform(method, call)
         except A2AError as error:
@@ -254,7 +254,7 @@ class A2AServer:
     async def _send(self, call: "_Call") -> Json:
         sent = read_sent(call.params)
         task = await self._submit(call, sent, wait_s=BRIEF_WAIT_S)
-        if sent.waits and not _is_at_rest(task):
+        if sent.waits and not _is_final_or_waiting(task):
             async with while_connected(call.request):
                 task = await self._api.call(call.caller, operations.wait, task["id"], wait_s=WAIT_S)
         if not sent.task_id and (message := message_of(task)):
@@ -271,7 +271,7 @@ class A2AServer:
 
     async def _quick_message(self, call: "_Call", task: TaskInfo) -> Json | None:
         """Return the agent's plain Message if it arrives quickly, before any progress update."""
-        if _is_at_rest(task):
+        if _is_final_or_waiting(task):
             return message_of(task)
         steps: Any = await self._api.call(call.caller, operations.watch, task["id"], pieces=True)
         async with aclosing(steps):
@@ -308,7 +308,7 @@ class A2AServer:
                 writer = EventWriter(task, after=after)
                 is_known = first is not None
                 async for step in steps:
-                    if not (is_known and _says_nothing_new(step.event, task)):
+                    if not (is_known and _is_redundant(step.event, task)):
                         for event in writer.events(step):
                             yield event
                     is_known = is_known and bool(step.event["piece"])
@@ -474,7 +474,7 @@ def _from_0_3(method: str, params: Json) -> tuple[str, Json, bool]:
     Returns the method, its parameters, and whether the client mixes the two versions.
     """
     if method in METHODS:
-        raise A2AError(errors.VERSION, f"{method} is not an A2A 0.3 method; {_SAY_1_0}")
+        raise A2AError(errors.VERSION, f"{method} is not an A2A 0.3 method; {_VERSION_HINT}")
     if method not in v0_3.NEW_METHODS:
         raise A2AError(errors.NO_METHOD, f"unknown method {method[:80]!r}")
     method = v0_3.NEW_METHODS[method]
@@ -492,12 +492,12 @@ def _is_request_id(value: object) -> bool:
     return value is None or type(value) in {str, int}
 
 
-def _is_at_rest(task: TaskInfo) -> bool:
+def _is_final_or_waiting(task: TaskInfo) -> bool:
     """Return whether the task has finished or is waiting for a reply from its client."""
     return task["final"] or task["question"] is not None
 
 
-def _says_nothing_new(event: TaskEvent, task: TaskInfo) -> bool:
+def _is_redundant(event: TaskEvent, task: TaskInfo) -> bool:
     is_same = (event["state"], event["question"]) == (task["state"], task["question"])
     return is_same and not event["piece"] and bool(event["question"] or not event["text"])
 

@@ -11,7 +11,7 @@ from typing import Final
 from sandbox.rules.secrets import CREDENTIAL_NAME
 
 RANDOM_CHARS_MIN: Final = 20  # a word this long that contains a digit is treated as a key
-_STAND_IN: Final = re.compile(r"••••[0-9]{1,6}•")
+_PLACEHOLDER: Final = re.compile(r"••••[0-9]{1,6}•")
 _WORD: Final = re.compile(r"[\w-]+")
 _VALUE: Final = re.compile(
     r"""["']?[ \t\n:=,]{1,40}(?:"([^"\n]*)|'([^'\n]*)|((?:Bearer |Basic )?[^\s&"']*))"""
@@ -33,12 +33,12 @@ def without_keys(text: str, keys: dict[str, str]) -> str:
     for start, end in spans:
         if end > at:
             start = max(start, at)  # noqa: PLW2901 - two of them overlap
-            parts += [text[at:start], stand_in(text[start:end], keys)]
+            parts += [text[at:start], placeholder(text[start:end], keys)]
             at = end
     return "".join((*parts, text[at:]))
 
 
-def stand_in(key: str, keys: dict[str, str]) -> str:
+def placeholder(key: str, keys: dict[str, str]) -> str:
     """Add `key` to `keys` and return its placeholder."""
     keys[name := f"••••{len(keys) + 1}•"] = key
     return name
@@ -46,11 +46,11 @@ def stand_in(key: str, keys: dict[str, str]) -> str:
 
 def with_keys(text: str, keys: dict[str, str]) -> str:
     """Replace placeholders in `text` with their API keys, removing each from `keys`."""
-    return _STAND_IN.sub(lambda found: keys.pop(found[0], found[0]), text)
+    return _PLACEHOLDER.sub(lambda found: keys.pop(found[0], found[0]), text)
 
 
-def has_stand_in(text: str) -> bool:
-    return _STAND_IN.search(text) is not None
+def has_placeholder(text: str) -> bool:
+    return _PLACEHOLDER.search(text) is not None
 
 
 def _key_spans(text: str) -> Iterator[tuple[int, int]]:

@@ -63,7 +63,7 @@ def _parser(*, has_tables: bool) -> MarkdownIt:
     parser.enable(["strikethrough", *(["table"] if has_tables else [])])
     # A reference could repeat one long address thousands of times.
     parser.disable(["image", "html_block", "html_inline", "reference"])
-    parser.validateLink = lambda url: bool(_place_of(url))  # type: ignore[method-assign]
+    parser.validateLink = lambda url: bool(_destination_of(url))  # type: ignore[method-assign]
     parser.inline.ruler.before("text", "step", _count_step)
     parser.render("*a*", {"steps": 0})  # compile the rules before threads share the parser
     return parser
@@ -76,10 +76,10 @@ def _count_step(state: StateInline, _silent: bool) -> bool:
     return False
 
 
-def _place_of(url: str) -> str:
+def _destination_of(url: str) -> str:
     """Return a link's host or email address, or an empty string if the link is not allowed.
 
-    >>> _place_of("https://example.org/a"), _place_of("javascript:alert(1)"), _place_of("/logout")
+    >>> _destination_of("https://example.org/a"), _destination_of("javascript:alert(1)"), _destination_of("/logout")
     ('example.org', '', '')
     """
     try:
@@ -103,21 +103,21 @@ def _restrain(tokens: Sequence[Token]) -> None:
         elif style := token.attrs.pop("style", None):  # the CSP forbids inline styles
             token.attrs = {"class": "num"} if "right" in str(style) else {}
         if token.children:
-            token.children = _with_places(token.children)
+            token.children = _with_destinations(token.children)
 
 
-def _with_places(tokens: Sequence[Token]) -> list[Token]:
+def _with_destinations(tokens: Sequence[Token]) -> list[Token]:
     """Return inline tokens with each link's destination appended after the link."""
     found = []
-    place = ""
+    destination = ""
     for token in tokens:
         found.append(token)
         if token.type == "link_open":
             href = str(token.attrs["href"])
             token.attrs = {"href": href, "rel": "noopener noreferrer nofollow", "target": "_blank"}
-            place = "" if token.markup == "autolink" else _place_of(href)
-            if not _place_of(href):  # the parser does not check an empty address
+            destination = "" if token.markup == "autolink" else _destination_of(href)
+            if not _destination_of(href):  # the parser does not check an empty address
                 token.attrs = {}
-        elif token.type == "link_close" and place:
-            found.append(Token("text", "", 0, content=f" ({place})"))
+        elif token.type == "link_close" and destination:
+            found.append(Token("text", "", 0, content=f" ({destination})"))
     return found

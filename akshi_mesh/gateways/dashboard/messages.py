@@ -29,7 +29,8 @@ Parts = Sequence[Mapping[str, Any]]
 
 def path_of(target: str, context_id: str = "") -> str:
     """Return the path of a conversation with the agent at `target`, or of a new one."""
-    return f"/chat/{quote(target, safe='/:')}" + (f"?c={quote(context_id, '')}" * bool(context_id))
+    query = f"?c={quote(context_id, '')}" if context_id else ""
+    return f"/chat/{quote(target, safe='/:')}{query}"
 
 
 def number_in(view: View, name: str) -> int:

@@ -25,7 +25,6 @@ from sandbox.rules.endpoint import EndpointRule
 from sandbox.rules.remedies import PLACEHOLDERS, allow_command, trust_command
 
 OFFERS_MAX: Final = 5  # per page; an agent can cause any number of refusals
-ELSEWHERE: Final = "on the other machine: "  # in the hint of a task, before a command
 # The input label and example to show when a refusal does not identify its target.
 BLANKS: Final = {
     "a2a": ("Address", "bob/reader"),
@@ -75,18 +74,20 @@ async def offers_of(view: View, lines: Iterable[AuditLine]) -> list[Offer]:
 async def offers_of_task(view: View, task: TaskInfo, lines: Iterable[AuditLine]) -> list[Offer]:
     """Return the rules for the refused calls of a task, or for the refusal of the task itself."""
     offers = await offers_of(view, lines)
-    line = fleet_line_in(f" here; {task['hint']}")
+    # Only the command at the end of a hint is stable; the text before it is not.
+    _, program, arguments = task["hint"].partition("akshi-node ")
+    command = program + arguments
+    line = fleet_line_in(f" here; {command}")
     if task["direction"] == "sent":
         # The peer's reason is stored in quotation marks.
         peer_reason = task["why"].removesuffix('"') if task["final"] else ""
         found = _commands(peer_reason, view.node["did"], task["agent"])
-        command = task["hint"].partition(ELSEWHERE)[2]
         if not found and command == _for_task(view.node["did"], task):
             found = {command: ""}
         place = await _name_of(view, task["peer"])
         offers += [await _offer(view, *commands, place=place) for commands in found.items()]
-    elif task["hint"] == _for_task(line or task["peer"], task):
-        offers.append(await _offer(view, task["hint"], ""))
+    elif command == _for_task(line or task["peer"], task):
+        offers.append(await _offer(view, command, ""))
     return offers
 
 
@@ -164,10 +165,11 @@ async def _for_peer(
         [value for key, value in options if key == flag] for flag in ("--allow", "--cap", "--tag")
     )
     pays = "--spend" in argv
-    does = [
-        *(f"go to {right.removeprefix('a2a:')}" for right in allow),
-        *([f"use {', '.join(map(capability, caps))}"] if caps else []),
-    ]
+    does = [f"go to {right.removeprefix('a2a:')}" for right in allow]
+    if caps:
+        does.append(f"use {', '.join(map(capability, caps))}")
+    if pays:
+        does.append("spend money")
     known = await view.call(trust_operations.list_) if is_here else []
     did = next((entry.did for entry in known if (entry.kind, entry.name) == ("fleet", did)), did)
     lines = [entry for entry in known if entry.did == did and (entry.kind == "fleet") == bool(tags)]
@@ -188,7 +190,7 @@ async def _for_peer(
     return Offer(
         command,
         who,
-        " and ".join([*does, *["spend money"] * pays]),
+        " and ".join(does),
         f"/peers/{did}/allow?{urlencode({'rule': ' '.join(argv)})}",
         [(_FIELDS[key], value) for key, value in options if key in _FIELDS],
         ("spend", *_MONEY) if pays else None,

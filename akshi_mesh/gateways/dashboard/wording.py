@@ -23,8 +23,8 @@ _DEPLOYED: Final = {
     "deploy-refused": "was refused",
 }
 # Codes omitted from recent activity, because they are routine or duplicate another record.
-_NO_NEWS: Final = frozenset({"invitation-used", "grant-shown", "card", "cancel"})
-_BAD_NEWS: Final = frozenset({"forked", "database", "workspace-refused"})
+_ROUTINE_CODES: Final = frozenset({"invitation-used", "grant-shown", "card", "cancel"})
+_PROBLEM_CODES: Final = frozenset({"forked", "database", "workspace-refused"})
 
 
 def read_from(line: AuditLine) -> str:
@@ -207,10 +207,10 @@ def happening(line: AuditLine, names: Mapping[str, str]) -> ActivityLine | None:
             return ActivityLine(at_ms, agent, "paid", f"{amount} to {facts.get('payee', '')}")
         case "agent" if code.startswith("deploy-"):
             return _deployed(line, names)
-        case _ if code in _NO_NEWS:
+        case _ if code in _ROUTINE_CODES:
             return None
         case _:
-            is_bad = code in _BAD_NEWS
+            is_bad = code in _PROBLEM_CODES
             why = detail if is_bad else ""
             return ActivityLine(at_ms, "", sentence(line, names), why=why, is_bad=is_bad)
 

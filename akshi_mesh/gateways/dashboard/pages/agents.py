@@ -21,7 +21,7 @@ from akshi_mesh.gateways.dashboard.view import Get, Post, View, pasted_path
 from akshi_mesh.gateways.dashboard.wording import capability
 
 RECORDS: Final = 80  # audit records to display; each call has one to four
-LOOKED_AT: Final = 10_000  # how many of the latest audit records are searched
+SEARCH_DEPTH: Final = 10_000  # how many of the latest audit records are searched
 LOG_LINES: Final = 100
 EVENTS: Final = [
     *("allowed", "done", "failed", "unknown", "refused"),
@@ -92,7 +92,7 @@ async def agent(view: View) -> Response:
         raise NotFound(f"agent {name[:64]} not found", hint="akshi-node agents list")
     questions = await _questions(view)
     records = await view.call(
-        audit_operations.tail, limit=RECORDS, agent=name, events=EVENTS, depth=LOOKED_AT
+        audit_operations.tail, limit=RECORDS, agent=name, events=EVENTS, depth=SEARCH_DEPTH
     )
     calls = host_calls(records)
     log = await view.call(operations.logs, name, limit=LOG_LINES)

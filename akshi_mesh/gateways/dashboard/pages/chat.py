@@ -245,7 +245,8 @@ async def _written(view: View, task_id: str, mark: str) -> AsyncGenerator[bytes,
                 if (await OpenTask.of(view, task_id)).mark != mark:
                     return
                 continue
-            text, began_s = text + info["piece"], trio.current_time()
+            text += info["piece"]
+            began_s = trio.current_time()
             html = await trio.to_thread.run_sync(partial(to_html, text, is_final=False))
             took_s = trio.current_time() - began_s
             yield json.dumps(html).encode() + b"\n"

@@ -28,7 +28,7 @@ if has("spend", "operations"):
 
 HAPPENED_MAX: Final = 8
 READ_MAX: Final = 256  # audit records read; an MCP server adds one or two per tool
-LOOKED_AT: Final = 5_000  # how many of the latest audit records are searched
+SEARCH_DEPTH: Final = 5_000  # how many of the latest audit records are searched
 TASKS_MAX: Final = 5
 NAMED_MAX: Final = 3  # down or unknown peers listed; the Peers page has the rest
 # The audit events that appear under recent activity.
@@ -55,7 +55,7 @@ class Health:
 async def home(view: View) -> Response:
     node = view.node
     lines = await view.call(
-        audit_operations.tail, limit=READ_MAX, events=list(_EVENTS), depth=LOOKED_AT
+        audit_operations.tail, limit=READ_MAX, events=list(_EVENTS), depth=SEARCH_DEPTH
     )
     names = {peer["did"]: peer["name"] for peer in node["peers"] if peer["name"]}
     names[node["did"]] = "this node"

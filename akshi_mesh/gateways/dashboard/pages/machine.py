@@ -52,7 +52,7 @@ async def _held(view: View) -> dict[int, str]:
     if has("mcp", "operations") and any("mcp" in info.get("capabilities", ()) for info in agents):
         servers = await view.call(mcp_operations.list_)
         if count := sum("://" not in server.where for server in servers):
-            held.setdefault(2, []).append(f"{plural(count, 'server')} of tools")
+            held.setdefault(2, []).append(plural(count, "MCP server"))
     return {tier: ", ".join(parts) for tier, parts in held.items()}
 
 

@@ -122,7 +122,7 @@ async def check(view: View) -> Response:
 
 async def remove(view: View) -> Response:
     done = await view.call(operations.remove, view.path["name"])
-    return view.go("/models", flash=f"The model {done['note']}.")
+    return view.go("/models", flash=f"Done: {done['note']}.")
 
 
 ROUTES = (

@@ -110,7 +110,7 @@ def picture(rows: list[dict[str, Any]]) -> tuple[list[DrawnNode], int, int]:
             trip = peer["round_trip_ms"]
             label = "" if trip is None else f"{trip:g} ms"
             if peer["waiting"] and peer["kind"] != "fine":
-                label = f"{peer['waiting']} wait{'s' if peer['waiting'] == 1 else ''}"
+                label = f"{peer['waiting']} queued"
             name = peer["title"]
             name = truncate(name, NAME_CHARS)
             kind = "" if peer["kind"] == "fine" else "down"

@@ -60,7 +60,7 @@ def row(task: TaskInfo, names: dict[str, str], asking: set[str]) -> dict[str, An
     kind = _KINDS[state.severity]
     label = state.label
     icon = "clock" if not state.is_final else "cross" if kind == "warn" else ""
-    is_held = " task resume " in task["hint"]
+    is_held = task.get("is_held", False)
     if task["id"] in asking or is_held:
         kind = "you"
         label = "waiting for you"
@@ -163,7 +163,8 @@ async def task(view: View) -> Response:
     lines = await records_of(view, spans)
     asking = await asking_tasks(view)
     steps = await view.call(operations.steps, info["id"]) if info.get("step_count") else []
-    (parts, text), files = _said(info), f"/tasks/{info['id']}/file?"
+    parts, text = _question_or_result(info)
+    files = f"/tasks/{info['id']}/file?"
     page = partial(
         view.page,
         "task.j2",
@@ -183,7 +184,7 @@ async def task(view: View) -> Response:
     return await trio.to_thread.run_sync(page)  # rendering Markdown can be slow
 
 
-def _said(info: TaskInfo) -> tuple[list[dict[str, Any]], str]:
+def _question_or_result(info: TaskInfo) -> tuple[list[dict[str, Any]], str]:
     """Return the parts and text of a task's open question or, if there is none, its result."""
     if question := info.get("question"):
         return question["message"]["parts"], question["text"]
@@ -203,7 +204,7 @@ async def _chat_of(view: View, task_id: str) -> dict[str, Any] | None:
 
 async def download(view: View) -> Response:
     info = await view.call(operations.get, view.path["id"])
-    return await file_in(view, info["id"], _said(info)[0])
+    return await file_in(view, info["id"], _question_or_result(info)[0])
 
 
 async def records_of(view: View, spans: Sequence[TaskSpan]) -> list[AuditLine]:

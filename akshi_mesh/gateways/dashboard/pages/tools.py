@@ -9,7 +9,7 @@ from starlette.responses import Response
 
 from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.feature import has
-from akshi_mesh.gateways.dashboard.keys import has_stand_in, stand_in, with_keys, without_keys
+from akshi_mesh.gateways.dashboard.keys import has_placeholder, placeholder, with_keys, without_keys
 from akshi_mesh.gateways.dashboard.view import Get, Post, View
 from sandbox.formats.plain_text import truncate
 
@@ -50,14 +50,14 @@ async def new(view: View) -> Response:
 
 def _hidden(line: str, keys: dict[str, str]) -> str:
     if found := _SETTING.fullmatch(line.strip()):
-        return found[1] + found[2] + (found[3] and stand_in(found[3], keys))
-    return line.strip() and stand_in(line, keys)
+        return found[1] + found[2] + (found[3] and placeholder(found[3], keys))
+    return line.strip() and placeholder(line, keys)
 
 
 async def add(view: View) -> Response:
     keys = dict(view.session.keys)
     recipe, settings = (with_keys(view.typed(name), keys) for name in ("recipe", "settings"))
-    if has_stand_in(recipe + settings):
+    if has_placeholder(recipe + settings):
         raise BadRequest("a key that you entered earlier is no longer stored; enter it again")
     given: dict[str, list[str]] = {"=": [], ":": []}
     for number, line in enumerate(filter(str.strip, settings.splitlines()), 1):
@@ -156,7 +156,7 @@ async def give(view: View) -> Response:
 
 async def remove(view: View) -> Response:
     done = await view.call(operations.remove, *_place(view))
-    return view.go("/tools", flash=f"The server {done['note']}.")
+    return view.go("/tools", flash=f"Done: {done['note']}.")
 
 
 ROUTES = (
