@@ -61,6 +61,7 @@ class TaskInfo(TypedDict):
     result: dict[str, Any] | None
     question: TaskQuestion | None
     is_message: bool
+    is_held: NotRequired[bool]  # interrupted, and waiting for `task resume`
     wait_reason: NotRequired[str]
     step_count: NotRequired[int]
     piece: NotRequired[str]  # only from `wait` with `shown`

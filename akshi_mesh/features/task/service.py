@@ -583,6 +583,7 @@ class TaskService:
             "final": view.is_ended,
             "why": why,
             "hint": hint,
+            "is_held": self.explainer.is_held(view),
             "wait_reason": wait.name.lower() if wait else "",
             "text": artifact_text(result),
             "created_ms": view.created_ms,

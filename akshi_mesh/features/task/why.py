@@ -261,6 +261,16 @@ class Explainer:
         where = "" if self.is_asked_by(view.peer) else "on the other machine: "
         return self.placed(view, wait), f"{where}akshi-node approvals list"
 
+    def is_held(self, view: TaskView) -> bool:
+        """Return whether a task is waiting for `task resume`, here or on its agent's node."""
+        if view.is_ended:
+            return False
+        if not self._is_there(view):
+            return bool(self.running.why_held(view.id))
+        if view.state is not TaskState.SUBMITTED or not view.progress:
+            return False
+        return status_text(view.progress) == HELD
+
     def wait_reason(self, view: TaskView, why: str) -> WaitReason | None:
         """Return the reason from which `briefly` has made `why`, if a progress has told it."""
         wait = _told(view)

@@ -79,7 +79,7 @@ def _count_step(state: StateInline, _silent: bool) -> bool:
 def _destination_of(url: str) -> str:
     """Return a link's host or email address, or an empty string if the link is not allowed.
 
-    >>> _destination_of("https://example.org/a"), _destination_of("javascript:alert(1)"), _destination_of("/logout")
+    >>> tuple(map(_destination_of, ["https://example.org/a", "javascript:alert(1)", "/logout"]))
     ('example.org', '', '')
     """
     try:

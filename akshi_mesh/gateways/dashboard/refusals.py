@@ -91,6 +91,12 @@ async def offers_of_task(view: View, task: TaskInfo, lines: Iterable[AuditLine])
     return offers
 
 
+def is_explained(why: str, offers: Iterable[Offer], *, sender: str, agent: str) -> bool:
+    """Return whether `why` reports a refusal that one of the offers already describes."""
+    commands = _commands(why.removesuffix('"'), sender, agent)
+    return any(offer.command in commands for offer in offers)
+
+
 def _for_task(sender: str, task: TaskInfo) -> str:
     return f"akshi-node trust add {sender} --allow a2a:{task['agent']}"
 

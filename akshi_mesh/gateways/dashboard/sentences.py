@@ -52,8 +52,8 @@ _TRUST: Final = {
     "pinned": "The server {server} gave {agent} its tools",
     "offered": "The server {server} has new or changed tools, which {agent} gets if you approve",
     "approved": "You approved tools of the server {server} for {agent}",
-    "reads": "You marked tools of the server {server} as read-only for {agent}",
-    "writes": "You marked tools of the server {server} as not read-only for {agent}",
+    "reads": "You confirmed which tools of the server {server} only read data, for {agent}",
+    "writes": "You marked tools of the server {server} as having side effects, for {agent}",
 }
 _AGENT: Final = {
     "started": "You started {agent}",

@@ -13,6 +13,7 @@ from akshi_mesh.features.audit.operations import AuditLine
 from akshi_mesh.gateways.dashboard.host_calls import CAPABILITY_NAMES, act
 from akshi_mesh.gateways.dashboard.sentences import SENTENCES, name_of, sentence, server_of
 from akshi_mesh.presentation.escape import TRACEBACK
+from sandbox.errors import FaultCode
 
 # The deployment steps shown as recent activity. The audit page shows all steps.
 _DEPLOYED: Final = {
@@ -80,13 +81,16 @@ def writer(name: str) -> str:
 
 
 def reason(why: str) -> str:
-    """Return why a task failed, in one line; of a traceback, its last one.
+    """Summarize why a task failed, keeping only the last line of a traceback.
 
     >>> reason("approval-denied: approval_denied: not now")
     'the request was denied: not now'
     """
     before, _, trace = why.partition(TRACEBACK)  # `before` names the peer that says it
     last = before + trace.strip().rpartition("\n")[2]
+    # The text that follows these codes already explains the refusal.
+    for code in (FaultCode.CAPABILITY_DENIED, FaultCode.NOT_ALLOWED):
+        last = last.replace(f"{code}: ", "", 1)
     return last.replace("approval-denied: approval_denied", "the request was denied", 1)
 
 

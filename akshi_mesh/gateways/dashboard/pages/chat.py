@@ -26,8 +26,8 @@ from akshi_mesh.features.task.operations import ConversationInfo, TaskInfo, Task
 from akshi_mesh.gateways.dashboard.messages import diff_in, file_in, number_in, path_of, shown_parts
 from akshi_mesh.gateways.dashboard.pages.approvals import in_full
 from akshi_mesh.gateways.dashboard.pages.tasks import records_of
-from akshi_mesh.gateways.dashboard.refusals import Offer, offers_of_task
-from akshi_mesh.gateways.dashboard.tool_calls import tools_of
+from akshi_mesh.gateways.dashboard.refusals import Offer, is_explained, offers_of_task
+from akshi_mesh.gateways.dashboard.tool_calls import TaskWork, tools_of
 from akshi_mesh.gateways.dashboard.view import Get, Post, View
 from akshi_mesh.gateways.dashboard.wording import reason
 from akshi_mesh.http.server import Stream
@@ -135,6 +135,9 @@ async def conversation(view: View) -> Response:
     unended = [turn["task_id"] for turn in turns if turn["state"] and not _state(turn).is_final]
     task = await OpenTask.of(view, unended[-1]) if unended else None
     diff_key, diff = await _last_diff(view, turns)
+    offers = await _offers(view, turns[-1]) if turns and not task else []
+    tools = await tools_of(view, turns)
+    turns, tools = _without_repeated_refusals(view, turns, tools, offers)
     page = partial(
         view.page,
         "chat.j2",
@@ -145,13 +148,13 @@ async def conversation(view: View) -> Response:
         name=name,
         conversations=earlier,
         kept=kept[0] if kept else None,
-        tools=await tools_of(view, turns),
+        tools=tools,
         task=task,
         asked=_last_asked(turns),
         diff_key=diff_key,
         diff=diff,
         approvals=[await in_full(view, info) for info in task.approvals] if task else [],
-        offers=await _offers(view, turns[-1]) if turns and not task else [],
+        offers=offers,
         has_files=has("blob", "operations"),
         file_bytes_max=BLOB_BYTES_MAX,
     )
@@ -165,6 +168,30 @@ async def _offers(view: View, last: Turn) -> list[Offer]:
     info = await view.call(operations.get, last["task_id"])
     lines = await records_of(view, await view.call(operations.spans, info["id"]))
     return await offers_of_task(view, info, lines)
+
+
+def _without_repeated_refusals(
+    view: View, turns: Sequence[Turn], tools: dict[str, TaskWork], offers: Sequence[Offer]
+) -> tuple[list[Turn], dict[str, TaskWork]]:
+    """Keep one report of each refusal: its offer, else the task's failure, else the call."""
+    is_offered = partial(
+        is_explained, offers=offers, sender=view.node["did"], agent=view.path["agent"]
+    )
+    last_turns = {turn["task_id"]: turn for turn in turns}
+    shown_tools = {}
+    for task_id, work in tools.items():
+        turn = last_turns[task_id]
+        failure = reason(turn["why"]) if turn["kind"] != "answer" else ""
+        calls = []
+        for call in work.calls:
+            is_repeated = call.what in failure or (turn is turns[-1] and is_offered(call.what))
+            if not (call.kind == "bad" and call.what and is_repeated):
+                calls.append(call)
+        shown_tools[task_id] = replace(work, calls=calls)
+    shown = list(turns)
+    if shown and is_offered(shown[-1]["why"]):
+        shown[-1] = {**shown[-1], "why": ""}
+    return shown, shown_tools
 
 
 async def _last_diff(view: View, turns: Sequence[Turn]) -> tuple[str, Diff | None]:

@@ -89,7 +89,7 @@ async def test_home_says_what_the_node_does_and_for_whom() -> None:
 
 
 async def test_an_interrupted_task_waits_for_a_person() -> None:
-    held = TASK_INFO | {"title": "milk", "hint": "akshi-node task resume abab"}
+    held = TASK_INFO | {"title": "milk", "is_held": True}
     warning = "task abab waits for a person: akshi-node task resume abab"
     status = STATUS | {"agents": [AGENT], "tasks_held": 1, "warnings": [warning]}
     text = await page({node_operations.status: status, task_operations.list_: [held]})
@@ -229,7 +229,7 @@ def menu(text: str) -> list[str]:
 
 
 async def test_the_menu_has_only_what_the_node_uses() -> None:
-    always = ["/chat", "/approvals", "/", "/tasks", "/agents", "/models", "/machine", "/audit"]
+    always = ["/", "/chat", "/approvals", "/tasks", "/agents", "/models", "/audit", "/machine"]
     async with serving(FakeApi({mcp_operations.list_: []})) as browser:
         await browser.log_in()
         home, tools = (await browser.ask("/")).text, (await browser.ask("/tools")).text

@@ -3,6 +3,7 @@
 import json
 import random
 import re
+import time
 from contextlib import suppress
 
 import pytest
@@ -283,3 +284,48 @@ async def test_machines_shows_a_lack_a_release_and_when_an_absent_node_was_seen(
         await browser.log_in()
         page = (await browser.ask("/machines")).text
     assert all(one in page for one in ("lacks its model", "release 0.2.0", "last seen <time"))
+
+
+async def test_machines_shows_a_connection_error_in_the_link_column():
+    down = directory.Machine("did:key:other", "g2", (), "absent", why="refused", release="0.4.0")
+    listed = directory.MachineList((down,), 1, 1, 0, {}, 3.0)
+    async with serving(node({directory.machines: listed, deploy.status: []})) as browser:
+        await browser.log_in()
+        page = (await browser.ask("/machines")).text
+    name, link, agents_cell = page.partition("<tbody>")[2].split("<td")
+    assert "Refused" in link
+    assert "Refused" not in agents_cell
+    assert 'nowrap">release 0.4.0<' in name
+
+
+REFUSAL = "agent clerk has no capability database"
+
+
+@pytest.mark.parametrize(
+    ("detail", "why", "shown"),
+    [
+        (REFUSAL, f"capability-denied: {REFUSAL}", ["may not use database"]),
+        (REFUSAL, "out of ink", ["may not use database", "out of ink"]),
+        ("no such table", "not-allowed: no such table", ["no such table"]),
+    ],
+)
+async def test_a_chat_shows_a_refusal_once(detail, why, shown):
+    failed = {"state": "TASK_STATE_FAILED", "why": why}
+    message = {"messageId": "1", "parts": [{"text": "hi"}]}
+    turn = {"task_id": TASK, "kind": "task", "text": "hi", "message": message, **failed}
+    turn["at_ms"] = time.time_ns() // 1_000_000  # the calls of older tasks are cached
+    records = [{**RECORD, "detail": detail}]
+    results = {
+        task.turns: [turn],
+        task.conversations: [],
+        task.conversation: {"target": f"{PEER}/clerk", "context_id": "c", "title": "hi"},
+        task.steps: [],
+        task.get: {**TASK_INFO, **failed},
+        audit.calls_at: records,
+        audit.of_tasks: records,
+    }
+    async with serving(node(results)) as browser:
+        await browser.log_in()
+        page = (await browser.ask("/chat/self/clerk?c=c")).text
+    assert [page.count(text) for text in shown] == [1] * len(shown)
+    assert not re.search(f"{REFUSAL}|capability-denied|not-allowed", page)
