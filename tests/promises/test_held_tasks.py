@@ -53,6 +53,7 @@ def test_task_interrupted_by_stop_waits_for_resume(node: Node) -> None:
     (task,) = node.must("task", "get", task_id, "--json").objects
     assert "its owner stopped the node" in task["why"]
     assert task["hint"] == f"akshi-node task resume {task_id}"
+    assert task["is_held"]
     node.must(*command.split())
     world.wait_until(lambda: running(node) == 1, "task that was resumed")
     assert node.type("task", "resume", task_id).code != 0, "it waits for nobody now"

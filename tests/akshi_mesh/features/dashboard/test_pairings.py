@@ -53,7 +53,7 @@ def test_a_browser_gets_a_free_name_while_there_is_room(node, monkeypatch):
             node.pair(name)
     node.pair("a" * 32)
     assert node.names() == ["a" * 32, "phone", "phone-2"]
-    with pytest.raises(Denied, match="3 browsers"):
+    with pytest.raises(Denied, match="3 paired browsers"):
         node.pair()
 
 

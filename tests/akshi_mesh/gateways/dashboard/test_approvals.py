@@ -221,7 +221,7 @@ async def test_text_from_outside_that_the_task_has_read_is_named() -> None:
         await browser.log_in()
         assert 'value="allow"' not in (await browser.ask("/")).text, "a list does not warn"
         text = (await browser.ask("/approvals/self/apr-0123456789abcdef")).text
-    assert "text from outside:</b> mail.example.com, other agents." in text
+    assert "untrusted text:</b> mail.example.com, other agents." in text
     assert "never.example.com" not in text
 
 

@@ -83,7 +83,7 @@ async def test_home_says_what_the_node_does_and_for_whom() -> None:
     status = STATUS | {"agents": [AGENT], "peers": [PEER | {"did": TASK_INFO["peer"]}]}
     text = await page({node_operations.status: status, task_operations.list_: [failed, working]})
     assert text.index(">milk</a>") < text.index("failed</span>"), "it has not ended"
-    assert "working" in text
+    assert "at work" in text
     assert "for studio" in text
     assert "<script>alert" not in text
 
@@ -134,7 +134,7 @@ async def test_a_fault_names_its_remedy() -> None:
     assert "its source has changed" in text
     assert '<pre class="small">akshi-node x</pre>' in text
     assert "studio is down" in text
-    assert "2 tasks wait for it" in text
+    assert "2 tasks are waiting for it" in text
     assert "0 of 1 agents" in text
 
 
@@ -201,7 +201,7 @@ def test_a_deployment_is_told_in_words_and_without_its_steps() -> None:
         found = happening(line("agent", code=code, detail="why", facts=facts), {"did:b": "bob"})
         return found and (found.agent, found.did, found.rest, found.why)
 
-    assert told("deploy-running", to="did:b") == ("clerk", "runs", "on bob", "")
+    assert told("deploy-running", to="did:b") == ("clerk", "is running", "on bob", "")
     failed = told("deploy-failed", **{"from": "did:b"})
     assert failed == ("clerk", "did not start", "here; bob sent it", "why")
     assert told("deploy-fetching", to="did:b") is None

@@ -31,4 +31,4 @@ async def test_each_agent_is_counted_under_its_own_jail() -> None:
         await browser.log_in()
         wasm, _, rest = (await browser.ask("/machine")).text.partition("Native program in a jail")
     assert "available" in wasm.replace("unavailable", "")
-    assert "active, 1 agent, 1 server of tools" in rest
+    assert "active, 1 agent, 1 MCP server" in rest
