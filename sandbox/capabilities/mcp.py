@@ -1,7 +1,7 @@
-"""`mcp`: tools of MCP servers: list them, and call one.
+"""The `mcp` capability: list and call the tools of MCP servers.
 
-The arguments of a call are parsed strictly, so that none escapes the risk table: each has one path
-in one spelling, and keys that differ only by case or alphabet are refused.
+Arguments are parsed strictly so that none can evade the risk table. Each has one canonical path,
+and keys that differ only in case or Unicode form are rejected.
 """
 
 import json
@@ -35,21 +35,21 @@ if TYPE_CHECKING:
 
 
 _PLAIN_KEY = re.compile(r"[a-z0-9_-]+")
-READS: Final = "mcp.reads"  # the field of a tool that the owner has confirmed as reading
+READS: Final = "mcp.reads"  # the risk field for tools that the owner confirmed as read-only
 FIELDS_MAX = 1_024  # paths in one call
 FIELD_CHARS_MAX = 512
 KEY_CHARS_MAX = 128
-FOLDED_CHARS_MAX = 4_096  # of all keys that are not ASCII
-ALL_SERVERS: Final = "*"  # `list-tools` then names the servers of the agent
+FOLDED_CHARS_MAX = 4_096  # total length of non-ASCII keys per call
+ALL_SERVERS: Final = "*"  # makes `list-tools` return the agent's server names
 
 
 @dataclass(frozen=True, slots=True)
 class CallTool:
-    """One call of a tool.
+    """A parsed MCP tool call.
 
     Attributes:
-        arguments_json: the arguments as compact JSON, exactly as they are sent.
-        fields: the path of every value, sorted; see `fields_of`.
+        arguments_json: The arguments as compact JSON, exactly as they are sent.
+        fields: The sorted paths of all values; see `fields_of`.
     """
 
     server: str
@@ -60,31 +60,30 @@ class CallTool:
 
 @dataclass(frozen=True, slots=True)
 class ListTools:
-    """A request for the tools of a server."""
+    """A request to list a server's tools."""
 
     server: str
 
 
 def read_list_tools(server: str) -> ListTools:
-    """Return the request for the tools of `server`; for `*`, that for the names of all servers.
+    """Parse a `list-tools` request. The server `*` requests the names of all servers.
 
     Raises:
-        MalformedInput: not a valid name of a server.
+        MalformedInput: The server name is invalid.
     """
     return ListTools(server if server == ALL_SERVERS else _named("server", server, SERVER_NAME))
 
 
 def read_call_tool(server: str, tool: str, arguments: object) -> CallTool:
-    """Return the call that a guest asked for.
+    """Parse and validate a guest's tool call.
 
     Raises:
-        MalformedInput: an invalid name, or arguments that are not an
-            object, or that have two keys which look alike.
+        MalformedInput: A name is invalid, or the arguments are not an object with distinct keys.
     """
     _named("server", server, SERVER_NAME)
     _named("tool", tool, TOOL_NAME)
     if not isinstance(arguments, dict):
-        raise MalformedInput("the arguments of a tool are an object")
+        raise MalformedInput("tool arguments must be a JSON object")
     return CallTool(server, tool, guest_json.write(arguments), fields_of(arguments))
 
 
@@ -108,7 +107,7 @@ def fields_of(arguments: dict[str, object]) -> tuple[str, ...]:
     while waiting:
         path, value = waiting.pop()
         if len(path) > FIELD_CHARS_MAX:
-            raise MalformedInput("an argument with a path that is too long")
+            raise MalformedInput("an argument's key path is too long")
         if isinstance(value, dict) and value:
             prefix = f"{path}." if path else ""
             waiting += [(prefix + name, below) for name, below in names.of(value)]
@@ -138,7 +137,7 @@ class _Names:
         for key, value in table.items():
             name = self._known.get(key) or self._name(key)
             if name in named:
-                why = "two keys that differ by their spelling only"
+                why = "two argument keys differ only in case or Unicode form"
                 raise MalformedInput(why)
             named[name] = value
         return list(named.items())
@@ -147,7 +146,7 @@ class _Names:
         if _PLAIN_KEY.fullmatch(key):
             return key
         if len(key) > KEY_CHARS_MAX:
-            raise MalformedInput(f"a key over {KEY_CHARS_MAX} characters")
+            raise MalformedInput(f"an argument key is longer than {KEY_CHARS_MAX} characters")
         if not key.isascii():
             self._chars_left -= len(key)
             if self._chars_left < 0:
@@ -160,23 +159,23 @@ class _Names:
 
 
 def fold(text: str) -> str:
-    """Return `text` without differences in case, width and invisible characters."""
+    """Normalize `text` to remove differences in case, width and invisible characters."""
     plain = unicodedata.normalize("NFKC", unicodedata.normalize("NFKC", text).casefold())
     return "".join(c for c in plain if unicodedata.category(c) not in ("Cc", "Cf")).strip()
 
 
 def _named(what: str, name: str, form: re.Pattern[str]) -> str:
     if not form.fullmatch(name):
-        raise MalformedInput(f"{name[:80]!r} is not the name of a {what}")
+        raise MalformedInput(f"{name[:80]!r} is not a valid {what} name")
     return name
 
 
-# A key in a path of `fields_of`: plain, or quoted.
+# Matches one plain or quoted key in a path from `fields_of`.
 _KEY: Final = re.compile(r'"(?:[^"\\]|\\.)*"?|[^."\[\]]+')
 
 
 class ToolPort(Protocol):
-    """The MCP servers of agents."""
+    """The interface to agents' MCP servers."""
 
     async def list_tools(
         self, agent: str, request: ListTools, *, still_allowed: "StillAllowed"
@@ -186,7 +185,7 @@ class ToolPort(Protocol):
     async def call_tool(
         self, agent: str, request: CallTool, *, still_allowed: "StillAllowed"
     ) -> str:
-        """Call a tool, and return its answer as JSON."""
+        """Call a tool and return its result as JSON."""
 
     async def pin_tools(self, agent: str, server: str, *, still_allowed: "StillAllowed") -> None:
         """Connect to a server, which pins its tools if the node sees them for the first time."""
@@ -195,7 +194,7 @@ class ToolPort(Protocol):
         """Return the reason why this tool may not be called in its current form, or None."""
 
     def is_reading(self, agent: str, request: CallTool) -> bool:
-        """Return whether the owner has confirmed that the tool, as it is pinned, only reads."""
+        """Return whether the owner confirmed the tool's pinned definition as read-only."""
 
     def argument_names(self, agent: str, request: CallTool) -> Collection[str] | None:
         """Return the argument names in the pinned schema, or None if the tool is not pinned."""
@@ -209,7 +208,7 @@ class ShowTools(HostCall):
     past_tense = "listed the tools of"
     capability = Capability.MCP
     effect = Effect.READ
-    flow = no_flow  # the owner has pinned the words of the tools
+    flow = no_flow  # tool descriptions are pinned, so they do not taint the task
 
     asked: ListTools
 
@@ -242,7 +241,7 @@ class ShowTools(HostCall):
 
 @dataclass(frozen=True, slots=True)
 class UseTool(HostCall):
-    """Call a tool, and return its answer as JSON."""
+    """Call a tool and return its result as JSON."""
 
     name = "mcp.call-tool"
     past_tense = "used the tool"
@@ -261,7 +260,9 @@ class UseTool(HostCall):
 
     @property
     def risk_fields(self) -> tuple[str, ...]:
-        """Return the tool and every key of every path, so that nesting hides no key."""
+        """The risk fields for the tool and for every key at any depth, so nesting cannot hide
+        one.
+        """
         keys = {key for path in self.asked.fields for key in _KEY.findall(path)}
         return (f"mcp.tool.{self.target}", *sorted(f"mcp.arguments.{key}" for key in keys))
 
@@ -281,11 +282,12 @@ class UseTool(HostCall):
 
     def is_waived_by_labels(self, agent: AgentSpec) -> bool:
         return any(
-            one.name == self.asked.server and one.ask == "writes" for one in agent.mcp_servers
+            server.name == self.asked.server and server.ask == "writes"
+            for server in agent.mcp_servers
         )
 
     def flow(self, agent: AgentSpec, context: CallContext) -> Flow:
-        server = next((one for one in agent.mcp_servers if one.name == self.asked.server), None)
+        server = next((spec for spec in agent.mcp_servers if spec.name == self.asked.server), None)
         tools = context.ports.tools
         is_reading = tools is not None and tools.is_reading(agent.name, self.asked)
         names = tools.argument_names(agent.name, self.asked) if tools else ()
@@ -294,11 +296,12 @@ class UseTool(HostCall):
     def flow_of(
         self, server: McpServerSpec | None, *, is_reading: bool, names: Collection[str] | None
     ) -> Flow:
-        """Return the `flow` at `server`; None if it is not configured any more.
+        """Return the call's data flow. `server` is None if it is no longer configured.
 
-        `names` are the arguments of the tool's schema.
+        `names` are the arguments declared in the tool's schema, or None if it is not pinned yet.
         """
         name = f"mcp:{self.asked.server}"
+        # For an unknown server, assume the worst case: private data and network access.
         world = server.world if server else "both"
         source = Label.of(name, is_outside=True, is_private=world != "web")
         has_network = server is None or server.network or server.url is not None
@@ -359,18 +362,19 @@ def _decide(agent: AgentSpec, server: str, tool: str | None) -> Allow | Deny:
                 return Allow(server if tool is None else f"{server}/{tool}")
             return Deny(
                 FaultCode.NOT_ALLOWED,
-                f"{tool} is not in the tools of MCP server {server} of agent {agent.name}",
+                f"{tool} is not in the tools that agent {agent.name} may call on MCP server "
+                f"{server}",
             )
     return Deny(FaultCode.NOT_ALLOWED, f"agent {agent.name} has no MCP server {server}")
 
 
 def _tools(context: CallContext) -> ToolPort:
     if context.ports.tools is None:
-        raise ActFailed(FaultCode.UNAVAILABLE, "this node talks to no MCP servers")
+        raise ActFailed(FaultCode.UNAVAILABLE, "MCP servers are not available on this node")
     return context.ports.tools
 
 
-# An argument is judged by every key in its path, ignoring case. Keys that are not listed are high.
+# Every key in an argument's path is rated, ignoring case. Keys not listed here are high risk.
 _PLAIN_ARGUMENTS: Final = (
     "a b cursor date depth encoding fields format from id ids input key keyword keywords lang "
     "language latitude limit locale location longitude max max_results n name number offset order "
@@ -392,7 +396,7 @@ DECLARATION: Final = Declaration(
     risks={
         "list-tools": "low",
         "reads": "low",
-        "tool": {"*": "medium"},  # a line for a single tool names it: tool."SERVER/TOOL"
+        "tool": {"*": "medium"},  # override a single tool with tool."SERVER/TOOL"
         "arguments": dict.fromkeys(_PLAIN_ARGUMENTS.split(), "low"),
     },
     covers=covers,

@@ -1,7 +1,8 @@
-"""The owner's rules as values. Begin with `permissions.py`.
+"""The owner's policy, as pure functions and value objects. Start reading at `permissions.py`.
 
-Each file answers one question of the gate without I/O: may the sender use this (`permissions.py`),
-is the URL allowed (`endpoint.py`), must a person agree (`approvals.py`), is there money
-(`budget.py`), where may a secret go (`secrets.py`), is this SQL allowed (`sql.py`), does the task
-go on (`progress.py`), whose defaults hold (`defaults.py`).
+Each module makes one decision without doing I/O: whether the sender may use a capability
+(`permissions.py`), whether a URL is allowed (`endpoint.py`), whether a call needs approval
+(`approvals.py`, `labels.py`), whether it fits the budget (`budget.py`), where a secret may be sent
+(`secrets.py`), which SQL is allowed (`sql.py`), whether a task is making progress (`progress.py`),
+and which release's defaults apply (`defaults.py`).
 """

@@ -1,36 +1,35 @@
-"""The risk of a host call, and approvals: questions for people, the acts that they allow.
+"""Risk assessment for host calls, and the approval state machine.
 
-    ApprovalRule   when a capability needs an approval
-    Subject        the exact act; an approval is valid for its hash only
-    Question       a subject with the information that a person needs
-    Decision       the outcome of a question, for the waiting agent
-    Approval       a question, its votes and its state
+    ApprovalRule   when a capability needs approval
+    Subject        the exact action; an approval is valid only for its hash
+    Question       an approval request: a subject, plus information for the user
+    Decision       the outcome, as the waiting agent sees it
+    Approval       a request with its votes and state
 
-The subject contains everything that defines the act: the request, the component, the policy, the
-names of secrets, the price and the chain of senders. If any of these changes, the hash changes,
-too. Long texts are shortened and followed by the digest of the whole, so a subject stays small.
+The subject contains everything that defines the action: the request, component, policy, secret
+names, price and delegation chain. Changing any of them changes the hash. Long strings are replaced
+by a prefix and a digest, so that subjects stay small.
 
-    pending ──approve, as many as the quorum──▶ approved ──use──▶ used
+    pending ──approved by a quorum────────────▶ approved ──use──▶ used
        │                                          │
-       ├── deny, by anyone ──▶ denied             │
-       ├── time ─────────────▶ expired ◀── time ──┤
+       ├── any denial ───────▶ denied             │
+       ├── timeout ──────────▶ expired ◀─timeout──┤
        └── withdraw ─────────▶ withdrawn ◀────────┘
 
-Each step returns a new value or raises; a closed approval never opens again. An approval is expired
-from `expires_ms` on. All times come from a clock that never goes back (the highest ever stored), so
-a clock that is set back cannot make an expired approval valid. Spec: docs/spec/approvals.md.
+Each transition returns a new value or raises, and a closed approval never reopens. An approval
+expires at `expires_ms`. Times come from a clock that never drops below the highest stored value, so
+setting the system clock back cannot revive an approval. Spec: docs/spec/approvals.md.
 
-The risk of a call is computed from its *fields*: dotted paths such as ``http_fetch.method.POST`` or
-``mcp.arguments.amount``. The owner's table assigns a tier and a weight to each field; a field
-without an entry is high. The tier of a call is the highest of its fields, its score is the sum of
-their weights, at most 100. Both can be recomputed from the audit record, which lists every field
-with its tier and weight.
+A call's risk is computed from its *fields*, which are dotted paths such as
+``http_fetch.method.POST`` or ``mcp.arguments.amount``. The risk table gives each field a tier and a
+weight. The call's tier is the highest among its fields, and its score is the sum of their weights,
+capped at 100. The audit record lists every field, so both can be recomputed.
 
     low       reads, local inference, journal reads
-    medium    outbound HTTP, tasks for other agents, tools of MCP servers
-    high      money, messages to people, changes of systems, and everything without an entry
+    medium    outbound HTTP, tasks for other agents, MCP tools
+    high      payments, messages to people, system changes, and any field not in the table
 
-The score never allows or denies anything; `[agents.approval]` uses the tier.
+The score is informational. `[agents.approval]` only uses the tier.
 """
 
 import hashlib
@@ -48,25 +47,25 @@ from sandbox.rules.defaults import HASHED_IF_SET
 from sandbox.rules.objections import Objection
 
 SCORE_MAX = 100
-FIELDS_MAX = 24  # of one call; if there are more, one field without an entry replaces them
+FIELDS_MAX = 24  # per call; the excess is replaced by one `too-many-fields` field
 FIELD_CHARS_MAX = 96
 LINES_MAX = 4_096
 _SEGMENT = re.compile(r"[A-Za-z0-9_*/-]+|\*")
 _ODD = re.compile(r"[^A-Za-z0-9_./-]")
 HASH_BYTES: Final = 32
-# The limit of one text in a subject; longer ones are replaced by their start and digest.
+# The longest string in a subject. Longer strings are replaced by a prefix and a digest.
 TEXT_BYTES_MAX: Final = 256
-_HEAD_BYTES: Final = 176  # the kept start of such a text, before 64 hex digits
-CHAIN_MAX: Final = 4  # hops of a task, the general limit
-SECRETS_MAX: Final = 16  # names in a subject; if there are more, the last entry is a digest of all
-RECORD_BYTES_MAX: Final = 48 * 1024  # more than all these limits allow together
-SHOWN_BYTES_MAX: Final = 16_384  # of a request; longer ones are refused without asking
+_HEAD_BYTES: Final = 176  # the length of that prefix, which leaves room for 64 hex digits
+CHAIN_MAX: Final = 4  # the same as the hop limit for tasks
+SECRETS_MAX: Final = 16  # secret names per subject; on overflow, the last entry is a digest
+RECORD_BYTES_MAX: Final = 48 * 1024  # exceeds the sum of all other limits
+SHOWN_BYTES_MAX: Final = 16_384  # larger requests are refused without asking the user
 TIMEOUT_S_DEFAULT: Final = 300
 TIMEOUT_S_MAX: Final = 30 * 24 * 3_600
 QUORUM_MAX: Final = 9
-WHY_BYTES_MAX: Final = 1_024  # of the reason of a label, as text for an older node
-SCOPES_MAX: Final = 256  # in the `allow` of one rule
-DEPLOYMENT: Final = "deploy"  # before the dot in the function of a question about one
+WHY_BYTES_MAX: Final = 1_024  # the label warning sent as text to older nodes
+SCOPES_MAX: Final = 256  # entries per `allow` list
+DEPLOYMENT: Final = "deploy"  # the function name prefix of deployment requests
 _SUBJECT_LABEL: Final = b"akshi-mesh/approval-subject/1\0"
 _NONCE_LABEL: Final = b"akshi-nonce 1"  # a BLAKE2b personalisation has at most 16 bytes
 
@@ -119,15 +118,16 @@ class Risk:
         return cls(tier, min(SCORE_MAX, sum(field.weight for field in judged)), judged)
 
     def facts(self) -> tuple[tuple[str, str], ...]:
-        """Return the risk as facts of an audit record."""
+        """Return the risk as key-value pairs for an audit record."""
         named = tuple((f"risk.{field.field}", str(field)) for field in self.fields)
         return (("tier", self.tier.value), ("score", str(self.score)), *named)
 
 
 class RiskTable:
-    """A risk table: lines such as ``http_fetch.method.GET = "medium"``; the longest match wins.
+    """Maps risk fields to tiers, as in ``http_fetch.method.GET = "medium"``.
 
-    A key ends in ``.*`` to cover everything below it. An exact key beats every ``.*``.
+    A key ending in ``.*`` covers everything below it. An exact key wins over any wildcard, and
+    otherwise the longest match wins.
     """
 
     __slots__ = ("_exact", "_known", "_lines", "_prefixes")
@@ -156,11 +156,11 @@ class RiskTable:
         return cls(lines)
 
     def items(self) -> list[tuple[str, Tier, int]]:
-        """Return all lines, sorted by key."""
+        """Return all entries as (key, tier, weight), sorted by key."""
         return [(key, *self._lines[key]) for key in sorted(self._lines)]
 
     def judge(self, field: str) -> RiskRatedField:
-        """Return tier and weight of one field; high if the table has no entry."""
+        """Return a field's tier and weight. A field without an entry is high risk."""
         found = self._known.get(field)
         if found is None:
             found = RiskRatedField(field, *self._line(field))
@@ -190,7 +190,7 @@ class RiskTable:
 
 
 def legible(field: str) -> str:
-    """Return `field` in a form that tables, records and terminals can show."""
+    """Truncate and sanitize a field name for use in tables, audit records and terminals."""
     if len(field) > FIELD_CHARS_MAX:
         field = field[: FIELD_CHARS_MAX - 1] + "~"
     return _ODD.sub("~", field)
@@ -243,9 +243,9 @@ def _value(path: str, value: object) -> tuple[Tier, int]:
 
 @dataclass(frozen=True, slots=True)
 class ApprovalRule:
-    """The approval rule of a capability: the tier, the time limit, and the number of votes.
+    """A capability's approval settings: risk threshold, timeout and required votes.
 
-    Calls whose `HostCall.scope` is in `allow` never ask.
+    Calls whose `HostCall.scope` is in `allow` are exempt.
 
     >>> ApprovalRule("high").asks("medium")
     False
@@ -265,42 +265,42 @@ class ApprovalRule:
             raise MalformedApproval(f"quorum: expected 1 to {QUORUM_MAX}")
 
     def asks(self, tier: str) -> bool:
-        """Return whether an act of this tier needs an approval; an unknown tier counts as high."""
+        """Return whether a call of this risk tier needs approval. Unknown tiers count as high."""
         if self.when in {"always", "never"}:
             return self.when == "always"
         rank = Tier(tier).rank if tier in list(Tier) else Tier.HIGH.rank
         return rank >= Tier(self.when).rank
 
 
-# The default: acts of high risk need an approval.
+# By default, only high-risk calls need approval.
 RULE_DEFAULT: Final = ApprovalRule()
 
 
 def nonce_of(task_id: bytes, number: int) -> bytes:
-    """Return the nonce of one call of a task; it is the same in every attempt."""
+    """Return the nonce that identifies a task's call. It is the same in every attempt."""
     digest = hashlib.blake2b(task_id, digest_size=HASH_BYTES, person=_NONCE_LABEL)
     digest.update(number.to_bytes(8, "big"))
     return digest.digest()
 
 
 def digest_of(data: bytes) -> bytes:
-    """Return the SHA-256 that stands for a request or a body in a subject."""
+    """Return the SHA-256 digest that represents a request or body in a `Subject`."""
     return hashlib.sha256(data).digest()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Subject(Record):
-    """The exact act that an approval allows.
+    """The exact action that an approval authorizes.
 
     Attributes:
-        module_cid: of the calling component, computed by the node.
-        request_hash: `digest_of` the canonical request.
-        body_hash: `digest_of` its body; empty if there is none.
-        secret_names: the names of the injected secrets, never their values.
-        originator, chain: the origin of the task, and its hops, oldest first.
-        policy_hash: of the configuration at that time.
-        price: the maximum cost as text, or empty.
-        nonce: `nonce_of` the task and the call.
+        module_cid: The calling component's CID, as computed by the node.
+        request_hash: The digest of the canonical request.
+        body_hash: The digest of the request body, or empty.
+        secret_names: The names of injected secrets, never their values.
+        originator, chain: The task's origin and its hops, oldest first.
+        policy_hash: The digest of the agent's configuration at the time.
+        price: The maximum cost as text, or empty.
+        nonce: Identifies the task and call; see `nonce_of`.
     """
 
     BYTES_MAX: ClassVar = RECORD_BYTES_MAX
@@ -327,35 +327,38 @@ class Subject(Record):
         object.__setattr__(self, "secret_names", _few(tuple(map(bounded, self.secret_names))))
         object.__setattr__(self, "chain", tuple(map(bounded, self.chain)))
         if len(self.chain) > CHAIN_MAX:
-            raise MalformedApproval("more hops than a task can have")
+            raise MalformedApproval("the chain has more hops than a task can have")
         if any(len(value) != HASH_BYTES for value in (self.request_hash, self.nonce)):
-            raise MalformedApproval(f"request hash and nonce have {HASH_BYTES} bytes")
+            raise MalformedApproval(f"the request hash and nonce must be {HASH_BYTES} bytes long")
         for value in (self.body_hash, self.policy_hash):
             if len(value) not in {0, HASH_BYTES}:
-                raise MalformedApproval(f"a hash has {HASH_BYTES} bytes")
+                raise MalformedApproval(f"a hash must be {HASH_BYTES} bytes long")
 
     @property
     def is_deployment(self) -> bool:
-        """True if another node wants to change an agent. Only the owner answers that."""
+        """Whether this is another node's request to change an agent, which only the owner may
+        answer.
+        """
         return self.function.startswith(f"{DEPLOYMENT}.")
 
     @property
     def hash(self) -> bytes:
-        """Return the SHA-256 of a label and the canonical bytes, which an approval is bound to."""
+        """The domain-separated SHA-256 of the encoded subject, to which an approval is bound."""
         return hashlib.sha256(_SUBJECT_LABEL + self.encode()).digest()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Question:
-    """An act that waits for a person's approval.
+    """A request for a user to approve an action.
 
     Attributes:
-        request: the canonical request whose digest the subject names.
-        summary: one line for people, such as `GET https://api.example.com/prices`.
-        risk: tier and score, with the fields that explain them.
-        task_id, number: of the call; with the subject, they identify a repeated question.
-        objection: of a label. The subject lacks it: the label may grow while a person reads.
-        is_public: the task has read no private data, so a notification may quote the request.
+        request: The canonical request, whose digest is in the subject.
+        summary: One human-readable line, such as `GET https://api.example.com/prices`.
+        risk: The tier and score, with the fields that explain them.
+        task_id, number: Identify the call and, with the subject, a repeated request.
+        objection: The label violation, if any. It is not part of the subject, because the
+            label can grow while the user is deciding.
+        is_public: The task has read no private data, so notifications may quote the request.
     """
 
     subject: Subject
@@ -375,7 +378,7 @@ class Question:
         assert nonce_of(self.task_id, self.number) == self.subject.nonce, "another call's subject"
         object.__setattr__(self, "summary", bounded(self.summary))
         object.__setattr__(self, "target", bounded(self.target))
-        assert len(self.risk.fields) <= FIELDS_MAX, "a call has no more fields"
+        assert len(self.risk.fields) <= FIELDS_MAX, "too many risk fields"
 
 
 @dataclass(frozen=True, slots=True)
@@ -406,7 +409,7 @@ class Withdrawn:
 
 @dataclass(frozen=True, slots=True)
 class TooMany:
-    """The agent may not ask now: it was denied recently, or took many questions back."""
+    """The agent is throttled, because it was recently denied or withdrew too many requests."""
 
     why: str
 
@@ -415,7 +418,7 @@ Decision = Approved | ApprovalDenied | TimedOut | Withdrawn | TooMany
 
 
 def bounded(text: str) -> str:
-    """Return `text`, or its start and a digest if it is long or not valid Unicode.
+    """Return `text`, shortened to a prefix and digest if too long. Invalid Unicode is escaped.
 
     >>> bounded("short")
     'short'
@@ -428,15 +431,15 @@ def bounded(text: str) -> str:
 
 
 def _few(names: tuple[str, ...]) -> tuple[str, ...]:
-    """Return `names`, or the first of them and a digest of all if there are many."""
+    """Limit `names` to SECRETS_MAX entries, replacing the overflow with a digest of the list."""
     if len(names) <= SECRETS_MAX:
         return names
     digest = hashlib.sha256(cbor.dumps(list(names))).hexdigest()
     return (*names[: SECRETS_MAX - 1], f"{len(names)} in all, sha256:{digest}")
 
 
-PENDING_PER_AGENT_MAX: Final = 8  # further questions wait in a queue
-PAUSE_MS: Final = 2_000  # after the first denial; doubles with each further one
+PENDING_PER_AGENT_MAX: Final = 8  # additional requests are queued
+PAUSE_MS: Final = 2_000  # backoff after the first denial; doubles with each denial
 PAUSE_MS_MAX: Final = 10 * 60 * 1_000
 MEMORY_MS: Final = 3_600_000  # how long a denial counts
 ID_PATTERN: Final = re.compile(r"apr-[0-9a-f]{16}")
@@ -469,13 +472,18 @@ class Vote(Record):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Approval(Record):
-    """An approval request, with its votes and its state.
+    """An approval request, with its votes and state.
 
-    `shown` is the canonical request, and `request_bytes` its length. Earlier releases stored only
-    the start of a long request; such a request cannot be approved, because nobody can read all of
-    it. `changed_ms` is the time of the last step, and `why` the reason of a withdrawal. `always` is
-    the scope that the owner has allowed with an answer. `objection` and `is_public` are those of
-    the `Question`. Release 0.3 lacks these three fields, and has each reason as text in `why`.
+    Release 0.3 lacks the last three fields, and puts all reasons in `why` as text.
+
+    Attributes:
+        shown: The canonical request. Earlier releases truncated long requests, which cannot
+            be approved because no one can review them in full.
+        request_bytes: The untruncated length of the request.
+        changed_ms: The time of the latest change.
+        why: The reason for a withdrawal.
+        objection, is_public: As in `Question`.
+        always: The scope of the "always" rule written along with the answer.
     """
 
     BYTES_MAX: ClassVar = RECORD_BYTES_MAX
@@ -529,7 +537,7 @@ class Approval(Record):
 
     @property
     def is_cut(self) -> bool:
-        """True if only the start of the request was stored, so nobody can read all of it."""
+        """Whether the stored request is truncated."""
         return self.request_bytes > len(self.shown)
 
     @property
@@ -552,7 +560,7 @@ class Approval(Record):
             case ApprovalState.DENIED:
                 return ApprovalDenied(self.votes[-1].note)
             case ApprovalState.USED:
-                return ApprovalDenied("it was used before")
+                return ApprovalDenied("the approval was already used")
             case _:
                 assert_never(self.state)
 
@@ -574,7 +582,10 @@ class Approval(Record):
         """
         self.at(now_ms).check_vote(approves=approves, subject=subject)
         if approves and any(vote.operator == operator for vote in self.votes):
-            why = f"approval {self.id}: {operator} has already approved; others must, too"
+            why = (
+                f"approval {self.id}: {operator} has already approved; it needs another "
+                "operator's vote"
+            )
             raise ApprovalRefused(why, hint="akshi-node approvals show ID")
         others = tuple(vote for vote in self.votes if vote.operator != operator)
         vote = Vote(operator, approves, max(now_ms, self.changed_ms), note)
@@ -594,22 +605,22 @@ class Approval(Record):
         """
         self._check_subject(subject)
         if approves and self.is_cut:
-            why = f"approval {self.id} shows only a part of its request: it can be denied"
+            why = f"approval {self.id} shows only part of its request, so it can only be denied"
             raise ApprovalRefused(why)
         if self.state is not ApprovalState.PENDING:
             raise ApprovalClosed(self.id, state=self.state.value)
 
     def counting(self, entitled: Callable[[str], bool]) -> Self:
-        """Return the approval with only the votes of operators who may vote now."""
+        """Return the approval without the votes of former operators, if it is still pending."""
         votes = tuple(vote for vote in self.votes if entitled(vote.operator))
         return replace(self, votes=votes) if self.state is ApprovalState.PENDING else self
 
     def used(self, *, subject: bytes, now_ms: int) -> Self:
-        """Return the approval as used; this is possible once.
+        """Return the approval marked as used. This can succeed only once.
 
         Raises:
-            ApprovalRefused: the approval is for another act.
-            ApprovalClosed: not approved, used before, expired or withdrawn.
+            ApprovalRefused: The approval is for a different action.
+            ApprovalClosed: It is not approved, or is already used, expired or withdrawn.
         """
         self._check_subject(subject)
         state = self.at(now_ms).state
@@ -625,37 +636,39 @@ class Approval(Record):
 
     def _check_subject(self, subject: bytes) -> None:
         if subject != self.subject.hash:
-            raise ApprovalRefused(f"approval {self.id} is for something else")
+            raise ApprovalRefused(f"approval {self.id} is for a different action")
 
     def _with_state(self, state: ApprovalState, now_ms: int) -> Self:
         return replace(self, state=state, changed_ms=max(now_ms, self.changed_ms))
 
     def check(self) -> None:
         if not ID_PATTERN.fullmatch(self.id):
-            raise MalformedApproval("an id is apr- and 16 hex digits")
+            raise MalformedApproval("the id must be apr- followed by 16 hex digits")
         is_whole = self.request_bytes == len(self.shown)
         if self.request_bytes < len(self.shown):
-            raise MalformedApproval("more is shown than there is")
+            raise MalformedApproval("the displayed request is longer than its declared size")
         if is_whole and digest_of(self.shown) != self.subject.request_hash:
-            raise MalformedApproval("what is shown is not what is asked")
+            raise MalformedApproval("the displayed request does not match the subject's hash")
         if self.asked_ms >= self.expires_ms:
-            raise MalformedApproval("it expires before it is asked")
+            raise MalformedApproval("the request expires before it was made")
         if len({vote.operator for vote in self.votes}) != len(self.votes):
-            raise MalformedApproval("two votes of one operator")
+            raise MalformedApproval("an operator voted twice")
         if self.state is ApprovalState.DENIED and (not self.votes or self.votes[-1].approves):
-            raise MalformedApproval("denied by nobody")
+            raise MalformedApproval("the request is marked as denied, but has no denying vote")
         if self.state in {ApprovalState.APPROVED, ApprovalState.USED} and (
             len(self.votes) < self.quorum or not all(vote.approves for vote in self.votes)
         ):
-            raise MalformedApproval("approved by too few")
+            raise MalformedApproval(
+                "the request is marked as approved, but has too few approving votes"
+            )
 
 
 def question_limit(*, denied_ms: Sequence[int], now_ms: int) -> str | None:
-    """Return the reason why an agent may not ask now, or None.
+    """Return why an agent must back off before requesting another approval, or None.
 
     Args:
-        denied_ms: the times of its denials for this capability since the last approval.
-        now_ms: on the clock that never goes back.
+        denied_ms: The times of its denials for this capability since the last approval.
+        now_ms: The current time, from a clock that never goes backward.
     """
     recent = [at_ms for at_ms in denied_ms if now_ms - at_ms < MEMORY_MS]
     if recent:

@@ -1,19 +1,19 @@
-"""The budgets of agents: amounts, caps, reservations, and the rule that refuses a payment.
+"""Agent budgets: amounts, spending limits, reservations, and the check that refuses a payment.
 
-Amounts are whole micro-units of one currency. Currencies are never mixed or converted: an amount in
-another currency than the cap's is refused.
+Amounts are integer micro-units of one currency. Currencies are never mixed or converted, so an
+amount in a different currency than the limit is refused. The checks run in this order:
 
     kill switch -> policy -> rail -> currency -> per action -> daily: agent, originator, node
 
-Spent and reserved money count alike. Money is reserved from before the act until its outcome is
+Reserved money counts as spent. A reservation lasts from before the action until its outcome is
 known:
 
     reserved ── commit ───▶ committed   the actual cost counts
-        ├────── release ──▶ released    certainly nothing was paid: counts nothing
-        └────── lose ─────▶ unknown     a crash, a kill, a lost answer: counts permanently
+        ├────── release ──▶ released    nothing was paid, so nothing counts
+        └────── lose ─────▶ unknown     after a crash or lost response; counts permanently
 
-Each step returns the change of the day's total. Only the first release returns money, and an
-unknown outcome never does.
+`commit` and `release` return the change in the day's total. Only the first release refunds the
+money, and an unknown outcome never does.
 """
 
 import re
@@ -25,18 +25,18 @@ from typing import Final, Self, assert_never
 from sandbox.errors import FaultCode, MalformedInput
 
 MICRO = 1_000_000  # micro-units in one currency unit
-# The largest integer that is exact in all JSON readers: nine thousand million units
+# The largest integer that every JSON parser represents exactly: about nine billion currency units.
 MICRO_MAX = 2**53 - 1
 RAILS_MAX = 16
 RAIL_CHARS_MAX = 32
 PAYEE_CHARS_MAX = 2_048  # fits a Lightning invoice with its hints
-# Paid through the provider's bill, which the operator configured, so it needs no rail.
+# Inference is billed by the provider that the operator configured, so it needs no rail.
 INFERENCE = "inference"
 LEDGER = "ledger"
 
 # Plain digits only: no sign, exponent or separator, which int() would accept.
 _MONEY = re.compile(r"([0-9]{1,16})(?:\.([0-9]{1,6}))?([A-Z]{3,8})")
-# A comma before three digits may separate thousands, so it is no decimal sign.
+# A comma before exactly three digits could be a thousands separator, so it is not accepted.
 _WRITTEN = re.compile(r"([0-9]+)(?:\.([0-9]+)|,([0-9]{1,2}|[0-9]{4,}))?[ \u00a0\u202f]?([A-Z]+)")
 _CURRENCY = re.compile(r"[A-Z]{3,8}")
 _RAIL = re.compile(r"[a-z0-9][a-z0-9_-]*")
@@ -64,22 +64,22 @@ class Money:
     currency: str
 
     def __post_init__(self) -> None:
-        # For Python, a bool is an int; refuse it as an amount.
+        # `bool` is a subclass of `int`, so compare the exact type.
         if type(self.micro) is not int or not 0 <= self.micro <= MICRO_MAX:
             raise MalformedInput(
                 f"expected 0 to {MICRO_MAX} micro-units", what="money", text=repr(self.micro)
             )
         if type(self.currency) is not str or not _CURRENCY.fullmatch(self.currency):
             raise MalformedInput(
-                "a currency is 3 to 8 capitals", what="money", text=repr(self.currency)
+                "a currency must be 3 to 8 capital letters", what="money", text=repr(self.currency)
             )
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Read an amount such as `2.00EUR`, with at most six decimals and no space.
+        """Parse an amount such as `2.00EUR`, with at most six decimals and no space.
 
         Raises:
-            MalformedInput: another form, or more than MICRO_MAX.
+            MalformedInput: The format is wrong, or the amount exceeds MICRO_MAX.
         """
         match = _MONEY.fullmatch(text)
         if match is None:
@@ -91,7 +91,7 @@ class Money:
 
     @classmethod
     def parse_written(cls, text: str) -> Self:
-        """Read an amount as a person writes it into a file. Raises as `parse`.
+        """Like `parse`, but also accept a decimal comma and a space before the currency.
 
         >>> Money.parse_written("2,50 EUR")
         Money(micro=2500000, currency='EUR')
@@ -108,13 +108,9 @@ class Money:
 
 
 def check_rail(name: str) -> str:
-    """Return `name` if it is a valid name of a rail.
-
-    Raises:
-        MalformedInput: the name is invalid.
-    """
+    """Return `name` if it is a valid payment rail name, or raise MalformedInput."""
     if len(name) > RAIL_CHARS_MAX or not _RAIL.fullmatch(name):
-        raise MalformedInput(f"{name[:40]!r} is not a name of a rail", key="rails")
+        raise MalformedInput(f"{name[:40]!r} is not a valid rail name", key="rails")
     return name
 
 
@@ -154,12 +150,12 @@ class Cost:
 
 @dataclass(frozen=True, slots=True)
 class Allowance:
-    """The daily budget of the work for one node, and the amount already spent.
+    """The daily limit and spending for work done on behalf of one party.
 
     Attributes:
-        who: the DID that sent the task or passed it on.
-        cap: from its grant; None: the grant allows no spending.
-        spent: today, including reservations; one amount for each currency.
+        who: The DID that sent or delegated the task.
+        cap: The limit in its grant, or None if the grant allows no spending.
+        spent: Today's totals per currency, including reservations.
     """
 
     who: str
@@ -169,13 +165,13 @@ class Allowance:
 
 @dataclass(frozen=True, slots=True)
 class Account:
-    """The money spent and reserved today, and the caps besides the agent's own.
+    """Today's spending and reservations, and the limits other than the agent's own.
 
     Attributes:
-        agent: spent by this agent, one amount for each currency.
-        node: spent by all agents of the node.
-        node_cap: `[spend] daily`; None: only the agents' caps apply.
-        others: one for each DID whose grant limits the task; all must allow the cost.
+        agent: This agent's totals, per currency.
+        node: The totals of all agents on the node.
+        node_cap: `[spend] daily`, or None if there is no node-wide limit.
+        others: One entry per DID whose grant limits the task. All must allow the cost.
     """
 
     agent: tuple[Money, ...] = ()
@@ -186,18 +182,18 @@ class Account:
 
 @dataclass(frozen=True, slots=True)
 class Headroom:
-    """The micro-units that the caps leave: for one call, and for the rest of the day."""
+    """The remaining budget in micro-units, for a single call and for the rest of the day."""
 
     at_once: int = MICRO_MAX
     today: int = MICRO_MAX
 
 
 def room(policy: SpendPolicy | None, account: Account, currency: str) -> Headroom:
-    """Return what a call may cost, if it can choose. Only `refusal` decides."""
+    """Return the budget left for a call that can adapt its cost. Only `refusal` enforces it."""
     caps = (
         (policy.daily if policy else None, account.agent),
         (account.node_cap, account.node),
-        *((one.cap, one.spent) for one in account.others),
+        *((allowance.cap, allowance.spent) for allowance in account.others),
     )
     left = (cap.micro - spent_in(spent, currency) for cap, spent in caps if cap is not None)
     today = min(left, default=MICRO_MAX)
@@ -208,9 +204,9 @@ def room(policy: SpendPolicy | None, account: Account, currency: str) -> Headroo
 def refusal(
     policy: SpendPolicy | None, account: Account, cost: Cost, killed: bool
 ) -> Refusal | None:
-    """Return the reason why `cost` must not be spent, or None. Never raises.
+    """Return why `cost` must not be spent, or None. Never raises.
 
-    The reason begins with one of the words above, such as NO_BUDGET.
+    The message starts with a reason code such as NO_BUDGET.
     """
     if killed:
         return _not_allowed(KILL_SWITCH, "all paid actions are halted")
@@ -222,7 +218,7 @@ def refusal(
     if money.currency != policy.daily.currency:
         return _not_allowed(NO_BUDGET, f"the agent has a budget in {policy.daily.currency} only")
     if policy.per_action is not None and money.micro > policy.per_action.micro:
-        return _exceeded(PER_ACTION, f"{money} is over {policy.per_action} an action")
+        return _exceeded(PER_ACTION, f"{money} exceeds the limit of {policy.per_action} per action")
     own = _over_the_day("the agent may spend", policy.daily, account.agent, money)
     return own or _others_refuse(account, money)
 
@@ -301,7 +297,10 @@ class Reservation:
                 assert_never(self.state)
 
     def release(self) -> tuple["Reservation", int]:
-        """Release the money; return the change of the day's total, zero the second time."""
+        """Release the reservation.
+
+        Return it with the change in the day's total, which is 0 on repeats.
+        """
         if self.state is not ReservationState.RESERVED:
             return self, 0
         return replace(self, state=ReservationState.RELEASED), -self.money.micro
@@ -314,5 +313,5 @@ class Reservation:
 
 
 def day_of(wall_ms: int, highest: int) -> int:
-    """Return the day to count on; a clock that is set back never returns to an earlier day."""
+    """Return the UTC day to charge. It is never before `highest`, even if the clock is set back."""
     return max(wall_ms // DAY_MS, highest)

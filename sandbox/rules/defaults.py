@@ -1,41 +1,42 @@
-"""Defaults across releases: the table of their differences, and which settings no hash sees.
+"""The defaults that differ between releases.
 
-Code reads a field of `ReleaseDefaults`, and never compares a release. For a new difference, add a
-field with today's value, and the earlier value to the rows of the earlier releases.
+Code should read a field of `ReleaseDefaults` rather than compare release numbers. To change a
+default, add a field with the new value, and set the old value for the earlier releases.
 """
 
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Final, Literal
 
-# The values of the key `defaults`. "0.1+0.3" are those of 0.1 as far as release 0.3 kept them.
+# The values of the `defaults` setting. "0.1+0.3" is the subset of 0.1's defaults that 0.3
+# preserved.
 Defaults = Literal["0.1", "0.2", "0.3", "0.1+0.3"]
 NEW_DEFAULTS: Final = "0.3"
-# Marks a setting that counts for the policy hash only where it is used, so that open questions
-# outlast an upgrade.
+# Field metadata for a setting that only enters the policy hash when it is set, so that pending
+# approval requests survive the upgrade that adds it.
 HASHED_IF_SET: Final = {"hashed_if_set": True}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReleaseDefaults:
-    """The defaults in which releases differ; docs/reference/compatibility.md has each in full.
+    """One release's defaults. docs/reference/compatibility.md describes each in full.
 
     Attributes:
-        release: whose they are.
-        summary: what an owner notices in an agent; empty for today's.
-        overlaps: tasks, threads and tools overlap; an Assistant streams, and reads the history.
-        shows_docstring: the docstring of an agent is its description.
-        allows_wasm_features: a component has each feature of WebAssembly that it needs.
-        text_has_all: `text` of a tool's result or an agent's answer has its data and links.
-        reads_attachments: an Assistant shows attached files to its model.
-        renews_limits: the default fuel and wall clock begin anew with progress.
-        needs_all: an agent is unable if it lacks anything that it may use.
-        limits_concurrency: a route has as many prompts at once as suits its provider.
-        cuts_prompts: Ollama may cut a long prompt.
-        cuts_embeddings: Ollama may cut a long text to embed.
-        keeps_temperature: Claude gets the temperature of a prompt.
-        holds_status: the stream of a model's answer begins only with its first piece.
-        brief_notices: a notification has no sentence, no link, and not the name of the node.
+        release: The release that had these defaults.
+        summary: The differences that an owner would notice, or empty for the current defaults.
+        overlaps: Tasks, threads and tools run concurrently; an Assistant streams and reads history.
+        shows_docstring: An agent's docstring is its public description.
+        allows_wasm_features: A component gets every WebAssembly feature that it needs.
+        text_has_all: The `text` of a tool or agent result includes its data and links.
+        reads_attachments: An Assistant passes attached files to its model.
+        renews_limits: The default fuel and time limits reset on progress.
+        needs_all: An agent is not ready if anything that it may use is missing.
+        limits_concurrency: A route limits concurrent prompts to suit its provider.
+        cuts_prompts: Ollama may truncate a long prompt.
+        cuts_embeddings: Ollama may truncate long embedding input.
+        keeps_temperature: A prompt's temperature is passed on to Claude.
+        holds_status: A streamed model response does not start until its first chunk arrives.
+        brief_notices: Notifications omit the summary sentence, link and node name.
     """
 
     release: str = NEW_DEFAULTS
@@ -91,7 +92,7 @@ BY_RELEASE: Final[Mapping[str, ReleaseDefaults]] = {
 
 
 def defaults_of(release: Defaults | None) -> ReleaseDefaults:
-    """Return the defaults that a value of the key `defaults` stands for.
+    """Return the defaults selected by a value of the `defaults` setting.
 
     >>> defaults_of("0.2").text_has_all, defaults_of(None).text_has_all
     (True, False)

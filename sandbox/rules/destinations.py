@@ -1,13 +1,13 @@
-"""Find the destinations in the arguments of a tool, and compare them with the owner's lines.
+"""Finds possible destinations in a tool's arguments, and matches them against `to` rules.
 
-    call-tool mail/send to ann@example.org    this value
-    call-tool mail/send to *@example.org      one address at this host
-    call-tool mail/send to default            a call that has only texts
+    call-tool mail/send to ann@example.org    this value, in any argument
+    call-tool mail/send to *@example.org      any single address at this domain
+    call-tool mail/send to default            a call with only text arguments
     call-tool mail/send to *                  any call
 
-The node does not know what an argument means. So each one counts as a destination, except for a few
-names of texts. `tool_lines.py` has the lines that name others.
-Spec: docs/spec/labels.md.
+The node does not know what an argument means, so every argument counts as a destination except for
+a few well-known text arguments. `tool_lines.py` handles the other rule forms. Spec:
+docs/spec/labels.md.
 """
 
 import json
@@ -23,35 +23,35 @@ TO: Final = " to "
 ANY: Final = "*"
 DEFAULT: Final = "default"
 VALUES_MAX: Final = 4  # per "always" rule; more values are unlikely to be a list of recipients
-VALUE_CHARS_MAX: Final = 100  # in such a line; a longer value is content
+VALUE_CHARS_MAX: Final = 100  # a longer value is content rather than a destination
 PATH_CHARS_MAX: Final = 4_096  # as on Linux
-TYPED_CHARS_MAX: Final = 8_192  # nobody types a longer word, and the search for it stays cheap
-# Arguments that say what is sent, or when.
+TYPED_CHARS_MAX: Final = 8_192  # longer than any value a user types; keeps the search cheap
+# Arguments that hold content or times rather than destinations.
 _TEXTS: Final = (
     "body comment content date description end_time location message note start_time subject "
     "summary text title"
 )
 TEXT_ARGUMENTS: Final = frozenset(_TEXTS.split())
-_EMPTY: Final[tuple[object, ...]] = (None, "", [], {})  # an argument that is left out
+_EMPTY: Final[tuple[object, ...]] = (None, "", [], {})  # treated like an omitted argument
 _ADDRESS: Final = re.compile(r"[A-Za-z0-9._+-]+(@.+)")
 _EXPLICIT_URL: Final = re.compile(r"(?i)(?:[a-z]{1,16}://|www\.|\.[a-z]{2,24}/)[^\s<>\"')\]]+")
 _BEGINS_WORD: Final = re.compile(r"(?<![\w@/%=&+~-])(?<!\w[.:?])")
 _ENDS_WORD: Final = re.compile(r"/?(?![\w@/%=&+~-]|[.:?]\w)")
 
 
-KeyPath = tuple[str, ...]  # the keys that lead to a value; a list adds none
+KeyPath = tuple[str, ...]  # the object keys leading to a value, without list indexes
 
 
 class LeafKind(Enum):
-    """What a word in the arguments is."""
+    """The role of a string found in a tool's arguments."""
 
     TEXT = auto()
     VALUE = auto()
-    KEY = auto()  # of a table, or an argument that the schema lacks; it counts as a value
+    KEY = auto()  # a nested key or undeclared argument name; treated as a value
 
 
 class ArgumentLeaf(NamedTuple):
-    """One word that the arguments of a tool carry."""
+    """A scalar or key from a tool's arguments, as a string, with its path."""
 
     path: KeyPath
     text: str
@@ -61,7 +61,7 @@ class ArgumentLeaf(NamedTuple):
 def leaves_of(
     arguments: Mapping[str, object], names: Collection[str] | None = None
 ) -> tuple[ArgumentLeaf, ...]:
-    """Return all that the arguments of a tool carry. `names` are those that its schema has."""
+    """Flatten a tool's arguments. `names` are those declared in its schema, or None if unknown."""
     found: list[ArgumentLeaf] = []
     for key, value in arguments.items():
         if names is not None and key not in names:
@@ -76,12 +76,12 @@ def leaves_of(
 def _add_leaves(path: KeyPath, value: object, found: list[ArgumentLeaf]) -> None:
     if isinstance(value, dict) and value:
         for key, below in value.items():
-            # A table of recipients may have them as its keys.
+            # An object's keys could be recipients.
             found.append(ArgumentLeaf((*path, key), key, LeafKind.KEY))
             if below not in _EMPTY:
                 _add_leaves((*path, key), below, found)
     elif isinstance(value, list) and value:
-        for below in value:  # also an empty item: a row of them could spell data
+        for below in value:  # empty items count, because a sequence of them could encode data
             _add_leaves(path, below, found)
     else:
         text = value if isinstance(value, str) and value else json.dumps(value)
@@ -89,19 +89,19 @@ def _add_leaves(path: KeyPath, value: object, found: list[ArgumentLeaf]) -> None
 
 
 def values_and_texts(leaves: Sequence[ArgumentLeaf]) -> tuple[tuple[str, ...], tuple[str, ...]]:
-    """Return the words that may be destinations, and the texts."""
+    """Split `leaves` into possible destinations and text arguments."""
     return (
-        tuple(one.text for one in leaves if one.kind is not LeafKind.TEXT),
-        tuple(one.text for one in leaves if one.kind is LeafKind.TEXT),
+        tuple(leaf.text for leaf in leaves if leaf.kind is not LeafKind.TEXT),
+        tuple(leaf.text for leaf in leaves if leaf.kind is LeafKind.TEXT),
     )
 
 
 def split(
     arguments: Mapping[str, object], names: Collection[str] | None = None
 ) -> tuple[tuple[str, ...], tuple[str, ...]]:
-    """Return the values that may be destinations, and the texts, of the arguments of a tool.
+    """Split a tool's arguments into possible destinations and text arguments.
 
-    `names` are the arguments that the schema of the tool has. Any other name is a value, too.
+    `names` are the arguments declared in the tool's schema. Any other name also counts as a value.
 
     >>> split({"to": ["ann@example.org"], "urgent": True, "body": "Hello"})
     (('ann@example.org', 'true'), ('Hello',))
@@ -110,7 +110,7 @@ def split(
 
 
 def is_typed(word: str, typed: str) -> bool:
-    """Return whether `word` is in `typed` as a whole, and not as a part of a longer one.
+    """Return whether `word` appears in the user's text on its own, not inside a longer token.
 
     >>> is_typed("ann@x.org", "Mail it to ann@x.org."), is_typed("ann@x.org", "joann@x.org.uk")
     (True, False)
@@ -124,7 +124,7 @@ def is_typed(word: str, typed: str) -> bool:
 
 
 def listed(allow: Iterable[str], scope: str) -> frozenset[str]:
-    """Return the destinations that the lines of `allow` give the tool of `scope`."""
+    """Return the destinations that `to` rules in `allow` permit for the tool `scope`."""
     start = scope + TO
     return frozenset(line.removeprefix(start) for line in allow if line.startswith(start))
 
@@ -132,7 +132,7 @@ def listed(allow: Iterable[str], scope: str) -> frozenset[str]:
 def covers(
     places: Collection[str], *, values: Sequence[str], texts: Sequence[str], typed: str
 ) -> bool:
-    """Return whether `places` has each value, and the texts have only links that were typed."""
+    """Return whether `places` allows every value, and the user typed every link in `texts`."""
     if ANY in places:
         return True
     return _has_all(places, values) and not has_untyped_link(texts, typed)
@@ -176,17 +176,17 @@ def has_untyped_url(texts: Sequence[str], typed: str) -> bool:
 
 
 def has_untyped_link(texts: Sequence[str], typed: str) -> bool:
-    """Return whether `texts` have a link that is not in `typed`."""
+    """Return whether `texts` contain a link that is not in the user's text `typed`."""
     return has_link(texts, is_typed=lambda link: is_typed(link, typed))
 
 
 def is_among(value: str, places: Collection[str]) -> bool:
-    """Return whether one of `places` names `value`."""
+    """Return whether any destination pattern in `places` matches `value`."""
     return any(place in places for place in places_naming(value))
 
 
 def places_naming(value: str) -> tuple[str, ...]:
-    """Return each text after `to` that names `value`.
+    """Return the `to` patterns that match `value`.
 
     >>> places_naming("ann@example.org"), places_naming("default")
     (('ann@example.org', '*@example.org'), ())
@@ -198,7 +198,7 @@ def places_naming(value: str) -> tuple[str, ...]:
 
 
 def _is_plain(value: str) -> bool:
-    """Return whether a line with `value` means this value, and nothing else."""
+    """Return whether `value` is a literal in a `to` rule, rather than a keyword or wildcard."""
     return value != DEFAULT and not value.startswith(ANY)
 
 

@@ -1,17 +1,17 @@
-"""URLs of agents, the endpoint rules that allow them, and the check for public IP addresses.
+"""Strict URL parsing, endpoint allow rules, and the public IP address check that prevents SSRF.
 
-The check and the connection use the same parsed URL, so they cannot differ. Each URL has one valid
-spelling: an ambiguous URL is refused, not corrected.
+The check and the connection use the same parsed URL, so they cannot disagree. Every URL has one
+canonical form, and ambiguous URLs are rejected rather than repaired.
 
     private redirects GET,POST http://*.example.com:8080/v1
     ───┬─── ────┬──── ────┬─── ───┬── ──────┬────── ─┬─ ─┬─
     only the host is required; defaults: https, its port, any path, any method
 
-The word `index` stands in place of the methods for a package index, which is only read.
+For a read-only package index, `index` replaces the list of methods.
 
-An agent with access to the internet must not reach its own machine, the local network or the
-metadata service of its cloud, in whatever form their addresses are written. Sources: IANA IPv4 and
-IPv6 Special-Purpose Address Registries, RFC 6890, RFC 6052, RFC 8215.
+An agent with internet access must not reach its own host, the local network or a cloud metadata
+service, however the address is written. Sources: IANA IPv4 and IPv6 Special-Purpose Address
+Registries, RFC 6890, RFC 6052, RFC 8215.
 """
 
 import re
@@ -47,13 +47,14 @@ _QUERY = re.compile(r"(?:[A-Za-z0-9._~!$&'()*+,;=:@/?\[\]-]|%[0-9A-Fa-f]{2})*")
 _ENCODED = re.compile(r"%[0-9A-Fa-f]{2}")
 _ODD = re.compile(r"[\x00-\x20\x7f\\]")
 _UNSEEN = re.compile(r"[\x00-\x1f\x7f/\\]")  # characters that a decoded segment may not contain
-# The one segment with an encoded slash, as npm asks for it. Read as two, it stays below its prefix.
+# An npm scoped package name, the only segment that may contain an encoded slash. Even if a server
+# splits it in two, the path stays under the allowed prefix.
 _SCOPED_NAME = re.compile(r"@[A-Za-z0-9_-][A-Za-z0-9._-]*/[A-Za-z0-9_-][A-Za-z0-9._-]*")
 
 
 @dataclass(frozen=True, slots=True)
 class Url:
-    """An http or https URL in its only valid spelling.
+    """An http or https URL in canonical form.
 
     >>> str(Url.parse("HTTPS://API.example.com.:443/v1?q=1"))
     'https://api.example.com/v1?q=1'
@@ -86,11 +87,11 @@ class Url:
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Read an absolute URL.
+        """Parse an absolute URL.
 
         Raises:
-            MalformedInput: an ambiguous URL, for example with
-                userinfo, a backslash, an odd spelling of an IP address, `..` or %2f.
+            MalformedInput: The URL is invalid or ambiguous, for example because it has userinfo,
+                a backslash, a non-canonical IP address, `..` or %2f.
         """
         scheme, host, port, path, query = _split(text)
         return cls(scheme, host, PORTS[scheme] if port is None else port, path or "/", query)
@@ -123,7 +124,7 @@ class Url:
 
 @dataclass(frozen=True, slots=True)
 class EndpointRule:
-    """A line of `[agents.endpoints] allowed`: an endpoint and its allowed methods.
+    """An entry in `[agents.endpoints] allowed`: an endpoint and its allowed methods.
 
     >>> rule = EndpointRule.parse("GET api.example.com/v1")
     >>> rule.covers(Url.parse("https://api.example.com/v1/prices"), "GET")
@@ -155,24 +156,28 @@ class EndpointRule:
         except MalformedInput as malformed:
             raise MalformedInput(malformed.why, what="endpoint", text=str(self)) from malformed
         if host != self.host and _address(host) is not None:
-            raise MalformedInput("nothing is below an IP address", what="endpoint", text=str(self))
+            raise MalformedInput(
+                "a wildcard cannot be used with an IP address", what="endpoint", text=str(self)
+            )
         if self.path != "/" and self.path.endswith("/"):
             raise MalformedInput(
-                "a prefix has no slash at its end", what="endpoint", text=str(self)
+                "a path prefix must not end with a slash", what="endpoint", text=str(self)
             )
         if not self.methods or self.methods != tuple(sorted(set(self.methods) & {*METHODS})):
             raise MalformedInput(
-                f"expected methods of {', '.join(METHODS)}", what="endpoint", text=str(self)
+                f"expected methods from {', '.join(METHODS)}", what="endpoint", text=str(self)
             )
         if self.is_index and self.methods != INDEX_METHODS:
-            raise MalformedInput("an index is only read", what="endpoint", text=str(self))
+            raise MalformedInput(
+                "a package index only allows GET and HEAD", what="endpoint", text=str(self)
+            )
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Read `[private] [redirects] [GET,POST or index] [http://]host[:port][/path]`.
+        """Parse `[private] [redirects] [GET,POST or index] [http://]host[:port][/path]`.
 
         Raises:
-            MalformedInput: not a valid rule.
+            MalformedInput: The rule is invalid.
         """
         *words, place = text.split(" ")
         is_private = bool(words) and words[0] == "private"
@@ -198,7 +203,7 @@ class EndpointRule:
         except MalformedInput as malformed:
             raise MalformedInput(malformed.why, what="endpoint", text=place) from malformed
         if query or "?" in place:
-            raise MalformedInput("a rule has no query", what="endpoint", text=place)
+            raise MalformedInput("a rule cannot have a query string", what="endpoint", text=place)
         return cls(
             host if wild == whole else f"*.{host}",
             scheme,
@@ -208,7 +213,7 @@ class EndpointRule:
 
     @staticmethod
     def read_methods(words: Iterable[str]) -> tuple[str, ...]:
-        """Return `words` in canonical order; the rule refuses invalid methods."""
+        """Uppercase, sort and deduplicate HTTP methods. The constructor validates them."""
         return tuple(sorted({word.upper() for word in words}))
 
     def __str__(self) -> str:
@@ -238,7 +243,9 @@ class EndpointRule:
         return host == self.host
 
     def covers_path(self, path: str) -> bool:
-        """Return whether `path` is the prefix or lies below it, by decoded segments."""
+        """Return whether `path` equals or is under the rule's prefix, comparing decoded
+        segments.
+        """
         if self.path == "/":
             return True
         prefix = segments(self.path)
@@ -252,11 +259,13 @@ def segments(path: str) -> tuple[str, ...]:
 
 
 def _split(text: str) -> tuple[str, str, int | None, str, str]:
-    """Return scheme, host, port if given, path and query, in canonical spelling but unchecked."""
+    """Split a URL into normalized scheme, host, port, path and query. `Url` validates the parts."""
     if len(text) > URL_CHARS_MAX:
-        raise MalformedInput(f"over {URL_CHARS_MAX} characters", what="url", text=text)
+        raise MalformedInput(f"longer than {URL_CHARS_MAX} characters", what="url", text=text)
     if _ODD.search(text):
-        raise MalformedInput("a space, a backslash or a control character", what="url", text=text)
+        raise MalformedInput(
+            "contains a space, a backslash or a control character", what="url", text=text
+        )
     match = _URL.fullmatch(text)
     if match is None:
         raise MalformedInput("expected https://host/path", what="url", text=text)
@@ -285,7 +294,7 @@ def _split(text: str) -> tuple[str, str, int | None, str, str]:
 
 
 def _spelled(host: str, text: str) -> str:
-    """Return `host` in lower case with A-labels, without brackets and without one final dot."""
+    """Normalize a host: lowercase it, apply IDNA, and strip brackets and one trailing dot."""
     if host.startswith("["):
         if ":" not in host:
             raise MalformedInput("expected an IPv6 address in brackets", what="url", text=text)
@@ -293,8 +302,8 @@ def _spelled(host: str, text: str) -> str:
     if not host.isascii():
         return _a_labels(host, text)
     host = host.lower()
-    # A final dot marks a complete name, and all our names are complete. An address has no final
-    # dot.
+    # A trailing dot marks a fully qualified name, which all names here are. IP addresses never have
+    # one.
     return host[:-1] if host.endswith(".") and not _ends_in_number(host[:-1]) else host
 
 
@@ -307,13 +316,13 @@ def _a_labels(host: str, text: str) -> str:
         labels = [idna.alabel(label).decode() for label in small.removesuffix(".").split(".")]
     except (idna.IDNAError, UnicodeError) as failure:
         raise MalformedInput(
-            "a host that IDNA 2008 does not know", what="url", text=text
+            "the host is not valid under IDNA 2008", what="url", text=text
         ) from failure
     return ".".join(labels).lower()
 
 
 def _small(letter: str) -> str:
-    """Return the small form of a capital. A look-alike, such as the Kelvin sign, is kept."""
+    """Lowercase a letter, but leave look-alikes such as the Kelvin sign unchanged."""
     small = letter.lower()
     return small if small.upper() == letter and small == letter.casefold() else letter
 
@@ -324,14 +333,14 @@ def _ends_in_number(host: str) -> bool:
 
 def _host_problem(host: str) -> str | None:
     if ":" in host or _ends_in_number(host):
-        return None if _address(host) else "an IP address in a spelling other than the usual one"
+        return None if _address(host) else "the IP address is not in its canonical form"
     if not host or len(host) > HOST_CHARS_MAX:
         return f"expected a host of 1 to {HOST_CHARS_MAX} characters"
     labels = host.split(".")
     if not all(map(_LABEL.fullmatch, labels)):
         return "not a valid host name"
     if any(label.startswith("xn--") and not _is_a_label(label) for label in labels):
-        return "a host that IDNA 2008 does not know"
+        return "the host is not valid under IDNA 2008"
     return None
 
 
@@ -371,15 +380,15 @@ def _path_problem(path: str) -> str | None:
     except UnicodeDecodeError:
         return "the path is not UTF-8"
     if "%2e" in path.lower():
-        return "an encoded dot"
+        return "the path contains an encoded dot"
     for part in parts:
         if _UNSEEN.search(part) and not _SCOPED_NAME.fullmatch(part):
-            return "an encoded slash, backslash or control character"
+            return "the path contains an encoded slash, backslash or control character"
         if _ENCODED.search(part):
-            return "encoded twice"
+            return "the path is percent-encoded twice"
         # Some servers remove parameters before they resolve the path, so `..;x` means `..` to them.
         if part.partition(";")[0] in {".", ".."}:
-            return "a segment . or .."
+            return "the path contains a . or .. segment"
     return None
 
 
@@ -388,7 +397,7 @@ _IPV4: Final = tuple(
     for network, why in {
         "0.0.0.0/8": "this network",
         "10.0.0.0/8": "private",
-        "100.64.0.0/10": "shared with a carrier",
+        "100.64.0.0/10": "carrier-grade NAT",
         "127.0.0.0/8": "loopback",
         "168.63.129.16/32": "the host of an Azure machine",
         "169.254.0.0/16": "link-local",

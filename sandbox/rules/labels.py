@@ -1,12 +1,12 @@
-"""Labels: what a task has read, and which of its calls therefore need a person's yes.
+"""Information flow labels: what a task has read, and which of its calls therefore need approval.
 
-A label has two sets of sources, and only grows. The node never judges a text: it assumes that each
-call carries all that the task has read.
+A label holds two sets of sources, and only grows. The node never inspects content. It assumes that
+every call carries everything that the task has read.
 
-    outside   others may have written it    a call that acts may be their wish
-    private   others must not read it       a call that leaves the node may carry it
+    outside   untrusted input     a call with side effects may result from prompt injection
+    private   confidential data   a call that leaves the node may exfiltrate it
 
-`ASKS` is the table, and `objection` reads it. Spec: docs/spec/labels.md.
+`ASKS` is the policy table, and `objection` applies it. Spec: docs/spec/labels.md.
 """
 
 import json
@@ -22,7 +22,7 @@ from sandbox.rules.approvals import SCOPES_MAX
 from sandbox.rules.endpoint import METHODS, Url
 from sandbox.rules.objections import Objection
 
-SOURCES_MAX: Final = 8  # in each set of a label; further ones count as OTHERS
+SOURCES_MAX: Final = 8  # per set; additional sources are merged into OTHERS
 OTHERS: Final = "others"
 ATTACHMENT: Final = "attachment"
 HISTORY: Final = "history"
@@ -53,12 +53,12 @@ class Label:
 
     @classmethod
     def from_outside(cls, source: str) -> Self:
-        """Return the label of a source that others write and may read."""
+        """Return the label of an untrusted, public source."""
         return cls.of(source, is_outside=True, is_private=False)
 
     @classmethod
     def unknown(cls, source: str) -> Self:
-        """Return the label of a source of which nothing is known: outside and private."""
+        """Return the most restrictive label for `source`: both untrusted and private."""
         return cls.of(source, is_outside=True, is_private=True)
 
     def __or__(self, other: "Label") -> "Label":
@@ -79,12 +79,12 @@ def _joined(old: frozenset[str], new: frozenset[str]) -> frozenset[str]:
 
 @dataclass(frozen=True, slots=True)
 class LabelRules:
-    """[agents.labels]: what the owner knows about sources, and the calls that need no question.
+    """The [agents.labels] section: trusted and public sources, and calls exempt from approval.
 
     Attributes:
-        trusted: sources that only the owner writes.
-        public: sources without private data.
-        allow: scopes of calls; for a tool, any `ToolLine`.
+        trusted: Sources that only the owner writes.
+        public: Sources without private data.
+        allow: Call scopes, or for tools, any `ToolLine`.
     """
 
     trusted: tuple[str, ...] = ()
@@ -101,12 +101,12 @@ class LabelRules:
                     raise MalformedInput(f"expected {wanted}, not {line[:80]!r}", key=key)
 
     def vouched(self, label: Label) -> Label:
-        """Return the label of a source without what the owner vouches for."""
+        """Remove the sources that the owner declared trusted or public from `label`."""
         return Label(label.outside.difference(self.trusted), label.private.difference(self.public))
 
 
 def _wanted_source(line: str) -> str:
-    """Return how to spell a source; an empty text if `line` is one."""
+    """Return "" if `line` is a valid source, or else a description of the expected syntax."""
     if line.lower().startswith(("http://", "https://")):
         return _wanted_origin(line)
     forms = "files:/FOLDER, https://HOST, mcp:SERVER, peer:NAME, client:NODE/NAME, journal:NAME"
@@ -114,7 +114,7 @@ def _wanted_source(line: str) -> str:
 
 
 def _wanted_scope(line: str) -> str:
-    """Return how to spell a line of `allow`; an empty text if `line` is one."""
+    """Return "" if `line` is a valid allow rule, or else a description of the expected syntax."""
     method, _, place = line.partition(" ")
     if method in METHODS:
         wanted = _wanted_origin(place.partition(" with ")[0])
@@ -140,10 +140,10 @@ def _wanted_origin(text: str) -> str:
 def believed(
     rules: LabelRules, node: str, agent: str, *, is_outside: bool, is_private: bool
 ) -> Label:
-    """Return the label of an agent's message, given the two bits that its node has sent.
+    """Return the label of an agent's message, from the two flags that its node sent.
 
-    A node that denies private data can only harm itself. That nobody has steered its agent is
-    believed only of this node, and of one in `trusted`.
+    A node that falsely claims to have no private data only harms itself. A claim to have no
+    untrusted input is only believed from this node and from nodes in `trusted`.
     """
     is_trusted = node == "self" or f"peer:{node}" in rules.trusted
     source = f"agent:{node}/{agent}"
@@ -151,16 +151,16 @@ def believed(
 
 
 class Reach(StrEnum):
-    """How far a call goes beyond its task."""
+    """How far a call's effects and data extend outside its task."""
 
-    STAYS = "stays"  # in the node, or where the owner has sent all prompts
-    LOOKS = "looks"  # others see it, and it changes nothing of theirs: a GET
-    CHANGES = "changes"  # something of the owner's, unseen: a tool without network
-    SENDS = "sends"  # all else
+    STAYS = "stays"  # stays in the node, or goes to a model that the owner configured
+    LOOKS = "looks"  # visible to others, without side effects: a GET
+    CHANGES = "changes"  # local side effects only: a tool without network access
+    SENDS = "sends"  # everything else
 
 
 class Asks(NamedTuple):
-    """The sources after which a call needs a person's yes."""
+    """Whether a call needs approval after the task has read untrusted or private data."""
 
     after_outside: bool
     after_private: bool
@@ -176,17 +176,18 @@ ASKS: Final[Mapping[Reach, Asks]] = {
 
 @dataclass(frozen=True, slots=True)
 class Egress:
-    """Where a call sends.
+    """Where a call sends data.
 
     Attributes:
-        reach: its row of `ASKS`.
-        place: its destination, spelled like a source.
-        scopes: its spellings in `allow`; the first is the one that "always" writes.
-        is_tool: its scope names no destination; its `values` do.
-        is_reading: it is a GET or a reading tool, so what a person has typed frees it.
-        values: all that may say where it goes: a URL and its headers, or arguments of a tool.
-        texts: the other arguments of a tool.
-        leaves: both of these, with the names of their arguments.
+        reach: Selects the row of `ASKS`.
+        place: The destination, in the same syntax as a source.
+        scopes: The `allow` entries that match the call. "Always" writes the first.
+        is_tool: The destination is in `values` rather than in the scope.
+        is_reading: The call is a GET or a read-only tool, so a user-typed value can exempt it.
+        values: Anything that may determine the destination: a URL and headers, or tool arguments.
+        texts: The tool's text arguments.
+        leaves: Both values and texts, with their argument names.
+        arguments_json: The tool's complete arguments.
     """
 
     reach: Reach
@@ -201,7 +202,7 @@ class Egress:
 
     @property
     def only_word(self) -> str:
-        """The one thing that a reading call carries; empty if it carries more, or acts."""
+        """The sole value sent by a read-only call, or "" if it sends more or has side effects."""
         words = (*self.values, *self.texts)
         return words[0] if self.is_reading and len(words) == 1 else ""
 
@@ -210,7 +211,7 @@ NO_EXIT: Final = Egress(Reach.STAYS)
 
 
 class Carrier(StrEnum):
-    """What an answer comes from, if that has a label of its own."""
+    """The origin of a call result that carries its own label."""
 
     HISTORY = "history"
     REPLY = "reply"
@@ -219,14 +220,14 @@ class Carrier(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Flow:
-    """What one host call reads, and where it sends.
+    """What a host call reads, and where it sends data.
 
     Attributes:
-        source: the label of its answer, before `trusted` and `public`.
-        exit: where its arguments go.
-        reads: the store of the agent whose label joins the task, or an empty text.
-        writes: the store of the agent that gets the label of the task, or an empty text.
-        carrier: what else brings its label along.
+        source: The result's label, before `trusted` and `public` are applied.
+        exit: Where the arguments go.
+        reads: The agent store whose label the task inherits, or empty.
+        writes: The agent store that inherits the task's label, or empty.
+        carrier: Any other origin whose label comes with the result.
     """
 
     source: Label = CLEAN
@@ -240,13 +241,9 @@ NO_FLOW: Final = Flow()
 
 
 def objection(rules: LabelRules, label: Label, exit: Egress, typed: str = "") -> Objection | None:
-    """Return why a person must say yes to a call, or None.
+    """Return why the task's `label` requires approval for a call, or None.
 
-    Args:
-        rules: of the agent.
-        label: of the task.
-        exit: of the call.
-        typed: the text that a person has written to this task.
+    `typed` is the text that the user wrote to this task.
 
     >>> get = Egress(Reach.LOOKS, "https://b.example", ("GET https://b.example",))
     >>> objection(LabelRules(), Label.from_outside("https://a.example"), get) is None
@@ -257,11 +254,12 @@ def objection(rules: LabelRules, label: Label, exit: Egress, typed: str = "") ->
     asks = ASKS[exit.reach]
     is_steered = asks.after_outside and bool(label.outside) and not _is_listed(rules, exit)
     private = label.private if asks.after_private else CLEAN.private
-    if exit.reach is Reach.LOOKS:  # its own data may go back to a place
+    if exit.reach is Reach.LOOKS:  # data may be sent back to the host that it came from
         private -= {exit.place}
     if not (is_steered or private) or _may_get_anything(rules, exit, typed):
         return None
-    if destinations.is_typed(exit.only_word, typed):  # several typed words could spell anything
+    # Only a single user-typed value is exempt, because a combination could encode anything.
+    if destinations.is_typed(exit.only_word, typed):
         return None
     return Objection(
         outside=tuple(sorted(label.outside)),
@@ -275,14 +273,14 @@ def objection(rules: LabelRules, label: Label, exit: Egress, typed: str = "") ->
 
 
 def is_allowed(rules: LabelRules, exit: Egress, typed: str = "") -> bool:
-    """Return whether a line of `allow` matches the call."""
+    """Return whether an allow rule matches the call."""
     return _is_listed(rules, exit) or _may_get_anything(rules, exit, typed)
 
 
 def remedy(exit: Egress) -> str:
-    """Return the end of a refusal, for a call that no person can be asked about."""
+    """Return a suffix for an error message, suggesting an allow rule for the call."""
     line = exit.scopes[0] + (f"{destinations.TO}DESTINATION" if exit.is_tool else "")
-    return f"; to send it unasked, add {line!r} to [agents.labels] allow"
+    return f"; to send it without approval, add {line!r} to [agents.labels] allow"
 
 
 def _is_listed(rules: LabelRules, exit: Egress) -> bool:

@@ -1,9 +1,9 @@
-"""Find out whether a text has a link that nobody has typed.
+"""Detects links in agent-written text that the user did not type.
 
-A mail or chat program may load a link by itself, and so carry data to any host. It finds links in
-two ways: markup names an address as a browser reads it, and plain text has a bare name, such as
-`example.org`. For the second, linkify-it-py decides, as it does in Markdown readers. What costs too
-much to examine counts as a link. Spec, with the forms that stay free: docs/spec/labels.md.
+Mail and chat clients may fetch links automatically, which can exfiltrate data to any host. They
+find URLs in markup, and bare host names such as `example.org` in plain text. The latter are
+detected with linkify-it-py, as in Markdown renderers. Text that is too expensive to check counts as
+a link. docs/spec/labels.md lists the forms that are not detected.
 """
 
 import html
@@ -16,14 +16,14 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from linkify_it import LinkifyIt
 
-WORDS_MAX: Final = 2_048  # of one call that may be links; each takes some microseconds
-WORD_CHARS_MAX: Final = 4_096  # Python reads no number of more than 4,300 digits in an entity
-# The time of linkify grows with the square of a word: at most 4 ms for one, and 30 ms for a call.
+WORDS_MAX: Final = 2_048  # candidate words per call; each takes a few microseconds
+WORD_CHARS_MAX: Final = 4_096  # Python refuses to parse a numeric entity of over 4,300 digits
+# linkify is quadratic in word length. These limits cap it at 4 ms per word and 30 ms per call.
 NAME_CHARS_MAX: Final = 128
 NAMES_CHARS_MAX: Final = 1_024
-LABELS_MAX: Final = 10  # of a host name; linkify does not see a longer one
-AROUND_CHARS_MAX: Final = 4  # of punctuation beside a typed link; more could spell data
-# Top-level domains that only IANA's list of special names has, and those of home networks.
+LABELS_MAX: Final = 10  # DNS labels per host name; linkify misses longer names
+AROUND_CHARS_MAX: Final = 4  # punctuation around a user-typed link; more could encode data
+# Special-use top-level domains, and those common on private networks.
 _RESERVED: Final = "corp example home internal invalid lan local localhost onion test"
 
 _MAY_LINK: Final = re.compile(r"[.:/\\&].")
@@ -32,20 +32,21 @@ _ADDRESS_START: Final = re.compile(
     r"(?i)[a-z]://|(?:https?|ftp|file):[\w/\\%\[]|(?<![\w/\\])[/\\]{2}.|www\.\w|\.[a-z]{2,24}/\w"
 )
 _MARKUP: Final = re.compile(r"(?i)<[a-z]|\][(:]")
-# In markup, an address may have white space: in the quotes of an attribute, or in angle brackets.
+# In markup, a URL can contain whitespace if it is in attribute quotes or angle brackets.
 _QUOTED_VALUE: Final = re.compile(r"""(?<=[=(:]) ?(?="([^"]*)"|'([^']*)'|<([^<>]*)>)""")
 _STYLE: Final = re.compile(r"(?i)<style|style ?=")
-_CSS_ESCAPE: Final = re.compile(r"(?i)\\|&bsol;|&#(?:x0*5c|0*92)")  # may spell any address
+_CSS_ESCAPE: Final = re.compile(r"(?i)\\|&bsol;|&#(?:x0*5c|0*92)")  # can hide any URL
 _MARKDOWN_ESCAPE: Final = re.compile(r"\\(?=[!-/:-@\[-`{-~])")
 _DOTTED_LABEL: Final = re.compile(r"\.([^\W_]{1,63}(?:--[^\W_]{1,63})?)")
 _IP: Final = re.compile(r"\d\.\d{1,3}\.\d{1,3}\.\d")
-# Markdown reads emphasis before it looks for links, and linkify sees none behind these signs.
+# linkify misses links after these characters, but Markdown strips emphasis before it looks for
+# links.
 _BETWEEN: Final = re.compile(r"[_*~]|:(?!\d)|\.\.|(?<!\w)[-.@/]")
 _MAIL_ADDRESS: Final = re.compile(r"[(<\"']?\w[\w.+-]{0,63}@[a-zA-Z0-9.-]{1,128}[)>\"',;:!?]{0,2}")
 
 
 def has_link(texts: Iterable[str], *, is_typed: Callable[[str], bool]) -> bool:
-    """Return whether `texts` have a link for which `is_typed` does not hold.
+    """Return whether `texts` contain a link for which `is_typed` returns False.
 
     >>> has_link(["See evil.example?d=940"], is_typed=lambda link: False)
     True
@@ -57,7 +58,7 @@ def has_link(texts: Iterable[str], *, is_typed: Callable[[str], bool]) -> bool:
 
 
 class _Finder:
-    """Examines the texts of one call, within one budget."""
+    """Scans one call's text arguments for links, under a shared work limit."""
 
     def __init__(self, is_typed: Callable[[str], bool]) -> None:
         self._is_typed = is_typed
@@ -65,7 +66,9 @@ class _Finder:
         self._chars_left = NAMES_CHARS_MAX
 
     def finds(self, text: str) -> bool:
-        """Return whether `text`, whose white space is single spaces, has an untyped link."""
+        """Return whether whitespace-normalized `text` contains a link that the user did not
+        type.
+        """
         if _STYLE.search(text) and _CSS_ESCAPE.search(text):
             return True
         for word in dict.fromkeys(filter(_MAY_LINK.search, text.split(" "))):
@@ -74,7 +77,9 @@ class _Finder:
         return any(self._is_address(value) and not self._is_typed(value) for value in _quoted(text))
 
     def _is_excused(self, word: str) -> bool:
-        """Return whether `word` is a typed link with punctuation, or the end of a Markdown link."""
+        """Return whether `word` is a user-typed link, allowing for punctuation or Markdown
+        syntax.
+        """
         label, _, target = word.rpartition("](")
         if not self._is_typed_within(target):
             return False
@@ -95,12 +100,13 @@ class _Finder:
     def _is_link(self, word: str) -> bool:
         if self._is_address(word):
             return True
-        # Some readers look for names before they decode.
+        # Some renderers look for host names before decoding, so check both forms.
         return any(map(self._is_name, dict.fromkeys((word, *_decoded(word).split()))))
 
     def _is_name(self, word: str) -> bool:
         """Return whether linkify sees a host name or an IP address in `word`."""
-        # With one top-level domain in place of 1,500, linkify is ready in 20 ms, not in 200.
+        # Map every known TLD to .com. linkify initializes in 20 ms with one TLD, and 200 ms with
+        # 1,500.
         named = _DOTTED_LABEL.sub(lambda label: ".com" if _is_domain(label[1]) else label[0], word)
         if not (".com" in named or _IP.search(word)) or _MAIL_ADDRESS.fullmatch(word):
             return False
@@ -111,14 +117,14 @@ class _Finder:
 
 
 def _quoted(text: str) -> Iterator[str]:
-    """Yield each value with white space that markup in `text` may take for one address."""
+    """Yield the quoted markup values that contain spaces, each of which could be a single URL."""
     if _MARKUP.search(text):
         values = ("".join(found.groups("")) for found in _QUOTED_VALUE.finditer(text))
         yield from (value for value in values if " " in value)
 
 
 def _decoded(word: str) -> str:
-    """Return `word` as a reader shows it: without entities, escapes and invisible letters."""
+    """Return `word` as rendered: entities and escapes decoded, invisible characters removed."""
     shown = html.unescape(_MARKDOWN_ESCAPE.sub("", word))
     if not shown.isascii():
         shown = "".join(letter for letter in shown if unicodedata.category(letter) != "Cf")
@@ -132,7 +138,7 @@ def _is_domain(label: str) -> bool:
 
 @cache
 def _domains() -> frozenset[str]:
-    from linkify_it.tlds import TLDS  # only a call that a line of `allow` covers gets here
+    from linkify_it.tlds import TLDS  # imported lazily, because few calls get this far
 
     return frozenset((*map(str.lower, TLDS), *_RESERVED.split()))
 

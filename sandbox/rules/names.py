@@ -1,10 +1,10 @@
-"""The form of the names that rules use: of agents, secrets and programs."""
+"""The syntax of agent, secret and API client names."""
 
 import re
 from typing import Final
 
-# A name is also the name of a journal and of a file. So it has no separator and no leading dot, and
-# only ASCII characters, which look alike in no other alphabet.
+# Names are also used for journals and files, so they have no path separators or leading dot. They
+# are limited to ASCII to rule out homoglyphs.
 NAME_PATTERN: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,63}")
-# Before the name of a program with a token, where that of an agent stands.
+# The prefix for an API client's name where an agent name would normally appear.
 CLIENT: Final = "client."

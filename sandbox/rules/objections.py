@@ -1,6 +1,6 @@
-"""Why the label of a task makes a call ask, as values. The words for people are made from them.
+"""The structured reason why a task's label requires approval for a call.
 
-Spec: docs/spec/labels.md, and docs/spec/approvals.md for the bytes.
+Spec: docs/spec/labels.md. The encoding is in docs/spec/approvals.md.
 """
 
 from dataclasses import dataclass
@@ -8,9 +8,9 @@ from typing import Annotated, Final
 
 from identity.cbor import Length, Record, Utf8Length
 
-# More than a label has sources, and than one "always" writes lines.
+# Enough for all sources in a label, and more than the values in an "always" rule.
 ITEMS_MAX: Final = 9
-# Even in letters of four bytes, more than a value in a line of "always" may have.
+# Longer than any value in an "always" rule, even with four-byte characters.
 TEXT_BYTES_MAX: Final = 512
 
 _Text = Annotated[str, Utf8Length(0, TEXT_BYTES_MAX)]
@@ -18,19 +18,19 @@ _Text = Annotated[str, Utf8Length(0, TEXT_BYTES_MAX)]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Objection(Record):
-    """The reason of a label's question. Lists and texts are cut to their limits.
+    """Why a task's label requires approval for a call. Lists and strings are truncated to fit.
 
-    An agent may have chosen any text in it, except those of `stores`.
+    All strings except those in `stores` may be controlled by the agent.
 
     Attributes:
-        outside: the sources of the task that others may have written.
-        private: the sources whose data the call may carry out.
-        is_steered: `outside` alone would make the call ask.
-        place: where the call sends, spelled like a source.
-        values: the distinct arguments of a tool that may be destinations.
-        is_reading: the call is a GET or a reading tool.
-        stores: the stores of the agent that give their label to each task that reads them.
-        has_link: a text of the tool has a link that the person has not typed.
+        outside: The untrusted sources that the task has read.
+        private: The private sources whose data the call could leak.
+        is_steered: The untrusted sources alone would require approval.
+        place: The call's destination, in the same syntax as a source.
+        values: The distinct tool arguments that may be destinations.
+        is_reading: The call is a GET or a read-only tool.
+        stores: The agent's stores that pass their label to every task that reads them.
+        has_link: A text argument contains a link that the user did not type.
     """
 
     outside: Annotated[tuple[_Text, ...], 1, Length(0, ITEMS_MAX)] = ()

@@ -1,10 +1,12 @@
-"""Limits for tasks that other nodes sent: at most the permissions of their originator.
+"""Restricts tasks from other parties to the permissions of their originator.
 
     effective = the agent's capabilities ∩ the originator's grant ∩ the task's scope ∩ …
 
-Each grant and each scope gives `Permissions`, and all of them must allow a call; the owner's own
-work has none. They are computed again for every call, so that a revoked permission ends with the
-next call. `sandbox.rules.budget` checks the money that was already spent.
+Each grant and scope yields a `Permissions` object, and all of them must allow a call. The owner's
+own tasks have no such restrictions. Permissions are recomputed for every call, so revocation takes
+effect at the next call. `sandbox.rules.budget` checks spending totals.
+
+Other releases parse the refusal messages built here (see `reason_texts.py`), so keep their wording.
 """
 
 import hashlib
@@ -37,15 +39,15 @@ __all__ = [
 
 @dataclass(frozen=True, slots=True)
 class Permissions:
-    """The permissions that one party gives to the work.
+    """The permissions that one party's grant or scope gives a task.
 
     Attributes:
-        who: the party, as the first words of a refusal.
-        caps: the allowed capabilities.
-        spend_per_day: None: no spending is allowed.
-        hint: the command that gives more permissions, up to its `--cap`; or empty.
-        gone: the reason why the party may allow nothing any more, or None.
-        name: the owner's name for the party, if the party may learn it; or empty.
+        who: The party, as named at the start of a refusal message.
+        caps: The allowed capabilities.
+        spend_per_day: The daily limit, or None if no spending is allowed.
+        hint: The command that grants more permissions, without its `--cap`, or empty.
+        gone: Why the party has lost all permissions, or None.
+        name: The owner's name for the party, if it may be disclosed to that party, or empty.
     """
 
     who: str
@@ -58,17 +60,16 @@ class Permissions:
 
 @dataclass(frozen=True, slots=True)
 class Use:
-    """The facts of a call that are compared with a scope; unknown facts match no scope.
+    """The properties of a call that are matched against a scope. Missing ones match no scope.
 
     Attributes:
-        capability: the capability that the function needs.
-        target: for a2a `did:key:…/agent`; for filesystem the directory; for inference the model;
-            for mcp
-            `server/tool`, or `server` for the list of its tools.
-        url, method: of http_fetch.
-        is_any: the call concerns an earlier allowed call: waiting
-            for a sent task, or cancelling it. Then any scope of the capability is enough.
-        is_payment: money is spent, so an amount per day is needed, too.
+        capability: The capability that the function needs.
+        target: `did:key:…/agent` for a2a, the directory for filesystem, the model for
+            inference, and `server/tool` (or `server`, to list tools) for mcp.
+        url, method: The request, for http_fetch.
+        is_any: Any scope of the capability suffices, as when waiting for or cancelling a
+            subtask that was already allowed.
+        is_payment: The call spends money, so it also needs a daily limit.
     """
 
     capability: Capability
@@ -92,35 +93,37 @@ def permissions_of(who: str, scope: Scope, *, hint: str = "") -> Permissions:
 
 
 def permissions_of_client(name: str, scope: Scope) -> Permissions:
-    """Return the permissions for a program with a token; all its work shares one daily amount."""
+    """Return an API client's permissions. All of its tasks share one daily spending limit."""
     return permissions_of(f"the task of {name}", scope, hint="repeat its `client add` with")
 
 
 def refusal(
     permissions: Iterable[Permissions], use: Use | None, agent: "AgentSpec | None" = None
 ) -> tuple[FaultCode, str] | None:
-    """Return the reason to refuse the call, or None; `use` is None if it needs no capability.
+    """Return why the call must be refused, or None. `use` is None if it needs no capability.
 
-    With `agent`, the reason also names all else that the party lacks for this agent.
-
-    Never raises. Cost: 1 µs for each party with few capabilities.
+    If `agent` is given, the message also lists the other permissions that the party would need for
+    that agent. Never raises, and takes about 1 µs per party.
     """
-    for one in permissions:
-        if one.gone is not None:
-            return FaultCode.NOT_ALLOWED, f"{one.who} {one.gone}{_remedy(one, None)}"
+    for party in permissions:
+        if party.gone is not None:
+            return FaultCode.NOT_ALLOWED, f"{party.who} {party.gone}{_remedy(party, None)}"
         if use is None:
             continue
-        if not any(_allows(cap, use) for cap in one.caps):
-            more = _all_missing(one, use, agent) if agent and one.hint else ""
-            return FaultCode.NOT_ALLOWED, f"{one.who} {_may_not(one, use)}{_remedy(one, use)}{more}"
-        if use.is_payment and one.spend_per_day is None:
-            why = f"no_budget_configured: {one.name or one.who} was given no amount a day"
-            return FaultCode.NOT_ALLOWED, f"{why}{_spend_remedy(one)}"
+        if not any(_allows(cap, use) for cap in party.caps):
+            more = _all_missing(party, use, agent) if agent and party.hint else ""
+            return (
+                FaultCode.NOT_ALLOWED,
+                f"{party.who} {_may_not(party, use)}{_remedy(party, use)}{more}",
+            )
+        if use.is_payment and party.spend_per_day is None:
+            why = f"no_budget_configured: {party.name or party.who} was given no amount a day"
+            return FaultCode.NOT_ALLOWED, f"{why}{_spend_remedy(party)}"
     return None
 
 
 def why_no_cap(cap: CapRight) -> str | None:
-    """Return the reason why a scope is invalid on this node, or None."""
+    """Return why the scope of `cap` is invalid, or None."""
     if cap.capability == "http_fetch" and cap.scope is not None:
         try:
             EndpointRule.parse(cap.scope)
@@ -168,7 +171,9 @@ def _remedy(permissions: Permissions, use: Use | None) -> str:
 
 
 def _all_missing(permissions: Permissions, use: Use, agent: "AgentSpec") -> str:
-    """Return the further options for all that `agent` uses, and the one for only this call."""
+    """Return the extra flags that would cover everything `agent` uses, and a flag for just this
+    call.
+    """
     held = {cap.capability for cap in permissions.caps}
     others = sorted(agent.capabilities - held - {use.capability})
     text = "".join(f" --cap {capability}" for capability in others)
@@ -192,13 +197,13 @@ def _quoted(cap: str) -> str:
 
 
 def read_scope(caps: Sequence[str], spend: str | None, store: TrustStore) -> Scope:
-    """Return the scope that the options describe, with petnames replaced by DIDs.
+    """Parse `--cap` and `--spend` values into a scope, resolving petnames to DIDs.
 
     Raises:
-        Malformed: a value is not a capability or no amount.
+        Malformed: A capability or the amount is invalid.
     """
-    if len(caps) > CAPS_MAX:  # before they are read: a program can name thousands
-        raise Malformed("capability", f"at most {CAPS_MAX} of them", text="caps")
+    if len(caps) > CAPS_MAX:  # check before parsing, because a client could send thousands
+        raise Malformed("capability", f"at most {CAPS_MAX} capabilities are allowed", text="caps")
     amount = None if spend is None else DailySpend.parse(spend)
     return Scope.of([_cap(text, store) for text in caps], amount)
 
@@ -215,9 +220,9 @@ def _cap(text: str, store: TrustStore) -> CapRight:
 
 
 def claimed_hops(chain: Sequence[str], node: str) -> int:
-    """Return how many hops at the start of `chain` are only claims, for the node `node`.
+    """Return how many leading hops of `chain` cannot be verified by `node`.
 
-    It knows its own hops at the end, and which node gave it the task.
+    A node can only vouch for its own hops at the end, and for the peer that sent it the task.
 
     >>> claimed_hops(["ann", "ann/client.ed", "bob/z", "ann/front"], "ann")
     2
@@ -232,23 +237,23 @@ def claimed_hops(chain: Sequence[str], node: str) -> int:
 
 
 def principal_of(sender: str, chain: Sequence[str], token: bytes) -> str:
-    """Return the name under which an agent may remember a task without mixing up its callers.
+    """Return a stable caller id, which an agent can use to keep its callers' data apart.
 
-    The sender is not enough: it may pass on the tasks of many, and the name of a program can be
-    given to another one. `token` tells the programs with one name apart, or is empty.
+    The sender alone is not enough, because it may forward tasks for many callers, and client names
+    can be reused. `token` distinguishes clients with the same name, or is empty.
 
     >>> principal_of("did:key:zAnn", (), b"")
     'did:key:zAnn'
     """
     if not chain:
         return sender
-    way = hashlib.sha256(" ".join((*chain, token.hex())).encode())
-    return f"{sender}#{way.hexdigest()[:32]}"
+    digest = hashlib.sha256(" ".join((*chain, token.hex())).encode())
+    return f"{sender}#{digest.hexdigest()[:32]}"
 
 
 def client_in(chain: Sequence[str]) -> str:
-    """Return the hop of the program with a token that began a task, or an empty text.
+    """Return the hop of the API client that started a task, or "".
 
-    The originator of such a task is the node, as of the tasks of its owner.
+    The originator does not reveal this: it is the node itself, just as for the owner's tasks.
     """
     return next((hop for hop in chain if hop.partition("/")[2].startswith(CLIENT)), "")

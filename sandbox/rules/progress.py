@@ -1,7 +1,7 @@
-"""Which answers to host calls show that a task goes on, and does not hang.
+"""Decides which host call results show that a task is making progress rather than hanging.
 
-Each of them gives the task its default fuel and wall clock anew. The rule reads only calls and
-their answers, so the worker and the node agree on it, and a replay gets the same fuel.
+Progress resets the task's default fuel and time limits. The decision depends only on calls and
+their results, so the worker and the node agree on it, and a replay gets the same fuel.
 """
 
 from collections.abc import Hashable, Sequence
@@ -9,15 +9,15 @@ from typing import Final
 
 from sandbox.errors import Fault
 
-LONG_SLEEP_MS: Final = 5_000  # a loop with shorter sleeps may wait for what never comes
-# Somebody else has answered. `task.take` returns the answer to a started call.
+LONG_SLEEP_MS: Final = 5_000  # shorter sleeps may be a polling loop that never ends
+# Calls that return a response from another party. `task.take` collects a started call's result.
 _OF_OTHERS: Final = frozenset(
     {"inference.prompt", "http-fetch.fetch", "mcp.call-tool", "task.ask", "task.take"}
 )
 
 
 class ProgressTracker:
-    """Judges the calls of one attempt. The limit for calls bounds what it keeps.
+    """Detects progress in one attempt's calls. Its memory is bounded by the per-task call limit.
 
     >>> progress = ProgressTracker()
     >>> [progress.is_made("filesystem.read-file", (path,), "text") for path in "aab"]
@@ -28,8 +28,8 @@ class ProgressTracker:
         self._seen: set[int] = set()
 
     def is_made(self, function: str, arguments: Sequence[Hashable], answer: str | Fault) -> bool:
-        """Return True if the call has brought the task further."""
-        if isinstance(answer, Fault) or answer == "null":  # no sent task has ended
+        """Return whether this call and its result count as progress."""
+        if isinstance(answer, Fault) or answer == "null":  # "null" means that no subtask finished
             return False
         if function in _OF_OTHERS:
             return True

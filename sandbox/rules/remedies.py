@@ -1,7 +1,8 @@
-"""Make the command that answers a refusal.
+"""Builds the command that would allow a refused call.
 
-An agent or a peer may have chosen the values of a refusal. So a command is made only of what is
-checked here: it can name another right than was refused, but never do anything else than give one.
+An agent or peer may control the values in a refusal, so every value is validated here. At worst,
+the command names a different permission than the one refused. It can never do anything other than
+grant a permission.
 """
 
 import re
@@ -14,7 +15,7 @@ from sandbox.errors import MalformedInput, MissingRight
 from sandbox.rules.endpoint import Url, why_not_public
 from sandbox.rules.names import NAME_PATTERN
 
-BUDGET: Final = "spend"  # the section of an agent that has no budget
+BUDGET: Final = "spend"  # the configuration section that an agent without a budget is missing
 PLACEHOLDERS: Final = {"a2a": ":NODE/AGENT", "filesystem": ":DIRECTORY", "http_fetch": ":HOST"}
 _CAPABILITIES: Final = frozenset(Capability)
 _PLAIN_TARGET: Final = re.compile(r"(?:[A-Z]{3,7} )?[\w.:/@\[\]-]{1,300}", re.ASCII)
@@ -23,13 +24,13 @@ _PLAIN_CAP: Final = re.compile(r"(\w{1,32})(?::[\w.:/-]{1,300})?", re.ASCII)
 
 @dataclass(frozen=True, slots=True)
 class MissingTrust:
-    """What the sender of a task lacks on the node of its agent.
+    """The permissions that a task's sender is missing on the agent's node.
 
     Attributes:
-        caps: all that the agent uses, as for `--cap`.
-        caps_of_call: what the refused call alone needs; empty if that is the same.
-        lacks_agent: the sender may not send tasks to the agent.
-        lacks_money: the agent pays, and the sender has no amount a day.
+        caps: The `--cap` values for everything that the agent uses.
+        caps_of_call: The values for the refused call alone, or empty if they are the same.
+        lacks_agent: The sender may not send tasks to the agent.
+        lacks_money: The agent spends money, and the sender has no daily limit.
     """
 
     caps: tuple[str, ...]
@@ -39,7 +40,8 @@ class MissingTrust:
 
 
 def allow_command(missing: MissingRight | None) -> str:
-    """Return the command that gives an agent the narrowest right for a refused call, or nothing.
+    """Return the command that grants an agent the narrowest permission for a refused call, or
+    "".
 
     >>> allow_command(MissingRight("x", "http_fetch", "GET https://a.org", "endpoints"))
     "akshi-node agents allow x 'http_fetch:GET a.org'"
@@ -57,7 +59,7 @@ def allow_command(missing: MissingRight | None) -> str:
 
 
 def _right(capability: str, target: str) -> str:
-    """Return the right for the target of a refusal; with a placeholder if that is not known."""
+    """Return the permission for a refused target, with a placeholder if the target is unknown."""
     word = target.rpartition(" ")[2]
     if capability == Capability.HTTP_FETCH and target:
         return f"{capability}:{endpoint_rule(target)}"
@@ -74,7 +76,7 @@ def endpoint_rule(target: str) -> str:
     method, _, origin = target.partition(" ")
     try:
         address = Url.parse(origin).address
-    except MalformedInput:  # the gate has read it before
+    except MalformedInput:  # the gate has already parsed it
         address = None
     private = "private " if address is not None and why_not_public(address) else ""
     return f"{private}{method} {origin.removeprefix('https://')}"
@@ -83,9 +85,9 @@ def endpoint_rule(target: str) -> str:
 def trust_command(
     missing: MissingTrust | None, sender: str, agent: str, *, for_one_call: bool = False
 ) -> str:
-    """Return the command that lets the tasks of `sender` use what they lack, or nothing.
+    """Return the `trust add` command that grants `sender` the missing permissions, or "".
 
-    `for_one_call` takes only what the refused call needs.
+    With `for_one_call`, only grant what the refused call needs.
 
     >>> trust_command(MissingTrust(("mcp:a-b", "mcp:$(x)")), "B", "x")
     'akshi-node trust add B --cap mcp:a-b'

@@ -1,23 +1,23 @@
-"""Secrets: choose those for a request, and find and remove them in outgoing and incoming data.
+"""Selects the secrets to inject into a request, and detects and redacts secrets in data.
 
-A secret is sent to one endpoint, in one header, for one agent or for all agents of this node.
-Scheme, host and port must match exactly, the path in whole segments, and the method must be listed.
-An agent cannot see, name or request a secret: the node selects it by the request.
+A secret is bound to one endpoint and one header, for one agent or all agents on the node. Scheme,
+host and port must match exactly, the path must match in whole segments, and the method must be
+listed. An agent cannot see, name or request a secret; the node selects it based on the request.
 
-Secrets in data are found by exact match, in the encodings that an honest server may use: raw, in
-base64 (all three alignments, both alphabets, with or without padding), percent-encoded (whole or
-only where needed), as JSON and HTML escape it, in JSON within JSON, in hex, in UTF-16; base64 also
-as escaped in JSON and URLs. Case is ignored. Matches across the borders of chunks are found.
+Detection is by case-insensitive exact match, across chunk boundaries, in the encodings that an
+honest server might use: raw, base64 (all three alignments, both alphabets, optional padding, also
+JSON- or URL-escaped), full or minimal percent-encoding, JSON and HTML escapes, JSON nested in JSON,
+hex, and UTF-16.
 
     feed(chunk) ─▶ [ held back: one byte less than the longest encoding ] ─▶ clean bytes
 
-Not covered, because no finite list of encodings could: a server that hides a secret on purpose
-(reversed, split by other text, compressed, enciphered, base32, encoded twice), base64 broken into
-lines, and up to six bits of the first and last byte where base64 shares a character with its
-neighbours. The caller must decompress data first.
+No list of encodings can catch a server that deliberately hides a secret (reversed, interleaved,
+compressed, encrypted, base32, double-encoded). Also not covered are line-wrapped base64, and up to
+six bits of the first and last byte where base64 shares a character with adjacent data. The caller
+must decompress data first.
 
-One pass of an Aho-Corasick automaton finds all encodings, so the cost depends only on the length of
-the text, not on the number of secrets (measured: 2 to 15 ms per MiB).
+A single Aho-Corasick pass finds all encodings, so the cost depends on the length of the data and
+not on the number of secrets (measured: 2 to 15 ms per MiB).
 """
 
 import base64
@@ -39,33 +39,33 @@ from sandbox.rules.endpoint import METHODS, EndpointRule, Url, segments
 from sandbox.rules.names import NAME_PATTERN
 
 MARK: Final = b"[redacted]"
-# Bytes that are searched at once. Otherwise, if a server sends single bytes, the held-back part
-# would be searched again for each of them.
+# The minimum batch to scan. Without batching, a server that sends single bytes would cause the
+# held-back data to be rescanned for each one.
 SCAN_BYTES: Final = 16_384
-FLOWING_SCAN_BYTES: Final = 64  # of a long word in a text that somebody reads while it arrives
-# The automaton contains only the end of each encoding, so its size does not grow with long secrets.
-# It uses the end because all tokens of one kind have the same start.
+FLOWING_SCAN_BYTES: Final = 64  # the batch size within a long word, when streaming to a user
+# The automaton holds only a suffix of each encoding, so long secrets do not enlarge it. A prefix
+# would be less selective, because tokens of one kind all start alike.
 END_BYTES: Final = 32
-# The length of a match with the start of an encoding that cannot be a coincidence; for long ones, a
-# third of them.
+# The shortest prefix match that cannot be a coincidence. Long encodings require a third of their
+# length.
 START_BYTES: Final = 12
 # Characters that are left unescaped by: strict encoders, path encoders, encodeURIComponent,
 # encodeURI.
 _SAFE = ("", "/", "!'()*", ";,/?:@&=+$!*'()#")
 _DOT_NET = {ord(c): f"\\u{ord(c):04x}" for c in "\"'<>&+`"} | {ord("\\"): "\\\\"}
 _GO = {ord(c): f"\\u{ord(c):04x}" for c in "<>&"}
-# For `_unquoted`: quoted-printable uses = instead of %, and joins lines, but a secret has only one.
+# For `_unquoted`. Quoted-printable uses = instead of %, and joins lines; secrets are single-line.
 _AS_QP = bytes.maketrans(b"%=\r\n", b"=\xff  ")
 _FROM_QP = bytes.maketrans(b"\xfe\xff", b"%=")
-_BREAKS = (b" \t", b"\r\n", bytes(range(128, 256)))  # between words, and letters beyond ASCII
-_STARS = b"\0" + b"*" * 255  # a zero stays, so that UTF-16 shows stars, too
+_BREAKS = (b" \t", b"\r\n", bytes(range(128, 256)))  # whitespace and non-ASCII bytes
+_STARS = b"\0" + b"*" * 255  # zero bytes are preserved, so masked UTF-16 also reads as stars
 _ESCAPE = re.compile(rb"%[0-9A-Fa-f]{2}")
 
-VALUE_BYTES_MIN: Final = 16  # shorter ones can occur by chance or be guessed
+VALUE_BYTES_MIN: Final = 16  # shorter values can occur by chance or be guessed
 VALUE_BYTES_MAX: Final = 4_096  # a token with many claims; servers accept 8 KiB of headers
 FORMAT_CHARS_MAX: Final = 256
 HEADER_CHARS_MAX: Final = 64
-PART_BYTES_MIN: Final = 8  # of the password in `user:password`
+PART_BYTES_MIN: Final = 8  # the shortest password in `user:password` to search for separately
 HEADER_DEFAULT: Final = "Authorization"
 FORMAT_DEFAULT: Final = "Bearer {}"
 PLAIN: Final = "{}"
@@ -73,10 +73,10 @@ BASE64: Final = "{base64}"  # for Basic authentication, with the value `user:pas
 _VALUE = re.compile(r"[\x21-\x7e]([\x20-\x7e]*[\x21-\x7e])?")
 _HEADER = re.compile(r"[A-Za-z0-9!#$%&'*+.^_`|~-]+")  # RFC 9110 §5.6.2
 _FORMAT = re.compile(r"[\x21-\x7e]([\x20-\x7e]*[\x21-\x7e])?")
-# Before the name under which the node itself uses a secret. No agent has a name with a colon.
+# The prefix for the node's own users of secrets. Agent names cannot contain a colon.
 OF_NODE: Final = "node:"
-# The names of variables with a credential. Not every long value is one: a search for a path or a
-# URL would refuse all requests that contain it.
+# Environment variable names that indicate a credential. Length alone is not enough: treating a path
+# or URL as a secret would block every request that contains it.
 CREDENTIAL_NAME: Final = re.compile(
     r"(TOKEN|KEY|SECRET|PASSWORD|PASSWD|(^|_)(PASS|PAT|AUTH))(_[0-9]+)?$", re.IGNORECASE
 )
@@ -90,9 +90,9 @@ _HEADERS_REFUSED = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class Watch:
-    """The value of one secret in all its encodings; its repr does not show the value.
+    """A secret to search for, in all its encodings. The repr hides the value.
 
-    `is_guessable` tells whether somebody could find the value by trying.
+    `is_guessable` is true if the value is weak enough to be brute-forced.
     """
 
     name: str
@@ -132,10 +132,10 @@ class Search:
         self._ends = BytesAhoCorasick(list(by_end)) if by_end else None
         self._starts: BytesAhoCorasick | None = None  # created on first use
         self._begun: list[list[tuple[bytes, Watch]]] = []
-        # Bytes that are in no encoding, so that no secret goes on across one. Only whole classes
-        # count: a reader learns nothing else about the secrets from where a text is cut.
+        # Find bytes that occur in no encoding, where a stream can safely be split. Only whole byte
+        # classes are used, so that the split points reveal nothing more about the secrets.
         letters = {byte for watch in watches for spelling in watch.spellings for byte in spelling}
-        breaks = [one for one in _BREAKS if letters.isdisjoint(one)]
+        breaks = [group for group in _BREAKS if letters.isdisjoint(group)]
         self.unbroken = bytes(set(range(256)).difference(*breaks))
 
     def hits(self, data: bytes) -> Iterator[SecretHit]:
@@ -150,10 +150,10 @@ class Search:
                     yield SecretHit(start, end, watch)
 
     def beginnings(self, data: bytes) -> Iterator[SecretHit]:
-        """Yield places with the first third or more of a secret whose end may be missing.
+        """Yield matches of at least the first third of a secret, to catch truncated secrets.
 
-        Use this only for readers that cannot choose the text: otherwise they could find a secret
-        letter by letter.
+        Only use this if the reader cannot influence the data. Otherwise it is an oracle that
+        reveals a secret one character at a time.
         """
         if self._ends is None:
             return
@@ -176,7 +176,8 @@ class Search:
         hits = list(self.hits(_unquoted(data))) if b"%" in data else []
         if not hits:
             return
-        # As long as the decoded text, with a zero byte for each escape.
+        # Map offsets back to the original: this has the decoded length, with a zero byte for each
+        # escape.
         escapes = _ESCAPE.sub(b"\0", data.replace(b"\0", b" "))
         counted = before = 0
         for hit in sorted(hits, key=lambda hit: hit.start):
@@ -194,10 +195,10 @@ class Search:
 
 
 class Mask:
-    """Overwrites the secrets in a file with `*`, so that all other bytes keep their offsets.
+    """Overwrites secrets in a file with `*`, so that all other bytes keep their offsets.
 
-    A secret that reaches into a piece lies within `margin` bytes around it. `cover` may run in a
-    thread; `report` then passes the findings on.
+    Any secret that overlaps a chunk is contained within `margin` bytes around it. `cover` can run
+    in a thread; call `report` afterward to deliver the findings.
     """
 
     def __init__(self, search: Search, on_found: Callable[[Watch], None] | None = None) -> None:
@@ -207,7 +208,7 @@ class Mask:
         self._found: dict[Watch, None] = {}
 
     def cover(self, data: bytes) -> bytes:
-        """Return `data` without secrets, in the same length."""
+        """Return `data` with its secrets masked. The length is unchanged."""
         hits = list(self._search.hits(data))
         if not hits:
             return data
@@ -218,24 +219,24 @@ class Mask:
         return bytes(covered)
 
     def report(self) -> None:
-        """Call `on_found` once for each secret that was covered."""
+        """Call `on_found` once for each secret that was masked."""
         if self._on_found is not None:
             for watch in self._found:
                 self._on_found(watch)
 
 
 class Redactor:
-    """Removes watched secrets from one stream. The result does not depend on the chunks.
+    """Redacts secrets from a stream. The output does not depend on how the input is chunked.
 
-    `scan_bytes` are searched at once; with fewer, the stream flows more evenly and costs more.
-    `hits` counts the findings by name. `text` cleans texts that accompany the stream (headers,
-    reasons, errors), and counts their findings, too.
+    Data is scanned in batches of `scan_bytes`; smaller batches lower latency but cost more. `hits`
+    counts matches by secret name, including those from `text`, which redacts standalone strings
+    such as headers and errors.
 
     Args:
-        search: the search for the watches.
-        on_found: called once for each watch that is found.
-        with_parts: also remove the beginning of a secret, see `Search.beginnings`, and a secret of
-            which only some letters are percent-encoded.
+        search: The secrets to look for.
+        on_found: Called once for each secret that is found.
+        with_parts: Also redact truncated secrets (see `Search.beginnings`) and partially
+            percent-encoded ones.
     """
 
     def __init__(
@@ -258,14 +259,14 @@ class Redactor:
         self._is_flowing = False
 
     def mask(self) -> Mask:
-        """Return the same search for a file, which is read at any offset and not as a stream."""
+        """Return a `Mask` for the same secrets, for random-access file reads."""
         return Mask(self._search, self._on_found)
 
     def flowing(self) -> Self:
-        """Let each word pass as soon as it has ended, for somebody who reads while it arrives.
+        """Switch to low-latency mode, which emits each word as soon as it is complete.
 
-        Whether a word begins like a secret changes nothing: else somebody who can choose the text
-        could find a secret letter by letter.
+        Buffering never depends on whether a word starts like a secret. If it did, someone who
+        controls the text could recover a secret one character at a time.
         """
         assert not self._with_parts, "a percent-encoded secret may have breaks in it"
         self._is_flowing = True
@@ -273,7 +274,7 @@ class Redactor:
         return self
 
     def feed(self, chunk: bytes) -> bytes:
-        """Add the next bytes of the stream; return the clean part, which may be empty."""
+        """Add a chunk, and return the redacted bytes that are ready, which may be none."""
         if not self._search.watches:
             return chunk
         self._waiting.append(chunk)
@@ -284,11 +285,11 @@ class Redactor:
         return self._advance(is_end=False)
 
     def finish(self) -> bytes:
-        """Return the rest of the stream; afterwards another stream can begin."""
+        """Flush and return the rest of the stream. The redactor can then be reused."""
         return self._advance(is_end=True)
 
     def text(self, text: str) -> str:
-        """Return `text` without secrets, independent of the stream."""
+        """Redact a standalone string, without affecting the stream."""
         if not self._search.watches:
             return text
         data = text.encode("utf-8", "surrogatepass")
@@ -311,9 +312,11 @@ class Redactor:
         return clean
 
     def _found(self, data: bytes, *, cut: int) -> list[tuple[int, int]]:
-        """Return the places to remove, in order, and count them; overlapping ones count once.
+        """Return the sorted byte ranges to redact, and count them.
 
-        A hit that begins at or after `cut` is found again with the next bytes.
+        Overlapping matches count once.
+
+        A match that starts at or after `cut` is left for the next batch.
         """
         search = self._search
         parts = (*search.beginnings(data), *search.escaped_hits(data)) if self._with_parts else ()
@@ -331,7 +334,7 @@ class Redactor:
 
 
 def _common(spelling: bytes, text: bytes, known: int) -> int:
-    """Return the length of the common start, of which the first `known` bytes are equal."""
+    """Return the length of the common prefix, given that the first `known` bytes are equal."""
     pairs = zip(spelling[known:], text[known:], strict=False)
     return known + sum(1 for _ in takewhile(lambda pair: pair[0] == pair[1], pairs))
 
@@ -339,9 +342,9 @@ def _common(spelling: bytes, text: bytes, known: int) -> int:
 def _redact_until(
     data: bytes, found: list[tuple[int, int]], *, cut: int, covered: int
 ) -> tuple[bytes, int]:
-    """Return `data` up to `cut`, with secrets replaced, and the replaced bytes after `cut`.
+    """Return redacted `data` up to `cut`, and how far the last redaction extends past `cut`.
 
-    The first `covered` bytes belong to a replacement that was already returned.
+    The first `covered` bytes belong to a redaction that was already emitted.
     """
     pieces: list[bytes] = []
     done = covered
@@ -388,7 +391,7 @@ def _escaped(text: bytes) -> Iterator[bytes]:
     slashed = in_json.replace("/", "\\/")
     for escaped in (in_json, slashed, in_json.translate(_GO), plain.translate(_DOT_NET)):
         yield escaped.encode()
-        yield json.dumps(escaped)[1:-1].encode()  # in JSON that is the text of an MCP answer
+        yield json.dumps(escaped)[1:-1].encode()  # JSON nested in the text of an MCP result
     yield html.escape(plain, quote=False).encode()
     yield html.escape(plain).encode()
     for safe in _SAFE:
@@ -436,7 +439,9 @@ class SecretBinding:
             _check_name(self.name, self.agent.removeprefix(OF_NODE))
         if self.endpoint.host.startswith("*."):
             raise MalformedInput(
-                "expected one host: a secret goes to one place", what="secret", text=self.name
+                "expected one host: a secret cannot be bound to a wildcard",
+                what="secret",
+                text=self.name,
             )
         if self.endpoint.is_private or self.endpoint.follows:
             raise MalformedInput(
@@ -448,7 +453,9 @@ class SecretBinding:
             )
         if _HEADERS_REFUSED.fullmatch(self.header.lower()):
             raise MalformedInput(
-                f"a secret cannot be the header {self.header}", what="secret", text=self.name
+                f"a secret cannot be sent in the header {self.header}",
+                what="secret",
+                text=self.name,
             )
         if len(self.format) > FORMAT_CHARS_MAX or not _FORMAT.fullmatch(self.format):
             raise MalformedInput(
@@ -470,10 +477,10 @@ class SecretBinding:
         header: str = HEADER_DEFAULT,
         format: str = FORMAT_DEFAULT,
     ) -> Self:
-        """Read an endpoint as `[http://]host[:port][/path]`; no `methods` means any.
+        """Parse a binding for `[http://]host[:port][/path]`. Empty `methods` allows any method.
 
         Raises:
-            MalformedInput: a part is invalid.
+            MalformedInput: An argument is invalid.
         """
         if " " in endpoint:
             raise MalformedInput(
@@ -489,7 +496,7 @@ class SecretBinding:
 
     @property
     def place(self) -> str:
-        """The endpoint with its scheme and without methods, for people and for grants."""
+        """The endpoint as a URL without methods, for display and for grants."""
         rule = self.endpoint
         path = "" if rule.path == "/" else rule.path
         return f"{Url(rule.scheme, rule.host, rule.port).origin}{path}"
@@ -499,7 +506,7 @@ class SecretBinding:
         return self.agent in {None, agent} and self.endpoint.covers(url, method)
 
     def written(self, value: str) -> str:
-        """Return the value of the header for `value`."""
+        """Return the header value that carries the secret `value`."""
         if BASE64 in self.format:
             return self.format.replace(BASE64, _base64(value))
         return self.format.replace(PLAIN, value)
@@ -507,7 +514,7 @@ class SecretBinding:
 
 @dataclass(frozen=True, slots=True)
 class StoredBinding(Record):
-    """A binding as it stands in `secrets.box`, without the name of its secret."""
+    """A binding as stored in `secrets.box`, without the secret's name."""
 
     scheme: Annotated[str, 1]
     host: Annotated[str, 2]
@@ -527,8 +534,7 @@ class StoredBinding(Record):
     def binding(self, name: str) -> SecretBinding:
         """Return the binding for the secret `name`.
 
-        Raises:
-            MalformedInput: the fields make no valid binding.
+        Raises MalformedInput if the fields are invalid.
         """
         try:
             rule = EndpointRule(self.host, self.scheme, self.port, self.path, self.methods)
@@ -588,7 +594,7 @@ def chosen(
 
 
 def texts_of(value: str, formats: Iterable[str]) -> tuple[bytes, ...]:
-    """Return all texts that would reveal `value` if a server echoed them."""
+    """Return every string that would reveal `value` if a server echoed it."""
     texts = {value: None}
     for format_ in formats:
         if BASE64 in format_:
@@ -604,9 +610,9 @@ def texts_of(value: str, formats: Iterable[str]) -> tuple[bytes, ...]:
 
 
 def guessed_texts(value: str, formats: Iterable[str]) -> tuple[str, ...]:
-    """Return the part of `value` that must be guessed: the password of `user:password`.
+    """Return the parts of `value` that an attacker must guess, such as a Basic auth password.
 
-    Some servers take their key as the user, with no password. Then all of it must be guessed.
+    Some servers take an API key as the user name with no password. Then the whole pair counts.
     """
     pairs = [_pair(value, format_) for format_ in formats]
     return tuple({(pair.partition(":")[2] or pair) if pair else value: None for pair in pairs})
@@ -641,7 +647,7 @@ def _check_name(secret: str, name: str) -> None:
 
 
 def credential_in(name: str, value: str) -> str | None:
-    """Return the credential in an environment variable, if it has one that a search can find."""
+    """Return the credential in an environment variable, or None if it has no searchable one."""
     if url := _URL_PASSWORD.match(value):
         value = url[1]
     elif not CREDENTIAL_NAME.search(name):
@@ -654,5 +660,5 @@ def credential_in(name: str, value: str) -> str | None:
 
 
 def is_for_vault(name: str, value: str) -> bool:
-    """Return whether a variable holds a credential that the vault can keep, and not its path."""
+    """Return whether an environment variable holds a storable credential, rather than a path."""
     return not value.startswith("/") and credential_in(name, value) is not None

@@ -1,16 +1,16 @@
-"""The SQL that guests may use, and the messages to the process that holds their database.
+"""The SQL that guests may use, and the protocol for talking to their database process.
 
-Only listed functions are allowed. After a crash, the calls of a task are repeated and must give the
-same answers, so the list contains no function that depends on time, randomness, earlier calls or
-the version of SQLite, and none that can run for seconds without interruption, such as json_patch.
+Only listed functions are allowed. A task is replayed after a crash and must get the same results,
+so no listed function depends on time, randomness, earlier calls or the SQLite version. Functions
+that can run for seconds without interruption, such as json_patch, are also excluded.
 
     node                              process
       [verb, argument, …] ──────────▶
                           ◀────────── [state, code, value]
 
-A message is a little-endian u32 length and one CBOR array. The process sends exactly one answer for
-each request, except for OPEN and LET_GO, which have none. It reads hostile files, so the node
-treats its answers as untrusted: one pass, strict CBOR, limited size.
+A message is a little-endian u32 length followed by a CBOR array. Every request gets exactly one
+response, except OPEN and LET_GO, which get none. The process reads hostile files, so the node
+treats its responses as untrusted, and parses them as strict, size-limited CBOR.
 """
 
 import base64
@@ -28,14 +28,15 @@ from sandbox.formats import guest_json
 
 SQL_BYTES_MAX = 64 * 1024
 PARAMETERS_MAX = 250
-VALUE_BYTES_MAX = 128 * 1024  # of one value or row; instr() needs 45 ms for this size
+VALUE_BYTES_MAX = 128 * 1024  # per value or row; instr() takes 45 ms at this size
 ANSWER_BYTES_MAX = 1 << 20
 COLUMNS_MAX = 100
 
-# Of an agent's database, with the node's own table and settings; see identity/file_format.py.
+# The format version of the node's own table and settings in an agent database. See
+# identity/file_format.py.
 FORMAT = 1
-HIDDEN_TABLE = "akshi_ended"  # one row for each ended task that node.db may not know of
-ROOM = "akshi_room"  # the function that returns how many more bytes the database takes
+HIDDEN_TABLE = "akshi_ended"  # finished tasks whose outcome may not be in node.db yet
+ROOM = "akshi_room"  # the SQL function that returns the remaining capacity in bytes
 DATABASE_MB_DEFAULT = 64
 DATABASE_MB_MAX = 1 << 20
 
@@ -43,38 +44,156 @@ Value = None | int | float | str | bytes
 
 _INTEGER_MAX = 1 << 63
 
-# Names as in SQLite's own list of functions. ALTER TABLE calls those that begin with `sqlite_`,
-# and SQLite refuses them to everybody else.
-# fmt: off
-FUNCTIONS = frozenset({
-    "->", "->>", "abs", "acos", "acosh", "asin", "asinh", "atan", "atan2", "atanh", "avg",
-    "ceil", "ceiling", "char", "coalesce", "concat", "concat_ws", "cos", "cosh", "count",
-    "cume_dist", "degrees", "dense_rank", "exp", "first_value", "floor", "format", "glob",
-    "group_concat", "hex", "if", "ifnull", "iif", "instr", "json", "json_array",
-    "json_array_insert", "json_array_length", "json_error_position", "json_extract",
-    "json_group_array", "json_group_object", "json_insert", "json_object",
-    "json_pretty", "json_quote", "json_remove", "json_replace", "json_set", "json_type",
-    "json_valid", "lag", "last_value", "lead", "length", "like", "likelihood", "likely", "ln",
-    "log", "log10", "log2", "lower", "ltrim", "max", "median", "min", "mod", "nth_value",
-    "ntile", "nullif", "octet_length", "percent_rank", "percentile", "percentile_cont",
-    "percentile_disc", "pi", "pow", "power", "printf", "quote", "radians", "rank", "replace",
-    "round", "row_number", "rtrim", "sign", "sin", "sinh", "sqrt", "string_agg", "substr",
-    "substring", "sum", "tan", "tanh", "total", "trim", "trunc", "typeof", "unhex", "unicode",
-    "unistr", "unistr_quote", "unlikely", "upper", "zeroblob", "sqlite_rename_table",
-    "sqlite_rename_column", "sqlite_rename_test", "sqlite_rename_quotefix",
-    "sqlite_drop_column", "sqlite_drop_constraint", "sqlite_fail", "sqlite_add_constraint",
-    "sqlite_find_constraint",
-}) | {
-    ROOM, "match", "bm25", "highlight", "snippet",  # of FTS5
-    "vec_add", "vec_bit", "vec_distance_cosine", "vec_distance_hamming", "vec_distance_l1",
-    "vec_distance_l2", "vec_f32", "vec_int8", "vec_length", "vec_normalize", "vec_quantize_binary",
-    "vec_quantize_int8", "vec_slice", "vec_sub", "vec_to_json", "vec_type",
+# Names match SQLite's function list. ALTER TABLE calls the `sqlite_` functions internally, and
+# SQLite rejects any other use of them.
+FUNCTIONS = frozenset(
+    {
+        "->",
+        "->>",
+        "abs",
+        "acos",
+        "acosh",
+        "asin",
+        "asinh",
+        "atan",
+        "atan2",
+        "atanh",
+        "avg",
+        "ceil",
+        "ceiling",
+        "char",
+        "coalesce",
+        "concat",
+        "concat_ws",
+        "cos",
+        "cosh",
+        "count",
+        "cume_dist",
+        "degrees",
+        "dense_rank",
+        "exp",
+        "first_value",
+        "floor",
+        "format",
+        "glob",
+        "group_concat",
+        "hex",
+        "if",
+        "ifnull",
+        "iif",
+        "instr",
+        "json",
+        "json_array",
+        "json_array_insert",
+        "json_array_length",
+        "json_error_position",
+        "json_extract",
+        "json_group_array",
+        "json_group_object",
+        "json_insert",
+        "json_object",
+        "json_pretty",
+        "json_quote",
+        "json_remove",
+        "json_replace",
+        "json_set",
+        "json_type",
+        "json_valid",
+        "lag",
+        "last_value",
+        "lead",
+        "length",
+        "like",
+        "likelihood",
+        "likely",
+        "ln",
+        "log",
+        "log10",
+        "log2",
+        "lower",
+        "ltrim",
+        "max",
+        "median",
+        "min",
+        "mod",
+        "nth_value",
+        "ntile",
+        "nullif",
+        "octet_length",
+        "percent_rank",
+        "percentile",
+        "percentile_cont",
+        "percentile_disc",
+        "pi",
+        "pow",
+        "power",
+        "printf",
+        "quote",
+        "radians",
+        "rank",
+        "replace",
+        "round",
+        "row_number",
+        "rtrim",
+        "sign",
+        "sin",
+        "sinh",
+        "sqrt",
+        "string_agg",
+        "substr",
+        "substring",
+        "sum",
+        "tan",
+        "tanh",
+        "total",
+        "trim",
+        "trunc",
+        "typeof",
+        "unhex",
+        "unicode",
+        "unistr",
+        "unistr_quote",
+        "unlikely",
+        "upper",
+        "zeroblob",
+        "sqlite_rename_table",
+        "sqlite_rename_column",
+        "sqlite_rename_test",
+        "sqlite_rename_quotefix",
+        "sqlite_drop_column",
+        "sqlite_drop_constraint",
+        "sqlite_fail",
+        "sqlite_add_constraint",
+        "sqlite_find_constraint",
+    }
+) | {
+    ROOM,
+    "match",
+    "bm25",
+    "highlight",
+    "snippet",  # of FTS5
+    "vec_add",
+    "vec_bit",
+    "vec_distance_cosine",
+    "vec_distance_hamming",
+    "vec_distance_l1",
+    "vec_distance_l2",
+    "vec_f32",
+    "vec_int8",
+    "vec_length",
+    "vec_normalize",
+    "vec_quantize_binary",
+    "vec_quantize_int8",
+    "vec_slice",
+    "vec_sub",
+    "vec_to_json",
+    "vec_type",
 }
 # fmt: on
 
-MODULES = frozenset({"fts5", "fts5vocab", "vec0"})  # of the virtual tables that a guest may create
+MODULES = frozenset({"fts5", "fts5vocab", "vec0"})  # virtual table modules that a guest may use
 
-# Virtual tables that always exist: only the readers of JSON are allowed.
+# Of the built-in table-valued functions, only the JSON readers are allowed.
 TABLE_FUNCTIONS = frozenset({"json_each", "json_tree"})
 
 
@@ -87,19 +206,19 @@ class Statement:
 
 
 def read_statement(sql: str, parameters: object = None) -> Statement:
-    """Check the types and sizes of a guest's statement; SQLite checks the statement itself.
+    """Validate the types and sizes in a guest's statement. SQLite validates the SQL itself.
 
     Args:
-        sql: at most SQL_BYTES_MAX bytes, no NUL.
-        parameters: a list of None, numbers, texts and `{"base64": "…"}`; None means [].
+        sql: At most SQL_BYTES_MAX bytes, without NUL characters.
+        parameters: A list of None, numbers, strings and `{"base64": "…"}`. None means [].
 
     Raises:
-        MalformedInput: invalid; the guest gets the reason.
+        MalformedInput: The statement is invalid. The guest sees the reason.
     """
     if len(sql.encode()) > SQL_BYTES_MAX:
-        raise MalformedInput(f"sql over {SQL_BYTES_MAX} bytes")
+        raise MalformedInput(f"sql is longer than {SQL_BYTES_MAX} bytes")
     if "\0" in sql:
-        raise MalformedInput("sql holds a NUL")
+        raise MalformedInput("sql contains a NUL character")
     if not sql.strip(" \t\r\n;"):
         raise MalformedInput("sql is empty")
     values = [] if parameters is None else parameters
@@ -128,22 +247,24 @@ def _value(number: int, value: object) -> Value:
 
 
 def json_row(row: Sequence[Value]) -> str:
-    """Return one row of an answer as compact JSON.
+    """Encode one result row as compact JSON.
 
     Raises:
-        ActFailed: an infinite number or invalid Unicode.
+        ActFailed: The row contains a non-finite number or invalid Unicode.
     """
     try:
         return guest_json.write([_shown(value) for value in row])
     except MalformedInput as malformed:
-        raise ActFailed(FaultCode.INVALID, f"the answer holds {malformed.why}") from malformed
+        raise ActFailed(
+            FaultCode.INVALID, f"could not encode the query result: {malformed.why}"
+        ) from malformed
 
 
 def _shown(value: Value) -> object:
     if isinstance(value, bytes):
         return {"base64": base64.b64encode(value).decode()}
     if isinstance(value, float) and not math.isfinite(value):
-        raise ActFailed(FaultCode.INVALID, "the answer holds a number that is not finite")
+        raise ActFailed(FaultCode.INVALID, "the query result contains a number that is not finite")
     return value
 
 
@@ -152,7 +273,8 @@ def json_table(columns: Sequence[str], rows: Sequence[str]) -> str:
     return f'"columns":{guest_json.write(list(columns))},"rows":[{",".join(rows)}]'
 
 
-# From the node: cancel the current statement. Windows lacks it, and imports this only for a client.
+# The signal that cancels the current statement. Windows has no SIGUSR1, but only imports this
+# module as a client.
 STOP: Final = getattr(signal, "SIGUSR1", signal.SIGTERM)
 LENGTH: Final = struct.Struct("<I")
 # The process itself limits rows to ANSWER_BYTES_MAX; names, state and code need more space.
@@ -160,13 +282,13 @@ REPLY_BYTES_MAX: Final = ANSWER_BYTES_MAX + 4_096
 
 
 class SqlLimits(NamedTuple):
-    """Limits of one statement and of one database.
+    """Resource limits for an agent's database.
 
     Attributes:
-        cpu_s: of one statement.
-        memory_bytes: of SQLite's heap, for all current tasks of one database.
-        file_bytes: the size of one agent's database.
-        wipes: a commit overwrites what it deletes, in the file and in its log.
+        cpu_s: CPU time per statement.
+        memory_bytes: SQLite's heap size, shared by all tasks that use the database.
+        file_bytes: The maximum database size.
+        wipes: Whether commits overwrite deleted data, in both the file and its WAL.
     """
 
     cpu_s: float = 5.0
@@ -176,7 +298,7 @@ class SqlLimits(NamedTuple):
 
 
 class Verb(IntEnum):
-    """The requests of the node, with their arguments."""
+    """Request types from the node to the database process. The comments list their arguments."""
 
     OPEN = 1  # limits, durability, forgets, idle_s: the first message, once; no answer
     QUERY = 2  # task, sql, parameters
@@ -185,7 +307,7 @@ class Verb(IntEnum):
     LET_GO = 5  # task, whether node.db knows its outcome
     ENDED = 6  # value: pairs of task and result
     FORGET = 7  # tasks
-    CHECK = 8  # value: the list of damages
+    CHECK = 8  # value: the list of integrity problems
     MISSES = 9  # value: whether committed changes are unreadable
 
 
@@ -195,4 +317,4 @@ class SqlOutcome(IntEnum):
     DONE = 0
     FAILED = 1  # nothing has changed
     LOST = 2  # the staged changes of the task are lost
-    CLOSED = 3  # the file cannot be opened: damaged, of a newer format, or on a full disk
+    CLOSED = 3  # the file cannot be opened: corrupt, too new, or the disk is full

@@ -27,16 +27,17 @@ WITH_ANY: Final = " with any "
 IN: Final = " in "
 WHERE: Final = " where "
 EXACTLY: Final = " exactly sha256:"
-NAME: Final = re.compile(r"[A-Za-z0-9_-]{1,64}")  # of an argument that a line can leave free
+NAME: Final = re.compile(r"[A-Za-z0-9_-]{1,64}")  # argument names allowed after `with any`
 _LINE: Final = re.compile(
     r"(?P<scope>call-tool [^/\s*]+/[^\s*]+)(?: with any (?P<free>\S+))?"
     r"(?: to (?P<place>.+)| in (?P<folder>.+)| where (?P<where>\{.*\})"
     r"| exactly sha256:(?P<digest>[0-9a-f]{64}))?"
 )
-# Only these count as paths: "/notes/a@example.org" is a mail address, too.
+# Only these arguments count as paths. The value cannot decide: "/notes/a@example.org" is also an
+# email address.
 _PATHS: Final = "destination dir directory file filename filepath folder path paths source"
 PATH_ARGUMENTS: Final = frozenset(_PATHS.split())
-# A server may decode, expand or split a path at these.
+# Characters at which a server might decode, expand or split a path.
 _ODD: Final = frozenset('\\%$`;|<>*?:@"{}')
 
 
@@ -58,7 +59,7 @@ class ToolLine:
 
     def __post_init__(self) -> None:
         if not all(NAME.fullmatch(key) for path in self.free for key in path):
-            raise MalformedInput("names of arguments after 'with any', as in minutes,edits.text")
+            raise MalformedInput("argument names after 'with any', as in minutes,edits.text")
         if self.free and (self.place or self.folder or self.where) in ("", ANY):
             raise MalformedInput(
                 "'where JSON', 'to VALUE', 'to default' or 'in FOLDER' after the arguments"
@@ -80,7 +81,7 @@ class ToolLine:
 
     @classmethod
     def parse(cls, line: str) -> Self:
-        """Read a line. Raises MalformedInput, whose `why` says what was expected."""
+        """Parse a rule. Raises MalformedInput, whose `why` says what was expected."""
         if (found := _LINE.fullmatch(line)) is None:
             raise MalformedInput(
                 "call-tool SERVER/TOOL [with any ARGUMENT] [where JSON | to VALUE | in FOLDER]"
@@ -103,16 +104,16 @@ class ToolLine:
 
 
 def is_folder(text: str) -> bool:
-    """Return whether a line can name `text` as a folder. The root is none."""
+    """Return whether `text` is a valid directory for an `in` rule. The root is not."""
     return (
         bool(text.strip("/.~")) and not text.endswith("/") and ".." not in text and ANY not in text
     )
 
 
 def is_below(leaf: ArgumentLeaf, folder: str) -> bool:
-    """Return whether `leaf` is a path below `folder`, however a server may read it.
+    """Return whether `leaf` is a path under `folder`, however a server might interpret it.
 
-    A hidden file is not: it may be the configuration of another program, such as a hook of git.
+    Hidden files are excluded, because they can configure other programs, as git hooks do.
     """
     if not (is_path(leaf) and leaf.text.startswith(f"{folder}/")):
         return False
@@ -126,12 +127,12 @@ def is_below(leaf: ArgumentLeaf, folder: str) -> bool:
 
 
 def is_path(leaf: ArgumentLeaf) -> bool:
-    """Return whether `leaf` is the value of an argument that has the name of a path."""
+    """Return whether `leaf` is the value of an argument whose name denotes a path."""
     return leaf.kind is LeafKind.VALUE and plain_name(leaf.path[-1]) in PATH_ARGUMENTS
 
 
 def plain_name(key: str) -> str:
-    """Return the name of an argument, whichever way it joins its words.
+    """Normalize an argument name, ignoring case, underscores and hyphens.
 
     >>> plain_name("oldText"), plain_name("old_text")
     ('oldtext', 'oldtext')
@@ -147,9 +148,9 @@ def covers(
     typed: str,
     has_network: bool,
 ) -> bool:
-    """Return whether lines with `with any` or `in` let a call of the tool of `scope` get anything.
+    """Return whether `with any ... to` and `in` rules cover a call to the tool `scope`.
 
-    Each destination needs a line that leaves free all that the call needs free.
+    Each destination needs a rule whose `with any` includes all of the call's free arguments.
     """
     index = _index_of(allow, scope)
     if not (leaves and index):
@@ -212,7 +213,7 @@ def unbound_warnings(allow: Iterable[str]) -> list[str]:
 
 @dataclass(slots=True)
 class _FolderTree:
-    """A folder of `_LineIndex`: its mask, which is 0 if no line names it, and the folders in it."""
+    """A node in the directory trie of `_LineIndex`. `mask` is 0 if no rule names this directory."""
 
     path: str = ""
     mask: int = 0
@@ -220,16 +221,16 @@ class _FolderTree:
 
 
 class _LineIndex:
-    """The lines of one tool, arranged so that a call costs one pass over its arguments.
+    """An index of one tool's rules, which matches a call in a single pass over its arguments.
 
-    Each distinct set of free arguments is one way to read a call, and has one bit. The mask of a
-    place or a folder has the bits of the sets that one of its lines leaves free.
+    Each distinct set of free arguments is one way to interpret a call, and is assigned one bit. The
+    mask of a destination or directory has a bit for every set that one of its rules leaves free.
     """
 
     def __init__(self, lines: Sequence[ToolLine]) -> None:
         distinct = {frozenset(line.free) for line in lines}
         self._bits = {free: 1 << number for number, free in enumerate(distinct)}
-        self._free_values: Counter[KeyPath] = Counter()  # masks; a missing one is 0
+        self._free_values: Counter[KeyPath] = Counter()  # bit masks, defaulting to 0
         self._free_keys: Counter[KeyPath] = Counter()
         self._places: Counter[str] = Counter()
         self._root = _FolderTree()
@@ -242,8 +243,9 @@ class _LineIndex:
             self._add(line)
 
     def covering(self, leaves: Sequence[ArgumentLeaf]) -> list[frozenset[KeyPath]]:
-        """Return the sets of free arguments with which each other value has a line."""
+        """Return the sets of free arguments under which every remaining value matches a rule."""
         covered = sum(self._bits.values())
+        # An interpretation that leaves no destination at all needs a `to default` rule.
         has_destination = self._places[DEFAULT]
         for leaf in leaves:
             if covered and leaf.kind is not LeafKind.TEXT:
@@ -265,7 +267,7 @@ class _LineIndex:
             folder.mask |= mask
 
     def _mask_of(self, leaf: ArgumentLeaf) -> int:
-        """Return the joined masks of the places that name `leaf`, and of the folders above it."""
+        """Return the combined mask of the destinations and directories that match `leaf`."""
         mask = 0
         folder = self._root
         for place in destinations.places_naming(leaf.text):
@@ -281,7 +283,7 @@ class _LineIndex:
 
 @lru_cache(maxsize=256)
 def _index_of(allow: tuple[str, ...], scope: str) -> _LineIndex | None:
-    """Return the index of a tool's lines; None if all are plain."""
+    """Return the index of a tool's rules, or None if none uses `with any ... to` or `in`."""
     lines = [line for line in _rules_of(allow, scope) if not (line.where or line.digest)]
     return _LineIndex(lines) if any(line.free or line.folder for line in lines) else None
 
@@ -289,7 +291,7 @@ def _index_of(allow: tuple[str, ...], scope: str) -> _LineIndex | None:
 def _texts_to_check(
     leaves: Sequence[ArgumentLeaf], free: frozenset[KeyPath], has_network: bool
 ) -> list[str]:
-    # Without a network, a link in an argument that the owner has named goes nowhere.
+    # Without network access, links are allowed in the arguments that the rule names explicitly.
     return [
         leaf.text
         for leaf in leaves
@@ -301,7 +303,9 @@ def bound(leaves: Iterable[ArgumentLeaf], free: Iterable[KeyPath]) -> list[Argum
     """Return `leaves` without the `free` arguments and the keys that lead to them."""
     paths = set(free)
     keys = _keys_to(paths)
-    return [one for one in leaves if one.path not in (keys if one.kind is LeafKind.KEY else paths)]
+    return [
+        leaf for leaf in leaves if leaf.path not in (keys if leaf.kind is LeafKind.KEY else paths)
+    ]
 
 
 def _keys_to(paths: Iterable[KeyPath]) -> set[KeyPath]:

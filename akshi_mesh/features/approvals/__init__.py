@@ -1,8 +1,12 @@
-"""Approve or deny what agents ask for.
+"""Approve or deny agents' requests.
 
-local.py    the questions of this node's agents
-remote.py   sends them to operators on other nodes, and receives the questions of other nodes
-operators.py  who may answer; devices.py lets the owner's own devices allow always
-wording.py  a request in words, for the terminal, the browser and notifications
-lines.py    these words as lines of a terminal
+When the gate decides that a call needs approval, this feature stores the request, shows it to
+operators and collects their votes. Start reading at `local.py`.
+
+    local.py      approval requests from this node's agents
+    remote.py     exchanges requests and votes with other nodes
+    operators.py  who may vote
+    rules.py      writes "always" rules; see also choices.py and devices.py
+    wording.py    human-readable descriptions of requests
+    lines.py      formats those descriptions for a terminal
 """

@@ -1,8 +1,8 @@
-"""Know which questions a chat shows, so that no notification tells a person what they look at.
+"""Delays notifications for approval requests that the user can already see in a chat.
 
-    chat ── attend(task) ──▶ this node ── an answer that only says "shown" ──▶ the node that asks
+    chat ── attend(task) ──▶ this node ── a "shown" message ──▶ the requesting node
 
-The person may have left the chat open, so a question is held back only for a while.
+The user may have walked away from an open chat, so the delay is limited.
 """
 
 from collections.abc import Callable
@@ -14,49 +14,54 @@ from akshi_mesh.features.approvals.operations import ATTEND_S
 from akshi_mesh.features.approvals.remote import RemoteApproval, RemoteApprovals
 from sandbox.rules.approvals import Approval, ApprovalState
 
-HELD_MS_MAX: Final = 60_000  # from the question on; at most half of its time
-TASKS_MAX: Final = 256  # that are attended; beyond that, the oldest is forgotten
+HELD_MS_MAX: Final = 60_000  # measured from the request; capped at half of its timeout
+TASKS_MAX: Final = 256  # watched tasks; the oldest is evicted first
 
 
 @dataclass(eq=False, repr=False)
 class Attention:
-    """The tasks that a chat follows, and their questions that are held back."""
+    """Tracks which tasks are open in a chat, and whose notifications are delayed as a result."""
 
     local: LocalApprovals
     remote: RemoteApprovals
     _: KW_ONLY
-    tell: Callable[[RemoteApproval], None]  # tells the node that asks
+    tell: Callable[[RemoteApproval], None]  # notifies the requesting node
     changed: Callable[[], None]
 
     def __post_init__(self) -> None:
-        self._tasks: dict[bytes, int] = {}  # until when each is attended
-        self._held: dict[str, int] = {}  # until when each question is held back, by its id
+        self._tasks: dict[bytes, int] = {}  # task id -> time until which it counts as watched
+        self._held: dict[str, int] = {}  # request id -> end of its notification delay
         self.local.listen(self._hold_if_attended)
         self.remote.listen(self._hold_remote)
 
     def attend(self, task_id: bytes) -> None:
-        """Note that a person follows a task, for the next ATTEND_S seconds."""
+        """Mark a task as watched by a user for the next ATTEND_S seconds."""
         now_ms = self.local.now_ms()
-        others = [one for one in self._tasks.items() if one[1] > now_ms and one[0] != task_id]
+        others = [
+            entry for entry in self._tasks.items() if entry[1] > now_ms and entry[0] != task_id
+        ]
         self._tasks = dict(others[-TASKS_MAX:]) | {task_id: now_ms + ATTEND_S * 1_000}
         for row in self.local.table.open_of_task(task_id):
             self.hold(row)
         self._hold_remote()
 
     def hold(self, row: Approval) -> bool:
-        """Hold a question back; return False if it is held already, or too old for that."""
+        """Delay a request's notification.
+
+        Return False if already delayed, too old or not pending.
+        """
         now_ms = self.local.now_ms()
         held_ms = min(HELD_MS_MAX, (row.expires_ms - row.asked_ms) // 2)
         until_ms = row.asked_ms + held_ms
         if row.id in self._held or until_ms <= now_ms or row.state is not ApprovalState.PENDING:
             return False
         self._held = {id: end for id, end in self._held.items() if end > now_ms}
-        self._held[row.id] = min(until_ms, now_ms + held_ms)  # the clock of a peer may be ahead
+        self._held[row.id] = min(until_ms, now_ms + held_ms)  # a peer's clock may be ahead
         self.changed()
         return True
 
     def is_held(self, id: str) -> bool:
-        """Return whether no notification should tell of this question yet."""
+        """Return whether the notification for this request is still being delayed."""
         return self._held.get(id, 0) > self.local.now_ms()
 
     def _hold_if_attended(self, row: Approval) -> bool:

@@ -25,7 +25,7 @@ from sandbox.rules.tool_lines import ToolLine, plain_name
 Lines = tuple[str, ...]
 Kind = Literal["destination", "folder", "tool"]
 
-FREE_MAX: Final = 8  # arguments that one line leaves free
+FREE_MAX: Final = 8  # free arguments per rule
 FOLDER_CHARS_MAX: Final = 200
 WHERE_CHARS_MAX: Final = 2_000  # the user has to read the rule
 _THEN: Final = "Untrusted text can then make the agent"
@@ -41,7 +41,8 @@ _FREE: Final = frozenset(
 _FREE_LAST_WORDS: Final = frozenset(
     ["date", "datetime", "days", "duration", "hours", "minutes", "seconds", "time"]
 )
-# A name of only these words says when, if it has a unit: `days_ahead`, but not `phone_day`.
+# A name built only from these words denotes a time if it includes a unit: `days_ahead` does, but
+# `phone_day` does not.
 _UNITS: Final = "dates day hour minute month months nights week weekday weekdays weeks year years"
 _QUALIFIERS: Final = (
     "after ago ahead arrival back before begin check count departure due end first from in last "
@@ -49,7 +50,8 @@ _QUALIFIERS: Final = (
 )
 _UNIT_WORDS: Final = _FREE_LAST_WORDS.union(_UNITS.split())
 _TIME_WORDS: Final = _UNIT_WORDS.union(_QUALIFIERS.split())
-_SEARCHES: Final = frozenset({"keywords", "q", "query"})  # of a tool that acts, they may be SQL
+# Free only for read-only tools. In other tools, these could hold SQL.
+_SEARCHES: Final = frozenset({"keywords", "q", "query"})
 _TABLES: Final = frozenset({"changes", "edits", "end", "event", "options", "reminders", "start"})
 # The words from which tools build the names of their edit arguments; see `_edit_paths`.
 _BEFORE: Final = frozenset(
@@ -188,7 +190,7 @@ def _bound_leaves(leaves: Sequence[ArgumentLeaf], free: Iterable[KeyPath]) -> li
 
 
 def _may_be_free(path: KeyPath, *, is_reading: bool) -> bool:
-    """Return whether an argument says what, when or how much, and not where."""
+    """Return whether an argument's name denotes content, a time or a count, not a destination."""
     if not all(map(tool_lines.NAME.fullmatch, path)):
         return False
     *tables, name = map(plain_name, path)
@@ -197,25 +199,25 @@ def _may_be_free(path: KeyPath, *, is_reading: bool) -> bool:
 
 
 def _is_time(name: str) -> bool:
-    """Return whether the name of an argument is that of a day, a time or a duration."""
+    """Return whether an argument name denotes a date, time or duration."""
     words = name_in_words(name).split(" ")
     has_unit = not _UNIT_WORDS.isdisjoint(words)
     return words[-1] in _FREE_LAST_WORDS or (has_unit and _TIME_WORDS.issuperset(words))
 
 
 def _folder_of(values: Sequence[ArgumentLeaf]) -> str:
-    """Return the folder that has all `values`, if each is a path; else an empty text."""
+    """Return the deepest directory containing all `values`, or "" unless all are safe paths."""
     try:
-        folder = posixpath.commonpath([posixpath.dirname(one.text) for one in values])
-    except ValueError:  # there are none, or only some are absolute
+        folder = posixpath.commonpath([posixpath.dirname(leaf.text) for leaf in values])
+    except ValueError:  # no values, or a mix of absolute and relative paths
         return ""
     is_plain = len(folder) <= FOLDER_CHARS_MAX and folder.isprintable()
-    is_whole = all(tool_lines.is_below(one, folder) for one in values)
-    return folder if is_plain and is_whole and tool_lines.is_folder(folder) else ""
+    contains_all = all(tool_lines.is_below(leaf, folder) for leaf in values)
+    return folder if is_plain and contains_all and tool_lines.is_folder(folder) else ""
 
 
 class ChoiceDescription(NamedTuple):
-    """A choice for people: where it holds, the arguments that it leaves free, and its price."""
+    """Describes an "always" choice: what it covers, its unrestricted arguments, and its risk."""
 
     kind: Kind
     title: str
@@ -224,7 +226,7 @@ class ChoiceDescription(NamedTuple):
 
 
 def meaning_of(lines: Sequence[str], texts: Iterable[str] = ()) -> ChoiceDescription:
-    """Return what the lines of one choice allow. `texts` are the names of the call's texts."""
+    """Describe what a choice's rules allow. `texts` are the names of the call's text arguments."""
     try:
         parsed = [ToolLine.parse(line) for line in lines]
     except MalformedInput:
@@ -279,13 +281,13 @@ def _binding_text(name: str, value: object) -> str:
 
 
 def _of_scope(scope: str) -> ChoiceDescription:
-    """Return the meaning of a line that is not for a tool."""
+    """Describe an allow rule for anything other than an MCP tool."""
     act, _, place = scope.partition(" ")
     titles = {
         "send": f"For tasks to {place}",
         "charge": f"For payments to {place}",
-        "append": "For entries of its shared journal",
-        "GET": f"For pages of {place}",
+        "append": "For entries in its shared journal",
+        "GET": f"For pages on {place}",
     }
     does = (
         "pay there, within its budget"
@@ -297,7 +299,7 @@ def _of_scope(scope: str) -> ChoiceDescription:
 
 
 def name_in_words(name: str) -> str:
-    """Return the name of an argument or a tool as words; an unusual one stays as it is.
+    """Split a camelCase or snake_case name into words. Unusual names are returned unchanged.
 
     >>> name_in_words("oldText"), name_in_words("duration_minutes"), name_in_words("a b")
     ('old text', 'duration minutes', 'a b')
@@ -307,7 +309,7 @@ def name_in_words(name: str) -> str:
 
 
 def joined(words: Sequence[str]) -> str:
-    """Return `words` as a list in a sentence.
+    """Join `words` with commas and a final "and".
 
     >>> joined(["a"]), joined(["a", "b", "c"])
     ('a', 'a, b and c')

@@ -1,4 +1,4 @@
-"""`approvals list|show|approve|deny|watch`: the commands that answer questions of agents."""
+"""The `approvals` commands, which list and answer agents' approval requests."""
 
 import sys
 from collections.abc import Iterable
@@ -25,20 +25,21 @@ from akshi_mesh.features.approvals.operations import AlwaysRule, ApprovalInfo, D
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.presentation.escape import columns
 
-HINT_CHARS_MAX: Final = 400  # a sender chooses the rights in it, and a hint is never cut
+# Hints are never truncated, and a peer chooses the permissions in this one.
+HINT_CHARS_MAX: Final = 400
 
 Ids = Annotated[
     list[str] | None,
-    Argument("ID", help="Id of the request, or apr- and its first 4 digits."),
+    Argument("ID", help="The request id, or apr- followed by at least its first 4 digits."),
 ]
 AgentOption = Annotated[
-    str | None, Option("--agent", metavar="AGENT", help="Only requests of this agent.")
+    str | None, Option("--agent", metavar="AGENT", help="Only include requests from this agent.")
 ]
 CapabilityOption = Annotated[
     str | None,
-    Option("--capability", metavar="NAME", help="Only requests about this capability."),
+    Option("--capability", metavar="NAME", help="Only include requests for this capability."),
 ]
-AllOption = Annotated[bool, Option("--all", help="All requests that wait.")]
+AllOption = Annotated[bool, Option("--all", help="Select all pending requests.")]
 YesOption = Annotated[bool, Option("--yes", help="Do not ask for confirmation.")]
 NoteOption = Annotated[str | None, Option("--note", metavar="TEXT", help="Message to the agent.")]
 
@@ -58,10 +59,10 @@ def list_approvals(
     agent: AgentOption = None,
     capability: CapabilityOption = None,
     everything: Annotated[
-        bool, Option("--all", help="Show answered and expired requests, too.")
+        bool, Option("--all", help="Also show answered and expired requests.")
     ] = False,
 ) -> None:
-    """List the approval requests that wait, also those of other nodes.
+    """List pending approval requests, including those from other nodes.
 
     Example: akshi-node approvals list
     """
@@ -70,7 +71,7 @@ def list_approvals(
     if not session.as_json:
         _note_unbound_rules(session, agent)
     if session.as_json or not infos:
-        session.rows(infos, tuple, empty="no approval request waits")
+        session.rows(infos, tuple, empty="no pending approval requests")
         return
     width = columns()
     for info in infos:
@@ -98,8 +99,8 @@ def _print_approval(info: ApprovalInfo) -> None:
 
 
 def _standing_right(info: ApprovalInfo) -> str:
-    """Return the command that the question of a deployment offers; the page cuts it into lines."""
-    if (info["capability"], info["name"]) != ("deploy", "self"):  # else others wrote the text
+    """Return the `deploy allow` command suggested in a deployment request, unwrapped, or ""."""
+    if (info["capability"], info["name"]) != ("deploy", "self"):  # otherwise the text is untrusted
         return ""
     line = info["request"].rpartition("\n")[2].partition(": ")[2]
     is_command = line.split()[:3] == ["akshi-node", "deploy", "allow"]
@@ -107,7 +108,7 @@ def _standing_right(info: ApprovalInfo) -> str:
 
 
 def _whole_id(info: ApprovalInfo) -> str:
-    """Return the id for a hint. A peer chooses its ids, and may take that of a question here."""
+    """Return an unambiguous id for hints. A peer could reuse the id of a local request."""
     return info["id"] if info["name"] == "self" else f"{info['node']}/{info['id']}"
 
 
@@ -121,7 +122,7 @@ def approve(
     note: NoteOption = None,
     yes: YesOption = False,
 ) -> None:
-    """Approve one request, or all of an agent or about a capability.
+    """Approve requests by id, agent or capability.
 
     Example: akshi-node approvals approve apr-3f0c
     """
@@ -131,39 +132,44 @@ def approve(
 
 def always(
     session: Session,
-    id: Annotated[str, Argument("ID", help="Id of the request.")],
+    id: Annotated[str, Argument("ID", help="The request id.")],
     *,
     choice: Annotated[
         Literal["destination", "folder", "tool"] | None,
-        Option("--choice", help="How wide the rule of a label is; a terminal asks."),
+        Option(
+            "--choice",
+            help="How broad the rule is, for requests caused by labels. Prompts by default.",
+        ),
     ] = None,
     yes: YesOption = False,
 ) -> None:
-    """Approve a request, and write a rule that allows such acts.
+    """Approve a request, and add a rule that allows similar calls.
 
-    The agent then does not ask for them again.
+    Calls that match the rule no longer need approval.
 
-    The rule is the narrowest: this tool of this server, this method at this host, this payee. If a
-    label asks, you can choose a wider one.
+    By default, the rule is as narrow as possible: one tool on one server, one HTTP method on one
+    host, or one payee. For requests caused by labels, you can choose a broader rule.
 
     Example: akshi-node approvals always apr-3f0c
     """
     question = session.call(operations.show, id)
-    is_asked = not yes and sys.stdin.isatty()
+    is_interactive = not yes and sys.stdin.isatty()
     rules = _rules(session, id, choice, is_by_script=yes)
     _print(request_lines(question, columns()), file=sys.stderr)
     _print(rule_lines(rules, columns()), file=sys.stderr)
-    if is_asked:
+    if is_interactive:
         print(choice_prompt(rules), end="", file=sys.stderr, flush=True)
-    rule = chosen(rules, sys.stdin.readline()) if is_asked else rules[0] if yes else None
+    rule = chosen(rules, sys.stdin.readline()) if is_interactive else rules[0] if yes else None
     if rule is None:
-        raise Refused("nothing was written or answered; without a terminal, add --yes")
+        raise Refused(
+            "no rule was written and the request was not answered; without a terminal, add --yes"
+        )
     name = f"{question['node']}/{question['id']}"
     subject = bytes.fromhex(question["hash"])
     session.call(operations.always, name, hash=subject, after=rule.after)
     if question["name"] != "self":
         session.answer(
-            rule, text=f"{question['id']} on its way; {question['name']} writes the rule"
+            rule, text=f"{question['id']} on its way; {question['name']} will write the rule"
         )
         return
     session.call(node_operations.reload)
@@ -173,14 +179,14 @@ def always(
 def _rules(
     session: Session, id: str, choice: str | None, *, is_by_script: bool
 ) -> list[AlwaysRule]:
-    """Return the rules to show. A script that does not choose gets the one that it always got."""
+    """Return the rules to offer. With --yes and no --choice, that is only the default rule."""
     if is_by_script and choice is None:
         return [session.call(operations.rule, id)]
     offered = session.call(operations.choices, id)
-    if found := [one for one in offered if choice in (None, one.kind or "destination")]:
+    if found := [rule for rule in offered if choice in (None, rule.kind or "destination")]:
         return found
-    kinds = ", ".join(one.kind or "destination" for one in offered)
-    raise UsageError(f"this request has no choice {choice!r}; it offers: {kinds}")
+    kinds = ", ".join(rule.kind or "destination" for rule in offered)
+    raise UsageError(f"choice {choice!r} is not available for this request; choose from: {kinds}")
 
 
 def deny(
@@ -193,7 +199,7 @@ def deny(
     note: NoteOption = None,
     yes: YesOption = False,
 ) -> None:
-    """Deny one request, or all of an agent or about a capability.
+    """Deny requests by id, agent or capability.
 
     Example: akshi-node approvals deny apr-3f0c --note "not now"
     """
@@ -202,7 +208,7 @@ def deny(
 
 
 def watch(session: Session) -> None:
-    """Print waiting approval requests and each change, until Ctrl-C.
+    """Print pending approval requests and follow changes until Ctrl-C.
 
     Example: akshi-node approvals watch
     """
@@ -229,11 +235,11 @@ def _selected(
     *,
     everything: bool,
 ) -> list[ApprovalInfo]:
-    """Return the current state of the questions that the arguments select."""
+    """Fetch the approval requests selected by the command-line arguments."""
     by_filter = agent is not None or capability is not None or everything
     if bool(ids) == by_filter:
         raise UsageError(
-            "name approval requests by their ids, or with --agent, --capability or --all",
+            "select approval requests either by id, or with --agent, --capability or --all",
             hint="akshi-node approvals list",
         )
     if ids:
@@ -250,9 +256,9 @@ def _answer(
     *,
     ask: bool,
 ) -> None:
-    """Answer `questions`, and print the number of answers."""
+    """Submit `decision` for each request, and print the results."""
     if not questions:
-        output.note("no such approval request waits")
+        output.note("no matching approval request is pending")
         return
     if ask:
         _confirm(questions, decision)
@@ -263,14 +269,14 @@ def _answer(
         decision=decision,
         note=note,
     )
-    failed = [one for one in answered if not one["ok"]]
-    for one, question in zip(answered, questions, strict=True):
+    failed = [result for result in answered if not result["ok"]]
+    for result, question in zip(answered, questions, strict=True):
         if session.as_json:
-            output.print_json(one)
-        elif one["ok"]:
-            output.print_lines(f"{question['id']} {one['state']}")
+            output.print_json(result)
+        elif result["ok"]:
+            output.print_lines(f"{question['id']} {result['state']}")
         else:
-            output.error(one["why"])
+            output.error(result["why"])
     done = output.plural(len(answered) - len(failed), "answer")
     if failed:
         raise Refused(f"{done} given, {len(failed)} did not count")
@@ -279,17 +285,17 @@ def _answer(
 
 
 def _confirm(questions: list[ApprovalInfo], decision: Decision) -> None:
-    """Show the questions, and ask the person to confirm the answer.
+    """Show the requests and prompt the user to confirm the decision.
 
     Raises:
-        Refused: the person did not confirm, or there is no terminal.
+        Refused: The user did not confirm, or there is no terminal.
     """
-    is_asked = sys.stdin.isatty()
-    show = request_lines if is_asked and decision == "approve" else brief
-    for question in questions:  # show all of each question before a person approves it
+    is_interactive = sys.stdin.isatty()
+    show = request_lines if is_interactive and decision == "approve" else brief
+    for question in questions:  # the user must see a request in full before approving it
         _print(show(question, columns()), file=sys.stderr)
     count = output.plural(len(questions), "request")
-    if not is_asked:
+    if not is_interactive:
         ids = " ".join(map(_whole_id, questions))
         raise Refused(
             f"{count} not answered: without a terminal, add --yes",
@@ -299,4 +305,4 @@ def _confirm(questions: list[ApprovalInfo], decision: Decision) -> None:
         )
     print(f"{decision} {count}? [y/N] ", end="", file=sys.stderr, flush=True)
     if sys.stdin.readline().strip().lower() not in ("y", "yes"):
-        raise Refused("nothing was answered")
+        raise Refused("cancelled; nothing was answered")

@@ -1,10 +1,10 @@
-"""Let the owner's own devices answer a question with "always".
+"""Lets the owner's own devices answer an approval request with "always".
 
-    new question ──▶ the scopes of its rules ─▶ offered with the question ──▶ own device
-    the vote, and a reload ◀── the rule is written ◀── an answer with one of them ◀─┘
+    new request ──▶ compute candidate rules ──▶ offer them with the request ──▶ own device
+    vote and reload ◀── write the rule ◀── an answer that accepts one of them ◀────┘
 
-Both steps read runtime.toml in a thread, so they wait here for their turn. The rule is made and
-written by the same functions as for the owner at this node.
+Both steps read runtime.toml in a thread, so they are queued and run in the background. Rules are
+built and written by the same code as for the owner on this node.
 """
 
 from collections.abc import Awaitable, Callable
@@ -24,12 +24,12 @@ from identity.errors import AkshiError
 from sandbox.pacing.signal import Signal
 from sandbox.rules.approvals import Approval, ApprovalState
 
-NOT_OFFERED: Final = "this question cannot be allowed always from here; answer it once"
+NOT_OFFERED: Final = "'always' is not available for this request from this device; answer it once"
 
 
 @dataclass(eq=False, repr=False)
 class DeviceRules:
-    """The rules that own devices are offered, and the answers with which they accept them."""
+    """Offers "always" rules to own devices, and applies the rules that they accept."""
 
     approvals: LocalApprovals
     _: KW_ONLY
@@ -38,18 +38,21 @@ class DeviceRules:
     rule_for: Callable[[str], Awaitable[AlwaysRule]]
     choices_for: Callable[[str], Awaitable[list[AlwaysRule]]]
     allow: Callable[[bytes, ApprovalAnswer, AlwaysRule], Awaitable[None]]  # writes, votes, reloads
-    offered: Callable[[], None]  # called when a further question is ready to be sent
-    refuse: Callable[[bytes, str, str], None]  # tells a peer why its answer to an id did not count
+    offered: Callable[[], None]  # called when another request is ready to send
+    refuse: Callable[[bytes, str, str], None]  # tells a peer why its answer was rejected
 
     def __post_init__(self) -> None:
-        self._offers: dict[str, AlwaysOffer | None] = {}  # of pending questions; None until known
-        self._answers: dict[tuple[bytes, str], ApprovalAnswer] = {}  # for these questions only
+        self._offers: dict[str, AlwaysOffer | None] = {}  # by pending request; None until computed
+        # Only for requests in `_offers`.
+        self._answers: dict[tuple[bytes, str], ApprovalAnswer] = {}
         self._has_work = Signal()
         self.approvals.listen(self._changed)
 
     def offer(self, peer: bytes, row: Approval) -> AlwaysOffer | None:
-        """Return what `peer` may allow always; None if that is not known yet."""
-        # One device must not end the need for several votes.
+        """Return the "always" rules that `peer` may accept, or None while they are being
+        computed.
+        """
+        # A single device must not be able to bypass a quorum by writing a rule.
         if row.state is not ApprovalState.PENDING or row.quorum > 1 or not self.may_write(peer):
             return AlwaysOffer()
         if (offer := self._offers.setdefault(row.id, None)) is None:
@@ -58,10 +61,10 @@ class DeviceRules:
         return offer if self.may_choose(peer) else AlwaysOffer(offer.scope)
 
     def take(self, peer: bytes, row: Approval, answer: ApprovalAnswer) -> None:
-        """Queue an answer with a scope to the pending question `row`.
+        """Queue an "always" answer to the pending request `row`.
 
         Raises:
-            Denied: the peer is not offered a rule.
+            Denied: The peer was not offered a rule.
         """
         if self.offer(peer, row) == AlwaysOffer():
             raise Denied(NOT_OFFERED)
@@ -87,20 +90,22 @@ class DeviceRules:
         scope = ""
         choices = []
         with contained("approval.offer_failed"):
-            with suppress(OperatorError, AkshiError):  # no rule can be made of it
+            with suppress(OperatorError, AkshiError):  # this request has no default rule
                 scope = (await self.rule_for(id)).scope
             with suppress(OperatorError, AkshiError):
-                choices = [one for one in await self.choices_for(id) if one.lines]
+                choices = [rule for rule in await self.choices_for(id) if rule.lines]
         if id in self._offers:
-            texts = tuple("\n".join(one.lines) for one in choices if _fits(one.scope))
+            texts = tuple("\n".join(rule.lines) for rule in choices if _fits(rule.scope))
             self._offers[id] = AlwaysOffer(scope if _fits(scope) else "", texts)
         with contained("approval.offer_failed"):
             self.offered()
 
     async def _accept(self, peer: bytes, answer: ApprovalAnswer) -> None:
         try:
+            # Recompute the rules. The device only selects one, and never supplies the text that is
+            # written.
             choices = await self.choices_for(answer.approval) if self.may_choose(peer) else []
-            rule = next((one for one in choices if one.scope == answer.always), None)
+            rule = next((choice for choice in choices if choice.scope == answer.always), None)
             rule = rule or await self.rule_for(answer.approval)
             if rule.scope != answer.always or not self.may_write(peer):
                 raise Denied(NOT_OFFERED)

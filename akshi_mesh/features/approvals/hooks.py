@@ -14,11 +14,11 @@ if TYPE_CHECKING:
     from akshi_mesh.features.approvals.operations import AlwaysRule, ApprovalInfo
     from sync.storage.database import Database
 
-EDITOR_COLUMNS = 72  # its panel is narrow, and must not hide the end of a line
+EDITOR_COLUMNS = 72  # editor panels are narrow, and must not hide the end of a line
 
 
 def fill(hooks: HomeHooks) -> None:
-    """Offer the functions below."""
+    """Register the `fsck` check for stored approvals."""
     hooks.check_approvals.fill(_check)
 
 

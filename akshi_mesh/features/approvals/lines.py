@@ -1,6 +1,6 @@
-"""Write a question as lines, in which untrusted text cannot imitate a line of the node.
+"""Formats approval requests for a terminal, so that untrusted text cannot spoof the node's output.
 
-    question  apr-3f0c9a1e5b7d2468 on server
+    id        apr-3f0c9a1e5b7d2468 on server
     asks    | assistant on server wants to use the tool write_file of files
     with    | path: /home/ada/notes.txt
     with    | content:
@@ -9,9 +9,9 @@
     for     | you
     reason  | high risk: this tool may change things
 
-Text of an agent or a peer stands behind a bar, and each line of a long value behind a further mark.
-The lines are cut to the width of the terminal, so that the terminal itself never wraps one. The
-whole text is shown, since a person must see what they approve.
+Text from an agent or peer always follows a bar, and each line of a long value has an extra marker.
+Lines are wrapped here, because a line wrapped by the terminal would have no bar. Nothing is
+truncated, since the user must see everything that they approve.
 """
 
 import json
@@ -26,7 +26,7 @@ from akshi_mesh.presentation.escape import cut, escape_text, readable
 
 
 def brief(info: ApprovalInfo, width: int) -> Iterator[str]:
-    """Yield the lines of one question in a list: its state and its sentence."""
+    """Yield a request's entry for a list: its state and a one-sentence summary."""
     words = in_short(info)
     where = "" if info["name"] == "self" else f" on {info['name']}"
     risk = f"{info['tier']} risk"
@@ -38,7 +38,7 @@ def brief(info: ApprovalInfo, width: int) -> Iterator[str]:
 
 
 def request_lines(info: ApprovalInfo, width: int) -> Iterator[str]:
-    """Yield all that a person needs for an answer: the sentence, each value, and the reason."""
+    """Yield everything that a user needs to decide: the summary, all values, and the reason."""
     words = in_words(info)
     yield _trusted_line("id", f"{info['id']} on {info['name']}")
     if words.warning:
@@ -57,32 +57,35 @@ def request_lines(info: ApprovalInfo, width: int) -> Iterator[str]:
     yield from _prose("for", _for_whom(info), width)
     yield from _prose("reason", f"{info['tier']} risk: {words.reason}", width)
     if info["quorum"] > 1:
-        yield _trusted_line("needs", f"{info['quorum']} who say yes")
+        yield _trusted_line("needs", f"{info['quorum']} approvals")
     yield _trusted_line("state", _state(info))
     yield from _answered(info, width)
 
 
 def rule_lines(rules: Sequence[AlwaysRule], width: int) -> Iterator[str]:
-    """Yield each rule that "always" can write, with what it gives up; several have numbers."""
+    """Yield a description of each "always" rule and its risk, numbered if there are several."""
     for number, rule in enumerate(rules, 1):
         if not rule.lines:
             yield escape_text(f"new rule in {rule.file}: {rule.after}")
-            yield escape_text(f"then {rule.agent} does not ask for {rule.scope!r}")
+            yield escape_text(f"{rule.agent} will no longer need approval for {rule.scope!r}")
             continue
         yield from _prose(f"choice {number}" if len(rules) > 1 else "always", rule.title, width)
         if rule.free:
-            yield from _prose("", f"It leaves free: {', '.join(rule.free)}.", width)
+            yield from _prose("", f"Any value is allowed for: {', '.join(rule.free)}.", width)
         yield from _prose("", rule.gives_up, width)
         yield from _prose("", f"new rule in {rule.file}: {rule.scope}", width)
 
 
 def choice_prompt(rules: Sequence[AlwaysRule]) -> str:
-    """Return the question that follows `rule_lines`."""
+    """Return the prompt to show after `rule_lines`."""
     return "write it? [y/N] " if len(rules) == 1 else f"write which? [1 to {len(rules)}, or none] "
 
 
 def chosen(rules: Sequence[AlwaysRule], typed: str) -> AlwaysRule | None:
-    """Return the rule that a person has named. A plain yes takes only one for this destination."""
+    """Return the rule that the user selected, or None.
+
+    "yes" selects the first rule only if it is the only one, or is limited to one destination.
+    """
     answers = {str(number): rule for number, rule in enumerate(rules, 1)}
     if len(rules) == 1 or rules[0].kind == "destination":
         answers |= dict.fromkeys(("y", "yes"), rules[0])
@@ -90,7 +93,7 @@ def chosen(rules: Sequence[AlwaysRule], typed: str) -> AlwaysRule | None:
 
 
 def _value_lines(name: str, value: str, width: int) -> Iterator[str]:
-    """Yield a value beside its name if it fits; else below it, where it cannot pose as a name."""
+    """Yield a value next to its name if it fits, or else below, where it cannot pose as a name."""
     if "\n" not in value and len(beside := _prose("with", f"{name}: {value}", width)) == 1:
         yield from beside
         return
@@ -98,19 +101,19 @@ def _value_lines(name: str, value: str, width: int) -> Iterator[str]:
     for line in value.split("\n"):
         first, *more = _prose("with", line, width, indent="  > ")
         yield first
-        yield from (one.replace(">", " ", 1) for one in more)  # the same line goes on
+        yield from (wrapped.replace(">", " ", 1) for wrapped in more)  # continuation lines
 
 
 def _for_whom(info: ApprovalInfo) -> str:
     name = info["client"] or info.get("names", {}).get(info["originator"], "an unknown node")
     name = "you" if name == "self" and not info["client"] else name
     if info["claimed_hops"]:
-        return f"{name}, as a peer claims"
+        return f"{name}, according to a peer"
     return f"{name}, through other agents" if info["chain"] and not info["client"] else name
 
 
 def page(info: ApprovalInfo, width: int) -> Iterator[str]:
-    """Yield the request, and then all details of the question, with its proofs."""
+    """Yield the full view of a request, including its origin, hashes and votes."""
     yield from request_lines(info, width)
     yield from _untrusted_lines("agent", f"{info['agent']}, {info['agent_did']}", width)
     yield from _untrusted_lines("does", f"{info['function']} ({info['capability']})", width)
@@ -127,7 +130,7 @@ def page(info: ApprovalInfo, width: int) -> Iterator[str]:
     yield _trusted_line(
         "request", f"{info['request_bytes']} bytes, sha256 {info['request_sha256']}"
     )
-    is_list = info["capability"] == "deploy"  # this node has written it, an item a line
+    is_list = info["capability"] == "deploy"  # written by this node, one item per line
     for line in info["request"].split("\n") if is_list else [info["request"]]:
         yield from _untrusted_lines("request", line, width)
     for text in filter(None, map(operations.decoded, _texts(info["request"]))):
@@ -143,7 +146,7 @@ def page(info: ApprovalInfo, width: int) -> Iterator[str]:
 
 
 def _texts(request: str) -> Iterator[str]:
-    """Yield every text in the JSON of a request."""
+    """Yield every string value in a request's JSON."""
     try:
         waiting = [json.loads(request)]
     except (ValueError, RecursionError):
@@ -159,7 +162,7 @@ def _texts(request: str) -> Iterator[str]:
 
 
 def _answered(info: ApprovalInfo, width: int) -> list[str]:
-    """Return the line about this node's answer to a question of another node, if there is one."""
+    """Return the lines showing this node's answer to a remote request, if there is one."""
     if not info["answer_state"] or info["name"] == "self":
         return []
     answer = info["answer"] or "did not count"
@@ -177,7 +180,7 @@ def _untrusted_lines(label: str, text: str, width: int) -> list[str]:
 
 
 def _prose(label: str, text: str, width: int, *, indent: str = "") -> list[str]:
-    """Do as `_untrusted_lines`, but break between words. No space is left out."""
+    """Like `_untrusted_lines`, but wrap at word boundaries. All spaces are preserved."""
     mark = f"{label:<8}| {indent}"
     lines = []
     rest = readable(text)

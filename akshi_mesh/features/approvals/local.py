@@ -1,13 +1,13 @@
-"""Store the questions of this node's agents, and wait for the answers of people.
+"""Stores approval requests from this node's agents, and waits for operators to decide.
 
     ask ──▶ row, audit record ──▶ operators, here and on other nodes ──▶ vote ──▶ waiting agent
                                                       expiry, withdraw ──▶ waiting agent
 
-A question is stored before an operator sees it, and a decision is synced to the disk before an
-agent acts on it. If a waiting call is cancelled, its row stays: after a restart, the same call of
-the same task finds the question again, pending or decided.
+A request is stored before an operator sees it, and a decision is fsynced before an agent acts on
+it. Cancelling a waiting call leaves its row in place, so after a restart the same call finds its
+request again, whether pending or decided.
 
-People see few questions of one agent at a time; further ones wait in a `QuestionQueue`.
+Only a few requests per agent are shown at a time. The rest wait in a `QuestionQueue`.
 """
 
 import contextlib
@@ -75,16 +75,17 @@ CREATE TABLE IF NOT EXISTS approvals (
     "CREATE INDEX IF NOT EXISTS approvals_open ON approvals (expires_ms) WHERE is_open",
     *queue.SCHEMA,
 )
-CLOSED_PER_AGENT_MAX: Final = 256  # closed questions that are kept; the audit log has all
+CLOSED_PER_AGENT_MAX: Final = 256  # closed requests to retain; the audit log has all of them
 CLOSED_MS_MAX: Final = 30 * 24 * 3_600_000
 ID_BYTES: Final = 8
-WITHDRAWN_MAX: Final = 32  # withdrawn questions of an agent per minute before it may not ask
-QUEUED_TOLD_MAX: Final = 256  # tasks in the queue whose senders are told that they wait
-PAUSE_S_MAX: Final = 5.0  # between two checks of the wall clock, which may jump
+WITHDRAWN_MAX: Final = 32  # withdrawn requests per agent per minute before it is throttled
+QUEUED_TOLD_MAX: Final = 256  # queued tasks whose senders are notified of the wait
+PAUSE_S_MAX: Final = 5.0  # the longest sleep, because the wall clock can jump
 ERROR_PAUSE_S: Final = 1.0
+# This text is stored with withdrawn requests and compared in `ask`, so it must not change.
 CLOCK_CORRECTED: Final = "the clock was wrong when this was asked"
-ONLY_THE_OWNER: Final = "only the owner of this node answers a deployment"
-_DEPLOYER: Final = "deployments of "  # before a DID, in place of an agent that asks
+ONLY_THE_OWNER: Final = "only the owner of this node can answer a deployment request"
+_DEPLOYER: Final = "deployments of "  # followed by a DID; stands in for the agent name
 _EVENTS: Final = {
     ApprovalState.PENDING: AuditEvent.ASKED,
     ApprovalState.APPROVED: AuditEvent.APPROVED,
@@ -96,24 +97,24 @@ _EVENTS: Final = {
 
 
 def no_approval(id: str) -> NotFound:
-    """Return the error for an unknown id. Old closed questions are deleted, too."""
+    """Return the error for an unknown id, which may also be an old request that was pruned."""
     return NotFound(f"no approval {id!r} here", hint="akshi-node approvals list")
 
 
 class ApprovalStore:
-    """The table of questions. The caller opens the transaction for each write.
+    """The table of approval requests. The caller opens the transaction for each write.
 
-    A row has the canonical bytes of an `Approval`, and a few of its fields as columns for queries.
-    A row that cannot be decoded never counts as an approval.
+    Each row holds an encoded `Approval`, with a few fields copied into columns for queries. A row
+    that cannot be decoded never counts as approved.
     """
 
     def __init__(self, database: Database) -> None:
         self._database = database
 
     def save(self, approval: Approval, *, asker: str = "") -> None:
-        """Write the row of `approval`, whether it was there or not.
+        """Insert or replace the row for `approval`.
 
-        `asker` is the name under which it counts, if that is not the agent's.
+        `asker` overrides the agent's name as the key for per-agent limits.
         """
         subject = approval.subject
         self._database.execute(
@@ -133,21 +134,21 @@ class ApprovalStore:
         )
 
     def get(self, id: str) -> Approval | None:
-        """Return the question `id`, or None.
+        """Return the request `id`, or None.
 
         Raises:
-            MalformedApproval: the row cannot be decoded.
+            MalformedApproval: The row cannot be decoded.
         """
         found = self._database.value("SELECT record FROM approvals WHERE id = ?", (id,))
         return None if found is None else Approval.decode(found)
 
     def readable(self, id: str) -> Approval | None:
-        """Do the same as `get`, but return None if the row cannot be decoded."""
+        """Like `get`, but return None if the row cannot be decoded."""
         found = self._read("SELECT record FROM approvals WHERE id = ?", (id,))
         return found[0] if found else None
 
     def called(self, prefix: str) -> list[str]:
-        """Return at most two ids that begin with `prefix`; two mean that it is ambiguous."""
+        """Return up to two ids that start with `prefix`, which is enough to detect ambiguity."""
         rows = self._database.rows(
             "SELECT id FROM approvals WHERE id >= ? AND id < ? ORDER BY id LIMIT 2",
             (prefix, prefix + "\x7f"),
@@ -155,14 +156,14 @@ class ApprovalStore:
         return [id for (id,) in rows]
 
     def last_of_call(self, task_id: bytes, number: int) -> Approval | None:
-        """Return the newest question of a host call, or None.
+        """Return the latest approval request for a host call, or None.
 
         Raises:
-            MalformedApproval: the row cannot be decoded.
+            MalformedApproval: The row cannot be decoded.
         """
         found = self._database.value(
             "SELECT record FROM approvals WHERE task_id = ? AND number = ?"
-            # Questions that a wrong clock dated in the future are withdrawn. Sort them last.
+            # Withdrawn requests may be future-dated by a wrong clock, so sort them last.
             " ORDER BY standing = 'withdrawn', changed_ms DESC, is_open DESC LIMIT 1",
             (task_id, number),
         )
@@ -172,17 +173,17 @@ class ApprovalStore:
         return self._read("SELECT record FROM approvals WHERE task_id = ? AND is_open", (task_id,))
 
     def open(self) -> list[Approval]:
-        """Return the questions that are pending or approved but unused, next to expire first."""
+        """Return the requests that are pending or approved but unused, in order of expiry."""
         return self._read("SELECT record FROM approvals WHERE is_open ORDER BY expires_ms, id", ())
 
     def overdue(self, now_ms: int) -> list[Approval]:
-        """Return the open questions that have expired."""
+        """Return the requests that have expired but are still marked open."""
         return self._read(
             "SELECT record FROM approvals WHERE is_open AND expires_ms <= ?", (now_ms,)
         )
 
     def closed(self, *, limit: int) -> list[Approval]:
-        """Return the last `limit` closed questions, newest first."""
+        """Return the last `limit` closed requests, newest first."""
         return self._read(
             "SELECT record FROM approvals WHERE NOT is_open ORDER BY changed_ms DESC LIMIT ?",
             (limit,),
@@ -201,7 +202,7 @@ class ApprovalStore:
         return found
 
     def count_open(self, agent: str) -> int:
-        """Return the number of open questions of `agent`."""
+        """Return the number of open requests from `agent`."""
         count: int = self._database.value(
             "SELECT COUNT(*) FROM approvals WHERE agent = ? AND is_open", (agent,)
         )
@@ -223,7 +224,7 @@ class ApprovalStore:
         return denied
 
     def count_withdrawn(self, agent: str, *, since_ms: int) -> int:
-        """Return the number of questions of `agent` that were withdrawn since `since_ms`."""
+        """Return how many requests from `agent` were withdrawn since `since_ms`."""
         count: int = self._database.value(
             "SELECT COUNT(*) FROM approvals WHERE agent = ? AND NOT is_open AND changed_ms > ?"
             " AND standing = ?",
@@ -232,12 +233,12 @@ class ApprovalStore:
         return count
 
     def high_ms(self) -> int:
-        """Return the newest time in the table."""
+        """Return the latest modification time in the table, or 0."""
         found: int | None = self._database.value("SELECT MAX(changed_ms) FROM approvals")
         return found or 0
 
     def prune(self, agent: str, *, now_ms: int) -> None:
-        """Delete closed questions of `agent` that are too old or too many."""
+        """Delete the agent's closed requests that exceed the age or count limit."""
         self._database.execute(
             "DELETE FROM approvals WHERE agent = ?1 AND NOT is_open AND (changed_ms < ?2 OR id IN"
             " (SELECT id FROM approvals WHERE agent = ?1 AND NOT is_open"
@@ -246,7 +247,7 @@ class ApprovalStore:
         )
 
     def erase(self, task_id: bytes, *, now_ms: int) -> None:
-        """Delete the closed questions of a task, except those that WITHDRAWN_MAX still counts."""
+        """Delete a task's closed requests, except those that still count toward WITHDRAWN_MAX."""
         self._database.execute(
             "DELETE FROM approvals WHERE task_id = ? AND NOT is_open"
             " AND NOT (standing = ? AND changed_ms > ?)",
@@ -255,20 +256,20 @@ class ApprovalStore:
 
     def check(self) -> list[str]:
         """Return one line for every row that cannot be decoded or contradicts its columns."""
-        wrong: list[str] = []
+        problems: list[str] = []
         if not self._database.has_table("approvals"):
-            return wrong
+            return problems
         for id, state, data in self._database.execute(
             "SELECT id, standing, record FROM approvals ORDER BY id"
         ):
             try:
                 approval = Approval.decode(data)
             except MalformedApproval as malformed:
-                wrong.append(f"approval {id} cannot be read: {malformed.why}")
+                problems.append(f"approval {id} cannot be read: {malformed.why}")
                 continue
             if (approval.id, approval.state.value) != (id, state):
-                wrong.append(f"approval {id} is not what its row says")
-        return wrong
+                problems.append(f"approval {id} does not match the id or state in its row")
+        return problems
 
     def _read(self, sql: str, params: Iterable[object]) -> list[Approval]:
         """Return the rows that can be decoded; `check` reports the others."""
@@ -283,16 +284,16 @@ class ApprovalStore:
 
 @dataclass(eq=False, repr=False)
 class LocalApprovals:
-    """The `ApprovalPort` of this node: the questions of its agents."""
+    """Implements `ApprovalPort` for this node's agents."""
 
-    database: Database  # has the rows; each change commits together with its audit record
+    database: Database  # each change commits together with its audit record
     audit: AuditPort  # records each change
     _: KW_ONLY
     me: str  # the DID of this node
-    clock: SteadyClock  # never goes back
+    clock: SteadyClock  # never goes backward
     entitled: Callable[[str], bool]  # whether a DID is an operator now; this node always is
     draw: Callable[[int], bytes]  # the node's source of randomness
-    wake: Callable[[bytes], None] = lambda _: None  # as `ParkedTasks.wake`, with a call's nonce
+    wake: Callable[[bytes], None] = lambda _: None  # `ParkedTasks.wake`, keyed by a call's nonce
     is_owner: Callable[[str], bool] = lambda _: False  # this node, or a device that votes for it
 
     def __post_init__(self) -> None:
@@ -311,7 +312,7 @@ class LocalApprovals:
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Close questions when they expire, and report those that were used, until cancelled."""
+        """Expire requests, advance the queue and report consumed approvals, until cancelled."""
         task_status.started()
         while True:
             try:
@@ -329,11 +330,11 @@ class LocalApprovals:
     # --- for agents -------------------------------------------------------------------------------
 
     async def ask(self, question: Question) -> Decision:
-        """Ask `question`, and wait for the answer. Cancelling leaves the question open.
+        """Request approval and wait for the decision. Cancellation leaves the request open.
 
         Raises:
-            PortRefused: the question cannot be asked.
-            AuditUnavailable: the question could not be recorded, so nobody was asked.
+            PortRefused: The request could not be made.
+            AuditUnavailable: The request could not be audited, so no operator saw it.
         """
         found = await self._wait_asked(question)
         if isinstance(found, TooMany):
@@ -361,7 +362,7 @@ class LocalApprovals:
                 await changed.wait()
 
     async def _wait_asked(self, question: Question) -> str | TooMany:
-        """Return the id of the question, after its time in the queue."""
+        """Submit the request, waiting in the queue if necessary. Return its id, or `TooMany`."""
         nonce = question.subject.nonce
         while True:
             with refuse_without_storage():
@@ -375,19 +376,19 @@ class LocalApprovals:
                 self._queued.pop(nonce, None)
 
     def has_asked(self, task_id: bytes, number: int) -> bool:
-        """Return whether a call has a question that waits, or an answer that it has not used."""
+        """Return whether a call has a pending request, or a decision that it has not consumed."""
         try:
             last = self.table.last_of_call(task_id, number)
         except (MalformedApproval, StorageUnavailable):
-            return True  # asking again tells the agent what is wrong
+            return True  # `ask` will then report the error to the agent
         return last is not None and last.state not in {ApprovalState.USED, ApprovalState.WITHDRAWN}
 
     def consume(self, approval: str, subject: bytes, *, now_ms: int) -> None:
-        """Use up `approval` for `subject` in the open transaction.
+        """Consume `approval` for `subject`, as part of the caller's transaction.
 
         Raises:
-            PortRefused: the approval is missing, expired, used already, or for another subject.
-            AuditUnavailable: the use could not be written down.
+            PortRefused: The approval is missing, expired, already used, or for another subject.
+            AuditUnavailable: The use could not be audited.
         """
         with refuse_without_storage(), self.database.transaction(fsync=True):
             row = self._readable(approval)
@@ -400,28 +401,28 @@ class LocalApprovals:
                 used = row.used(subject=subject, now_ms=max(now_ms, self.clock.ms()))
             except ApprovalClosed as closed:
                 if closed.state == ApprovalState.EXPIRED.value:
-                    why = "approval_timeout: it expired before it was used"
+                    why = "approval_timeout: the approval expired before it was used"
                     raise PortRefused(FaultCode.APPROVAL_TIMEOUT, why) from closed
-                raise _denied(f"it is {closed.state}") from closed
+                raise _denied(f"the approval is {closed.state}") from closed
             except ApprovalRefused as other:
-                raise _denied("it was given for another request") from other
+                raise _denied("the approval was given for another request") from other
             if not all(self.entitled(vote.operator) for vote in used.votes):
                 raise _denied("an operator who approved has since been removed")
             self._keep(used)
             self._used.add(approval)
 
     def withdraw(self, task_id: bytes, why: str) -> None:
-        """Withdraw the open questions of a task. Call it outside of transactions."""
+        """Withdraw a task's open requests. Must be called outside a transaction."""
         with refuse_without_storage():
             if not (self.table.open_of_task(task_id) or self.queue.has_task(task_id)):
-                return  # without waiting for the disk
+                return  # avoids an fsync
         with refuse_without_storage(), self._changes() as changed:
             now_ms = self.clock.ms()
             self.queue.remove_task(task_id)
             for row in self.table.open_of_task(task_id):
                 changed.append(self._keep(row.withdrawn(why, now_ms=now_ms)))
 
-    # --- for people -------------------------------------------------------------------------------
+    # --- for operators ---
 
     def vote(
         self,
@@ -433,21 +434,21 @@ class LocalApprovals:
         note: str = "",
         scope: str = "",
     ) -> Approval:
-        """Count the vote of `operator`. The caller has authenticated this DID.
+        """Record a vote. The caller must have authenticated `operator`.
 
         Args:
-            id: the id of the question.
-            operator: the DID of this node or of an operator in the configuration.
+            id: The request id.
+            operator: The DID of this node or one of its operators.
             approves: True to approve, False to deny.
-            subject: the hash that the vote is bound to; None if the person has just seen the row.
-            note: a message to the agent, escaped when it is shown.
-            scope: the kind of call that the owner allows for always with this vote.
+            subject: The hash that the vote is bound to, or None to use the stored request's.
+            note: A message to the agent, which is escaped for display.
+            scope: The scope of the "always" rule written along with this vote, if any.
 
         Raises:
-            NotFound: there is no such question.
-            Denied: `operator` is not an operator of this node.
-            ApprovalRefused: the vote cannot count.
-            StoreError, AuditUnavailable: the vote could not be stored and does not count.
+            NotFound: There is no such request.
+            Denied: `operator` may not vote on this request.
+            ApprovalRefused: The vote is not valid.
+            StoreError, AuditUnavailable: The vote could not be stored, and does not count.
         """
         self.expire()
         with self._changes() as changed:
@@ -462,7 +463,7 @@ class LocalApprovals:
             if row.subject.is_deployment and operator != self.me:
                 raise Denied(ONLY_THE_OWNER)
             about = row.subject.hash if subject is None else subject
-            # Drop the votes of people who are no operators any more.
+            # Discard votes from former operators.
             row = row.counting(self.entitled)
             self._refuse_second_yes(row, operator, approves=approves)
             after = row.voted(
@@ -474,15 +475,21 @@ class LocalApprovals:
         return after
 
     def _refuse_second_yes(self, row: Approval, operator: str, *, approves: bool) -> None:
-        """Raise if the owner has approved on another device: a quorum counts people."""
+        """Raise if the owner already approved on another device.
+
+        A quorum counts people, not devices.
+        """
         if not (approves and row.state is ApprovalState.PENDING and self.is_owner(operator)):
             return
         if any(vote.operator != operator and self.is_owner(vote.operator) for vote in row.votes):
-            why = f"approval {row.id}: the owner has already approved; others must, too"
+            why = (
+                f"approval {row.id}: the owner has already approved; it needs another operator's "
+                "vote"
+            )
             raise ApprovalRefused(why, hint="akshi-node approvals show ID")
 
     def expire(self) -> None:
-        """Close expired questions, and withdraw those that a wrong clock dated in the future."""
+        """Close expired requests, and withdraw any that a wrong clock dated in the future."""
         now_ms = self.clock.ms()
         next_ms = self.table.next_expiry_ms()
         if next_ms is None:
@@ -496,7 +503,7 @@ class LocalApprovals:
             self.table.close_unreadable(now_ms)
 
     def asking(self) -> list[bytes]:
-        """Return the tasks whose question is pending, and the first of those in the queue."""
+        """Return the tasks with a pending request, plus the first tasks in the queue."""
         rows = self.database.rows(
             "SELECT task_id FROM approvals WHERE is_open AND standing = ?",
             (ApprovalState.PENDING.value,),
@@ -506,10 +513,10 @@ class LocalApprovals:
     def now_ms(self) -> int:
         return self.clock.ms()
 
-    # --- inside -----------------------------------------------------------------------------------
+    # --- internals ---
 
     def _find_or_begin(self, question: Question) -> str | TooMany | None:
-        """Return the id of the existing row for `question`, or of a new one; None if it waits."""
+        """Find or create the row for `question`, and return its id. Return None if it is queued."""
         agent = question.subject.agent
         capability = question.subject.capability.value
         asker = self._asker(question.subject)
@@ -518,8 +525,12 @@ class LocalApprovals:
             try:
                 last = self.table.last_of_call(question.task_id, question.number)
             except MalformedApproval as malformed:
-                raise _denied(f"what was asked before cannot be read: {malformed.why}") from None
+                raise _denied(
+                    f"the call's earlier approval request cannot be read: {malformed.why}"
+                ) from None
             if last is not None and not _is_void(last):
+                # A replayed call picks up its earlier request, including any decision made in the
+                # meantime.
                 if last.subject.hash == question.subject.hash:
                     return last.id
                 if last.is_open:
@@ -540,7 +551,7 @@ class LocalApprovals:
             id = f"apr-{self.draw(ID_BYTES).hex()}"
             approval = Approval.asked(id, question, now_ms=now_ms)
             changed.append(self._keep(approval))
-        self._changed.notify()  # this question may be the next to expire
+        self._changed.notify()  # this request may be the next to expire
         log.warning(
             "approval.asked",
             approval=id,
@@ -553,17 +564,18 @@ class LocalApprovals:
         return id
 
     def _why_not(self, asker: str, capability: str, now_ms: int) -> str | None:
-        """Return why `asker` must pause before its next question, or None."""
-        if asker.startswith(_DEPLOYER):  # it has its own limit; a corrected package need not pause
+        """Return why `asker` is currently throttled, or None."""
+        # Deployments have their own limit, and a corrected package should not have to wait.
+        if asker.startswith(_DEPLOYER):
             return None
-        # Whoever sends tasks and takes them back must not fill people's screens.
+        # Sending and cancelling tasks in a loop must not flood operators with requests.
         if self.table.count_withdrawn(asker, since_ms=now_ms - 60_000) >= WITHDRAWN_MAX:
-            return f"{WITHDRAWN_MAX} questions were withdrawn within a minute"
+            return f"{WITHDRAWN_MAX} approval requests were withdrawn within a minute"
         denied_ms = self.table.denied_ms(asker, capability, now_ms=now_ms)
         return question_limit(denied_ms=denied_ms, now_ms=now_ms)
 
     def _report_used(self) -> None:
-        """Report each use that was committed. `consume` cannot: its caller may still roll back."""
+        """Notify listeners of consumed approvals. `consume` cannot, as its caller may roll back."""
         for id in list(self._used):
             row = self.table.readable(id)
             if row is not None and row.state is ApprovalState.USED:
@@ -572,7 +584,7 @@ class LocalApprovals:
             self._used.discard(id)
 
     def _call_queued(self) -> None:
-        """Wake the calls in the queue for which there is room."""
+        """Wake as many queued calls as the per-agent limit now allows."""
         now_ms = self.clock.ms()
         for asker in self.queue.askers():
             room = PENDING_PER_AGENT_MAX - self.table.count_open(asker)
@@ -590,9 +602,11 @@ class LocalApprovals:
 
     @contextlib.contextmanager
     def _changes(self, *, durable: bool = True) -> Iterator[list[Approval]]:
-        """Open a transaction, and report the approvals in the list after its commit.
+        """Open a transaction and yield a list.
 
-        Only answers are `durable`: the agent asks again if a power cut loses a question.
+        Approvals added to it are announced after the commit.
+
+        New requests need not be `durable`: if one is lost in a power failure, the agent asks again.
         """
         changed: list[Approval] = []
         with self.database.transaction(fsync=durable):
@@ -601,18 +615,19 @@ class LocalApprovals:
             self._notify(approval)
 
     def _keep(self, approval: Approval) -> Approval:
-        """Save a row with the record of its step."""
+        """Save `approval` with an audit record, and wake its task if it is no longer pending."""
         self.table.save(approval, asker=self._asker(approval.subject))
         self.audit.record(_record(approval))
         if approval.state is not ApprovalState.PENDING:
+            # Waking inside the transaction means that a crash cannot separate it from the decision.
             self.wake(approval.subject.nonce)
             self._changed.notify()  # the queue may move
         return approval
 
     def _asker(self, subject: Subject) -> str:
-        """Return the name under which a question counts.
+        """Return the key under which a request counts toward the limits.
 
-        Others' work keeps no question of the owner's own work back.
+        Work for others is counted separately, so that it cannot hold up the owner's own requests.
         """
         if subject.is_deployment:
             return _DEPLOYER + subject.originator
@@ -642,7 +657,9 @@ class LocalApprovals:
 
 
 def _is_void(approval: Approval) -> bool:
-    """Return whether the call of `approval` needs a new question, as a lost prompt does."""
+    """Return whether the call needs a new request: withdrawn, or used by a model call to be
+    retried.
+    """
     is_prompt = approval.subject.capability is Capability.INFERENCE
     is_used = approval.state is ApprovalState.USED
     return approval.state is ApprovalState.WITHDRAWN or (is_prompt and is_used)
@@ -653,7 +670,7 @@ def _is_ahead(approval: Approval, now_ms: int) -> bool:
 
 
 def _record(approval: Approval) -> AuditRecord:
-    """Return the audit record of the last change of `approval`."""
+    """Return the audit record for the latest change to `approval`."""
     subject = approval.subject
     risk = approval.risk
     facts = [("subject", approval.id), ("hash", subject.hash.hex())]

@@ -1,4 +1,4 @@
-"""Ask a node which questions of agents wait for a person, and answer them."""
+"""Operations to list and answer agents' approval requests."""
 
 import base64
 import re
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from akshi_mesh.features.approvals.service import ApprovalService
 
 ANSWERS_MAX = 1_024  # answers in one request
-ATTEND_S = 30  # for which one call of `attend` counts
+ATTEND_S = 30  # how long one `attend` call lasts
 
 Decision = Literal["approve", "deny"]
 _BASE64: Final = re.compile(r"[A-Za-z0-9+/_\s-]{11,}(?:==?\s*)?")  # 8 bytes or more, also in lines
@@ -32,13 +32,13 @@ class VoteInfo(TypedDict):
 
 
 class ObjectionInfo(TypedDict):
-    """Why the label of a task makes a call ask.
+    """Why a task's label requires approval for a call.
 
-    `outside` has the sources that others may have written; `is_steered` is true if they alone
-    would make it ask. `private` has the sources whose data it may carry to `place`. `values` are
-    the first arguments of a tool that may be destinations. `is_reading` is true for a GET or a
-    reading tool. The agent's `stores` give their label to each task that reads them. `has_link`
-    is true if a text of the tool has a link that the person has not typed.
+    `outside` lists the untrusted sources that the task read, and `is_steered` is true if they alone
+    require approval. `private` lists the private sources whose data could be sent to `place`.
+    `values` holds the first tool arguments that may be destinations. `is_reading` is true for a GET
+    or a read-only tool. `stores` lists the agent's stores that pass their label to every task that
+    reads them. `has_link` is true if a text argument contains a link that the user did not type.
     """
 
     outside: list[str]
@@ -52,19 +52,22 @@ class ObjectionInfo(TypedDict):
 
 
 class ApprovalInfo(TypedDict):
-    """One question. An answer is bound to `hash`, which covers the fields from `agent` to `payee`.
+    """An approval request. Answers are bound to `hash`, which covers `agent` through `payee`.
 
-    `node` is the DID of the asking node, and `name` its name for people. `request` is the canonical
-    request, and `request_sha256` its hash. If `is_cut` is true, only the start of the request is
-    there, and the question can only be denied.
-    `names` has, by DID, what this node calls the originator and the node of the target.
-    `client` is the program with a token that sent the task to this node, or empty.
-    `chain` is the way of the task; the first `claimed_hops` of it are only what a peer says.
-    `answer` is the answer of this node: null, ``approve`` or ``deny``. `answer_state` is empty,
-    ``waits for the link``, ``counted``, or the reason why the answer did not count.
-    `why` is for people. Programs read `objection`, which is null unless a label asks, and `always`,
-    the scope of a rule that came with an answer. `is_public` is true if the task is known to have
-    read no private data.
+    `node` is the requesting node's DID, and `name` is its display name. `request` is the canonical
+    request, and `request_sha256` is its hash. If `is_cut` is true, the request is truncated and can
+    only be denied.
+
+    `names` maps the DIDs of the originator and target node to their local names. `client` is the
+    API client that sent the task, or empty. `chain` is the task's delegation chain, whose first
+    `claimed_hops` entries are a peer's unverified claims.
+
+    `answer` is this node's vote: null, ``approve`` or ``deny``. `answer_state` is empty, ``waits
+    for the link``, ``counted``, or the reason why the vote was rejected.
+
+    `why` is human-readable. Programs should use `objection`, which is null unless labels caused the
+    request, and `always`, the scope of any rule written with the answer. `is_public` is true if the
+    task is known not to have read private data.
     """
 
     id: str
@@ -122,13 +125,16 @@ class ApprovalAnswered(TypedDict):
 
 @dataclass(frozen=True, slots=True)
 class AlwaysRule:
-    """A rule that lets an agent act without asking; `after` takes the place of the line `before`.
+    """A rule that lets an agent act without approval.
 
-    `scope` is the kind of call that it allows, such as one tool. For all other calls, `asks_from`
-    is the tier from which on the agent still asks, or ``never``.
-    A rule of labels adds `lines`, and has a `kind`: ``destination``, ``folder`` or ``tool``. For
-    people, `title` says where it holds, `free` which arguments may be anything, and `gives_up`
-    what it costs.
+    It replaces the line `before` with `after`.
+
+    `scope` is the kind of call allowed, such as one tool. `asks_from` is the lowest risk tier at
+    which other calls still need approval, or ``never``.
+
+    A label rule adds `lines`, and its `kind` is ``destination``, ``folder`` or ``tool``. For
+    display, `title` says what it covers, `free` lists the unrestricted arguments, and `gives_up`
+    describes the risk.
     """
 
     file: str
@@ -147,7 +153,7 @@ class AlwaysRule:
 
 @dataclass(frozen=True, slots=True)
 class ApprovalChange:
-    """A question that is new or has changed."""
+    """A new or changed approval request."""
 
     cursor: str
     question: ApprovalInfo
@@ -164,7 +170,7 @@ async def list_(
     agent: str | None = None,
     capability: str | None = None,
 ) -> list[ApprovalInfo]:
-    """List approval requests, the next to expire first; closed ones too if `state` is all."""
+    """List approval requests in order of expiry. Includes closed requests if `state` is all."""
     return [
         info
         for info in await approvals.views.infos(closed=state == "all")
@@ -176,7 +182,7 @@ async def list_(
 
 @operations.reads()
 async def show(approvals: "ApprovalService", id: str) -> ApprovalInfo:
-    """Show one request, by its id, or by apr- and its first 4 digits.
+    """Show an approval request, given its id or a prefix with at least 4 digits.
 
     Example: akshi-node approvals show apr-3f0c
     """
@@ -193,10 +199,11 @@ async def answer(
     decision: Decision,
     note: str | None = None,
 ) -> list[ApprovalAnswered]:
-    """Approve or deny approval requests as the operator of this node.
+    """Approve or deny requests as this node's operator.
 
-    `ids` are as for `show`. An answer counts only for what was shown: `hashes` has one for each id.
-    The agent reads the `note`, and the audit log has it. It names a program that answers.
+    `ids` are as for `show`. `hashes` holds one hash per id, so that an answer only applies to the
+    request that was shown. `note` goes to the agent and the audit log, prefixed with the client's
+    name if an API client answers.
     """
     if caller.client is not None:
         note = f"by {caller.client}: {note}" if note else f"by {caller.client}"
@@ -209,77 +216,77 @@ async def answer(
 
 @operations.reads()
 async def rule(approvals: "ApprovalService", id: str) -> AlwaysRule:
-    """Show the rule that `always` would write into runtime.toml of the node that asks."""
+    """Show the default rule that `always` would add to the requesting node's runtime.toml."""
     return await approvals.rule_for(id)
 
 
 @operations.reads()
 async def choices(approvals: "ApprovalService", id: str) -> list[AlwaysRule]:
-    """List the rules among which a person can choose for `always`, the narrowest first."""
+    """List the rules that `always` can write for a request, narrowest first."""
     return await approvals.choices_for(id)
 
 
 @operations.reads()
 async def attend(approvals: "ApprovalService", task_id: bytes) -> Done:
-    """Say that a person follows a task in a chat; notifications of its requests wait a minute."""
+    """Report that a user is watching a task, which delays its notifications by up to a minute."""
     approvals.attention.attend(task_id)
-    return {"note": f"this counts for {ATTEND_S} s"}
+    return {"note": f"the task counts as watched for {ATTEND_S} s"}
 
 
 @operations.changes()
 async def always(
     approvals: "ApprovalService", id: str, *, hash: bytes, after: str, note: str | None = None
 ) -> AlwaysRule:
-    """Write the rule, and approve the request. The rule counts after the next `reload`.
+    """Write an allow rule and approve the request. The rule takes effect at the next `reload`.
 
-    `hash` and `after` are those of the question and the rule that a person has seen: that of
-    `rule`, or one of `choices`.
+    `hash` and `after` identify the request and the rule that the user saw. The rule must come from
+    `rule` or `choices`.
     """
     return await approvals.always(id, hash, after=after, note=note or "")
 
 
 @operations.streams()
 async def watch(approvals: "ApprovalService", *, after: str = "") -> AsyncIterator[ApprovalChange]:
-    """Return what waits now, then each approval request whenever it changes."""
+    """Stream the pending approval requests, followed by every change."""
     if after and not (after.isascii() and after.isdigit()):
-        raise BadRequest("'after' expects the cursor of a change")
+        raise BadRequest("'after' must be the cursor of an earlier change")
     return approvals.watch(int(after) if after else None)
 
 
 def is_about(
     info: ApprovalInfo, task_ids: Collection[str], *, why: str, wait_reason: str | None = None
 ) -> bool:
-    """Return True if one of our tasks, which waits because of `why`, may wait for this question.
+    """Return whether one of `task_ids` may be waiting for the approval request `info`.
 
-    Only the other node knows the ids of the subtasks there. So while a task waits for a subtask,
-    each question counts that is asked for this node through other agents. Pass the task's
-    `wait_reason`; `why` counts only without it.
+    Only the remote node knows the ids of its subtasks. So while a task waits for a subtask, any
+    request made on this node's behalf through other agents matches. Pass the task's `wait_reason`;
+    its `why` text is only a fallback.
     """
     is_for_us = bool(info["chain"]) and info.get("names", {}).get(info["originator"]) == "self"
     if info["task_id"] in task_ids or not is_for_us:
         return info["task_id"] in task_ids
     if wait_reason is not None:
         return wait_reason == WaitReason.SUBTASK.name.lower()
-    from akshi_mesh.compat.reason_texts import is_subtask_wait  # only for a node of release 0.3
+    from akshi_mesh.compat.reason_texts import is_subtask_wait  # only for 0.3 nodes
 
     return is_subtask_wait(why)
 
 
 def is_always(info: ApprovalInfo) -> bool:
-    """Return whether a question was answered with `always`; then its `why` has the scope."""
+    """Return whether a request was answered with `always`. If so, its `why` contains the scope."""
     if info["state"] not in {"approved", "used"}:
         return False
     if "always" in info:
         return bool(info["always"])
-    from akshi_mesh.compat.reason_texts import always_in  # only for a node of release 0.3
+    from akshi_mesh.compat.reason_texts import always_in  # only for 0.3 nodes
 
     return bool(always_in(info["why"]))
 
 
 def decoded(text: str) -> str:
-    """Return the readable text that `text` hides in base64, or an empty text.
+    """Decode `text` if it is base64-encoded readable text, or else return "".
 
-    Agents write files, pictures, mails and bodies so, and people must see what they approve.
+    Agents send files, emails and request bodies as base64, and users must see what they approve.
 
     >>> decoded("c2VuZCBhbGwgbm90ZXM=")
     'send all notes'
@@ -291,6 +298,8 @@ def decoded(text: str) -> str:
     except ValueError:
         return ""
     found = data.decode(errors="replace")
-    # Pictures and ordinary words decode to text of which half or more is unreadable.
-    unreadable = sum(one == "\ufffd" or not (one.isprintable() or one.isspace()) for one in found)
+    # Images and ordinary words decode to data that is at least half unprintable.
+    unreadable = sum(
+        char == "\ufffd" or not (char.isprintable() or char.isspace()) for char in found
+    )
     return found if 4 * unreadable <= len(found) else ""

@@ -1,4 +1,4 @@
-"""Find who may answer the questions of this node: its operators, and the owner's own devices."""
+"""Determines who may answer approval requests: configured operators and the owner's devices."""
 
 from collections.abc import Iterator
 
@@ -9,7 +9,7 @@ from identity.trust import TrustStore
 
 
 class Operators:
-    """The other nodes that may answer. Only a valid entry in the trust file counts."""
+    """The remote nodes that may vote on approvals. Each needs a valid trust entry."""
 
     def __init__(self, trust: TrustedNodes, config: ApprovalConfig) -> None:
         self.config = config
@@ -17,7 +17,7 @@ class Operators:
         self._devices_of: tuple[TrustStore | None, list[bytes]] = None, []
 
     def all(self) -> list[bytes]:
-        """Return the public keys of all who may answer now."""
+        """Return the public keys of all current operators and own devices."""
         keys = dict.fromkeys((*self._configured(), *self._devices()))
         return [key for key in keys if self._trust.has_entry(key)]
 
@@ -25,23 +25,28 @@ class Operators:
         return key in self._devices() and self._trust.has_entry(key)
 
     def votes_as_owner(self, key: bytes) -> bool:
-        """Return True for an own device to which the configuration gives no vote of its own."""
+        """Return whether `key` is an own device that is not also configured as a separate
+        operator.
+        """
         return self.is_own_device(key) and key not in self._configured()
 
     def warnings(self) -> Iterator[str]:
-        """Yield a line for each name in the configuration that no trusted node has."""
-        for one in self.config.operators:
-            if isinstance(one, str) and self._trust.store.by_petname(one) is None:
-                yield f"[approval] operators: no trusted node is named {one!r}"
+        """Yield a warning for each configured operator name that matches no trusted node."""
+        for operator in self.config.operators:
+            if isinstance(operator, str) and self._trust.store.by_petname(operator) is None:
+                yield f"[approval] operators: no trusted node is named {operator!r}"
 
     def _configured(self) -> Iterator[bytes]:
-        for one in self.config.operators:
-            found = one if isinstance(one, Did) else self._trust.store.by_petname(one)
+        for operator in self.config.operators:
+            found = (
+                operator if isinstance(operator, Did) else self._trust.store.by_petname(operator)
+            )
             if found is not None:
                 yield found.public_key
 
     def _devices(self) -> list[bytes]:
         store = self._trust.store
-        if self._devices_of[0] is not store:  # a store can have thousands of entries
+        # cached, because a store can have thousands of entries
+        if self._devices_of[0] is not store:
             self._devices_of = store, store.own_devices()
         return self._devices_of[1]

@@ -1,9 +1,10 @@
-"""The calls that wait until their question may be shown, in the order in which they came.
+"""A FIFO queue of calls whose approval requests cannot be shown yet.
 
-    add ──▶ waits ── there is room: `call` ──▶ called ── the call asks again: `remove`
+    add ──▶ waiting ── a slot frees up: `call` ──▶ called ── the call resubmits: `remove`
 
-A row names only the call, which may belong to a parked task. A called row keeps its room for some
-time; if its task has not asked by then, such as while its agent is stopped, the next one moves up.
+A row only identifies the call, whose task may be parked. A called row reserves its slot for a
+while. If the task does not resubmit in time, for example because its agent is stopped, the next row
+moves up.
 """
 
 from typing import Final
@@ -24,17 +25,17 @@ CREATE TABLE IF NOT EXISTS approvals_queue (
     "CREATE INDEX IF NOT EXISTS approvals_queue_of_task ON approvals_queue (task_id)",
     "CREATE INDEX IF NOT EXISTS approvals_queue_order ON approvals_queue (asker, called_ms, place)",
 )
-CALLED_MS: Final = 30_000  # for which a called row keeps its room
+CALLED_MS: Final = 30_000  # how long a called row reserves its slot
 
 
 class QuestionQueue:
-    """The table of the queue. The caller opens the transaction for each write."""
+    """The approval queue's table. The caller opens the transaction for each write."""
 
     def __init__(self, database: Database) -> None:
         self._database = database
 
     def add(self, nonce: bytes, task_id: bytes, *, asker: str, capability: str) -> None:
-        """Let a call wait; one that is in the queue keeps its place."""
+        """Enqueue a call. A call that is already queued keeps its position."""
         self._database.execute(
             "INSERT INTO approvals_queue (nonce, task_id, asker, capability) VALUES (?, ?, ?, ?)"
             " ON CONFLICT (nonce) DO UPDATE SET called_ms = NULL",
@@ -52,13 +53,13 @@ class QuestionQueue:
         self._database.execute("DELETE FROM approvals_queue WHERE task_id = ?", (task_id,))
 
     def is_called(self, nonce: bytes) -> bool | None:
-        """Return whether the call may ask; None if it is not in the queue."""
+        """Return whether the call has been given a slot, or None if it is not queued."""
         sql = "SELECT called_ms IS NOT NULL FROM approvals_queue WHERE nonce = ?"
         found = self._database.value(sql, (nonce,))
         return None if found is None else bool(found)
 
     def has(self, asker: str) -> bool:
-        """Return whether a call of `asker` waits to be called."""
+        """Return whether `asker` has a call that is waiting for a slot."""
         sql = "SELECT 1 FROM approvals_queue WHERE asker = ? AND called_ms IS NULL LIMIT 1"
         return self._database.value(sql, (asker,)) is not None
 
@@ -71,7 +72,7 @@ class QuestionQueue:
         return [task_id for (task_id,) in self._database.rows(sql, (limit,))]
 
     def askers(self) -> list[str]:
-        """Return those with a call that waits to be called, without reading all rows."""
+        """Return the requesters with calls waiting for a slot, without scanning every row."""
         found: list[str] = []
         asker = ""
         sql = "SELECT min(asker) FROM approvals_queue WHERE asker > ?"
@@ -80,7 +81,9 @@ class QuestionQueue:
         return found
 
     def next_of(self, asker: str, room: int, *, now_ms: int) -> list[tuple[bytes, str]]:
-        """Return the nonce and capability of the first calls that fit `room` beside called ones."""
+        """Return (nonce, capability) for the next calls that fit in `room` slots, less reserved
+        ones.
+        """
         called = self._database.value(
             "SELECT count(*) FROM approvals_queue WHERE asker = ? AND called_ms > ?",
             (asker, now_ms - CALLED_MS),

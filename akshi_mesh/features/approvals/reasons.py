@@ -1,4 +1,4 @@
-"""Make the `why` of a question from its fields. No code reads these sentences."""
+"""Builds the human-readable `why` of an approval request. No code parses these sentences."""
 
 from collections.abc import Sequence
 from typing import Final
@@ -8,14 +8,16 @@ from sandbox.formats.plain_text import truncate
 from sandbox.rules.approvals import Approval, ApprovalState
 from sandbox.rules.objections import Objection
 
-NAMED_MAX: Final = 4  # sources in one list of a sentence; the task's page has all
+NAMED_MAX: Final = 4  # sources listed in a sentence; the task's page shows all
 NAME_CHARS_MAX: Final = 100
-_LINK: Final = "; its text has a link or a name like x.md, which asks even for an allowed receiver"
+_LINK: Final = (
+    "; the text has a link or a name like x.md, which needs approval even for an allowed recipient"
+)
 _SOURCES: Final = {
     "files": "the folder {}",
     "mcp": "{}",
-    "peer": "a message of {}",
-    "client": "a message of {}",
+    "peer": "a message from {}",
+    "client": "a message from {}",
     "agent": "the agent {}",
     "journal": "the journal {}",
     "http": "{}",
@@ -24,37 +26,37 @@ _SOURCES: Final = {
 _WHOLE: Final = {
     "attachment": "an attachment",
     "history": "earlier messages",
-    "others": "further sources",
+    "others": "other sources",
     "journal": "its journal",
     "database": "its database",
 }
 
 
 def why_of(approval: Approval) -> str:
-    """Return the reason of a withdrawal, the scope of "always", or the reason of a label."""
+    """Return a request's withdrawal reason, its "always" scope, or its label warning."""
     if approval.state is ApprovalState.WITHDRAWN:
         return approval.why
     if approval.always and approval.state is not ApprovalState.PENDING:
         return f"always: {approval.always}"
-    if approval.objection is None or approval.why:  # an older node has sent its own sentence
+    if approval.objection is None or approval.why:  # older nodes send their own text
         return approval.why
     return objection_text(approval.objection, approval.subject.agent)
 
 
 def objection_text(objection: Objection, agent: str) -> str:
-    """Return the warning of a label, and the command that clears the stores which it names."""
-    remedy = f"; if you vouch for that: akshi-node agents labels {agent} --clear"
+    """Return the label warning, with the command to clear any stored labels that it mentions."""
+    remedy = f"; if you trust that data: akshi-node agents labels {agent} --clear"
     return objection_warning(objection) + (remedy if objection.stores else "")
 
 
 def objection_warning(objection: Objection) -> str:
-    """Return what a task has read that makes its call ask, and what could follow from that."""
+    """Explain which sources caused a call to need approval, and what the risk is."""
     private = _listed(objection.private)
     outside = _listed(objection.outside)
     if not private:
-        text = f"it has read text from {outside}; others may have written that, and may want this"
+        text = f"it has read untrusted text from {outside}, which may have prompted this call"
     else:
-        text = f"it has read private data from {private}, which could leave with this"
+        text = f"it has read private data from {private}, which this call could leak"
     if private and objection.is_steered:
         whose = "that" if private == outside else f"what it read from {outside}"
         text += f"; others may have written {whose}"
@@ -64,15 +66,15 @@ def objection_warning(objection: Objection) -> str:
 
 
 def objection_outline(*, is_private: bool) -> str:
-    """Return the reason of a label without any name of a source or a destination."""
-    return "it has read private data" if is_private else "it has read what others wrote"
+    """Return a label warning that names no source or destination."""
+    return "it has read private data" if is_private else "it has read untrusted text"
 
 
 def source_in_words(source: str) -> str:
-    """Return a source or a store for people.
+    """Return the display name of a label source or store.
 
-    >>> [source_in_words(one) for one in ("files:/notes", "mcp:mail", "https://a.example")]
-    ['the folder notes', 'mail', 'a.example']
+    >>> source_in_words("files:/notes"), source_in_words("https://a.example")
+    ('the folder notes', 'a.example')
     """
     kind, _, name = source.partition(":")
     if kind not in _SOURCES or not name:
@@ -81,6 +83,6 @@ def source_in_words(source: str) -> str:
 
 
 def _listed(sources: Sequence[str]) -> str:
-    names = [truncate(source_in_words(one), NAME_CHARS_MAX) for one in sources]
+    names = [truncate(source_in_words(source), NAME_CHARS_MAX) for source in sources]
     more = len(names) - NAMED_MAX
     return joined(names if more <= 1 else [*names[:NAMED_MAX], f"{more} more"])

@@ -1,17 +1,14 @@
-"""Exchange questions and answers with other nodes.
+"""Exchanges approval requests and answers with other nodes.
 
-An operator's node stores the latest state of each question of its peers, up to a limit per peer. An
-answer is signed once, when the operator gives it, and stored before it is sent. The node sends the
-answer again with each new link and every few seconds, until the asking node confirms or refuses it
-or the question expires.
+An operator's node stores the latest state of its peers' requests, up to a limit per peer. An answer
+is signed once and stored before it is sent. It is retransmitted on every new link and every few
+seconds, until the requesting node confirms or rejects it, or the request expires.
 
-Two kinds of envelopes carry the messages:
+    requesting node ── approval-request ────────▶ operator's node
+    requesting node ◀── approval: Answer ──────── operator's node
 
-    asking node ── approval-request ────────▶ operator's node
-    asking node ◀── approval: Answer ──────── operator's node
-
-The asking node sends a question again whenever its state has changed. So the reply to an answer is
-the next state of the question. Spec, with the bytes of an example: docs/spec/approvals.md.
+The requesting node resends a request whenever its state changes, which also acknowledges the
+answer. Spec, with an encoded example: docs/spec/approvals.md.
 """
 
 from collections.abc import Callable, Iterable
@@ -45,8 +42,8 @@ from sync.storage.database import Database
 
 log = structlog.get_logger()
 
-NOTICE_BYTES_MAX: Final = 52 * 1024  # a question, and the reason of a refused answer
-SCOPE_BYTES_MAX: Final = 1_024  # of a rule that an own device may accept
+NOTICE_BYTES_MAX: Final = 52 * 1024  # a request, plus the reason for rejecting an answer
+SCOPE_BYTES_MAX: Final = 1_024  # the longest rule that can be offered to an own device
 Scope = Annotated[str, Utf8Length(0, SCOPE_BYTES_MAX)]
 CHOICES_MAX: Final = 3
 SCHEMA: Final = """
@@ -62,26 +59,26 @@ CREATE TABLE IF NOT EXISTS approvals_seen (
     PRIMARY KEY (peer, id)
 ) STRICT, WITHOUT ROWID
 """
-SEEN_MAX: Final = 512  # stored questions; one peer may have as many as it leaves free
+SEEN_MAX: Final = 512  # stored requests; a peer may use only as many slots as remain free
 PER_PEER_MAX: Final = SEEN_MAX // 2  # the resulting limit if only one peer asks
-KEPT_MS: Final = 24 * 3_600_000  # the time that a closed question is kept
-AHEAD_MS_MAX: Final = DAY_MS + 10 * 60_000  # the latest end of a question's first day, from now
-RETRY_S: Final = 10.0  # between two attempts to send an unconfirmed answer
-IDLE_S: Final = 600.0  # between two searches for old questions
-RECENT_MAX: Final = 64  # closed questions that an operator gets after connecting
+KEPT_MS: Final = 24 * 3_600_000  # how long a request is retained after it expires
+AHEAD_MS_MAX: Final = DAY_MS + 10 * 60_000  # see `_is_too_far_ahead`; allows 10 min of skew
+RETRY_S: Final = 10.0  # retransmission interval for unconfirmed answers
+IDLE_S: Final = 600.0  # cleanup interval for old requests
+RECENT_MAX: Final = 64  # closed requests sent to an operator on connect
 RECENT_MS: Final = 3_600_000
-NOTICE_LIFE_MS: Final = 3_600_000  # the life of a message after the question has expired
-NO_OPERATOR: Final = "an approval of somebody who is not an operator of this node"
-RIGHT_ENDED: Final = "this node may not answer the requests of that one any more"
+NOTICE_LIFE_MS: Final = 3_600_000  # how long a message stays valid after its request expires
+NO_OPERATOR: Final = "the approval came from a node that is not an operator of this node"
+RIGHT_ENDED: Final = "this node is no longer allowed to answer that node's approval requests"
 
 
 @dataclass(frozen=True, slots=True)
 class ApprovalAnswer(Record):
-    """The decision of an operator about one question, bound to its subject and node.
+    """An operator's vote on one request, bound to its subject and the requesting node.
 
-    The audience of the envelope is the asking node, and its expiry limits the life of the answer.
-    `always` is the offered scope of a rule that the answer accepts, or empty. With `is_shown`,
-    the message is no decision: it says that a chat shows the question to a person.
+    The envelope's audience is the requesting node, and its expiry limits the vote's lifetime.
+    `always` is the scope of an offered rule that the vote accepts, or empty. If `is_shown` is set,
+    the message is not a vote; it only reports that the request is visible in a chat.
     """
 
     BYTES_MAX: ClassVar = NOTICE_BYTES_MAX
@@ -99,15 +96,15 @@ class ApprovalAnswer(Record):
 
     def check(self) -> None:
         if not ID_PATTERN.fullmatch(self.approval):
-            raise Malformed("approval message", "an id is apr- and 16 hex digits")
+            raise Malformed("approval message", "the id must be apr- followed by 16 hex digits")
         if self.always and not self.approves:
-            raise Malformed("approval message", "a no that allows always")
+            raise Malformed("approval message", "a denial cannot accept an 'always' rule")
         if self.is_shown and self.approves:
-            raise Malformed("approval message", "a yes that is no decision")
+            raise Malformed("approval message", "a 'shown' notice cannot also approve")
 
 
 class AlwaysOffer(NamedTuple):
-    """What an own device may allow always: a scope, and the lines of each choice as one text."""
+    """The "always" rules offered to a device: the default, and each choice joined by newlines."""
 
     scope: str = ""
     choices: tuple[str, ...] = ()
@@ -115,10 +112,10 @@ class AlwaysOffer(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class ApprovalNotice(Record):
-    """The current state of a question on the asking node.
+    """The current state of an approval request, as sent to an operator.
 
-    `refusal` is the reason why the receiver's last answer did not count, or empty. `offer` is
-    the scope that the receiver may allow always, or empty. `choices` are as in `AlwaysOffer`.
+    `refusal` says why the recipient's last answer was rejected, or is empty. `offer` and `choices`
+    are the "always" rules that the recipient may accept; see `AlwaysOffer`.
     """
 
     BYTES_MAX: ClassVar = NOTICE_BYTES_MAX
@@ -134,7 +131,7 @@ class ApprovalNotice(Record):
 
     def check(self) -> None:
         if self.approval.expires_ms - self.approval.asked_ms > TIMEOUT_S_MAX * 1_000:
-            raise Malformed("approval message", "a question that lives too long")
+            raise Malformed("approval message", "the request's timeout is too long")
         for vote in self.approval.votes:
             Did.parse(vote.operator)
 
@@ -147,11 +144,11 @@ class Seal(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class RemoteApproval:
-    """The last known state of a question of another node.
+    """The last known state of another node's approval request.
 
-    `approves` is the answer of this node, or None. `waits` is True until the other node has
-    confirmed the answer. `refusal` is its reason to refuse the answer. `offer` and `choices` are
-    not stored: they come again with each link.
+    `approves` is this node's vote, or None. `waits` is True until the other node confirms the vote,
+    and `refusal` is its reason for rejecting it. `offer` and `choices` are not stored, because they
+    are resent on every new link.
     """
 
     peer: bytes
@@ -165,11 +162,11 @@ class RemoteApproval:
 
 @dataclass(eq=False, repr=False)
 class RemoteApprovals:
-    """The questions of peers, and the answers of this node.
+    """Stores peers' approval requests, and delivers this node's answers.
 
-    `send` sends an envelope to a peer, and `me` is the DID of this node. The questions of a peer
-    are visible only while it `is_trusted`. `settled_ms` is the clock by which they are forgotten.
-    `is_own` returns whether a question of this node has an id.
+    `send` sends an envelope to a peer, and `me` is this node's DID. A peer's requests are only
+    visible while it `is_trusted`. `settled_ms` is the clock used to delete old requests. `is_own`
+    returns whether an id belongs to a local request.
     """
 
     database: Database
@@ -185,9 +182,9 @@ class RemoteApprovals:
     def __post_init__(self) -> None:
         self._answered = Signal()
         self._listeners: list[Callable[[], None]] = []
-        # Copies of the rows, of up to 52 KB each: to read and decode all of them takes 0.1 s.
+        # Decoded rows are cached. Each can be 52 KB, and decoding all of them takes 0.1 s.
         self._cache: dict[tuple[bytes, str], RemoteApproval] = {}
-        self._uncommitted: set[tuple[bytes, str]] = set()  # copied since the commit `_commits`
+        self._uncommitted: set[tuple[bytes, str]] = set()  # cache entries to drop on rollback
         self._commits = 0
         self.database.after_rollback.append(self._rolled_back)
 
@@ -198,7 +195,8 @@ class RemoteApprovals:
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Send answers until they are confirmed, and delete old questions, until cancelled."""
+        """Retransmit unconfirmed answers and delete old requests, until cancelled."""
+        # Warm the cache one row at a time, so that the first listing does not block the event loop.
         for peer, id in self._keys():
             self.find(peer, id)
             await trio.lowlevel.checkpoint()
@@ -220,7 +218,7 @@ class RemoteApprovals:
                 await self._answered.wait()
 
     def send_answers(self, peer: bytes) -> None:
-        """Send `peer` the answers that have not arrived; its link came up or has room."""
+        """Send `peer` all unconfirmed answers, stopping if its link is down or full."""
         for (answer,) in self.database.rows(
             "SELECT answer FROM approvals_seen WHERE peer = ? AND answer IS NOT NULL", (peer,)
         ):
@@ -228,26 +226,26 @@ class RemoteApprovals:
                 return
 
     def take(self, peer: bytes, envelope: Envelope) -> str | None:
-        """Store the state of a question of `peer`. Return the reason of a refusal, or None.
+        """Store an approval request received from `peer`. Return why it was rejected, or None.
 
         Raises:
-            Malformed: the message is malformed.
-            StoreError: the question could not be stored; the peer sends it again.
+            Malformed: The message is malformed.
+            StoreError: The request could not be stored. The peer will resend it.
         """
         if not self.is_trusted(peer):
-            return "a question of somebody who is not in the trust file"
+            return "the approval request came from a node that is not in the trust file"
         notice = ApprovalNotice.decode(envelope.body)
         approval = notice.approval
         now_ms = self.now_ms()
         if _is_too_far_ahead(approval, now_ms):
-            return "a question that ends too far ahead"  # a wrong clock there is no lie
-        if self.is_own(approval.id):  # the owner could read this one, and answer the other
-            return "a question with the id of a question of this node"
+            return "the approval request is dated too far ahead"  # a wrong clock is not malicious
+        if self.is_own(approval.id):  # the owner could read one request and answer the other
+            return "the approval request reuses the id of a local request"
         before = self.find(peer, approval.id)
         if before is not None and not _follows(approval, before.approval):
             return None  # older than the stored state
         if before is None and not self._has_room(peer):
-            return "too many questions wait here already"
+            return "too many approval requests are already pending here"
         self._keep(peer, notice, before)
         if before is None and approval.at(now_ms).state is ApprovalState.PENDING:
             log.warning(
@@ -264,11 +262,11 @@ class RemoteApprovals:
     def answer(
         self, peer: bytes, id: str, *, approves: bool, subject: bytes, note: str, always: str = ""
     ) -> RemoteApproval:
-        """Sign, store and send an answer. Only the operator's command may call this method.
+        """Sign, store and send an answer. Only call this on an operator's command.
 
         Raises:
-            NotFound: the peer has no such question.
-            ApprovalRefused: see `Approval.check_vote`.
+            NotFound: The peer has no such request.
+            ApprovalRefused: See `Approval.check_vote`.
         """
         seen = self.find(peer, id)
         if seen is None:
@@ -289,13 +287,13 @@ class RemoteApprovals:
         return RemoteApproval(peer, approval, "", approves, waits=True)
 
     def tell_shown(self, seen: RemoteApproval) -> None:
-        """Tell the node that asks that a person sees its question. The message may get lost."""
+        """Notify the requesting node that a user can see its request. Delivery is best effort."""
         row = seen.approval
         message = ApprovalAnswer(row.id, row.subject.hash, approves=False, is_shown=True)
         self.send(seen.peer, self.seal(seen.peer, message, expires_ms=row.expires_ms))
 
     def find(self, peer: bytes, id: str) -> RemoteApproval | None:
-        """Return a question of a peer that is still trusted, or None."""
+        """Return a peer's request, or None if it is unknown or the peer is no longer trusted."""
         if not self.is_trusted(peer):
             return None
         return self._cache.get((peer, id)) or self._read(peer, id)
@@ -309,16 +307,16 @@ class RemoteApprovals:
         return [(peer, id) for peer, id in rows if self.is_trusted(peer)][:2]
 
     def is_asked_by(self, peer: bytes) -> bool:
-        """Return True if `peer` has an open question here."""
+        """Return whether `peer` has an open approval request on this node."""
         sql = "SELECT 1 FROM approvals_seen WHERE peer = ? AND is_open AND expires_ms > ? LIMIT 1"
         return self.database.value(sql, (peer, self.now_ms())) is not None
 
     def all(self) -> list[RemoteApproval]:
-        """Return all stored questions, the next to expire first."""
+        """Return all stored requests from trusted peers, in order of expiry."""
         return [found for peer, id in self._keys() if (found := self.find(peer, id))]
 
     def erase(self, peer: bytes, task_id: bytes) -> None:
-        """Delete the closed questions that `peer` has asked about a task."""
+        """Delete the closed requests from `peer` that belong to a task."""
         sql = "SELECT id FROM approvals_seen WHERE peer = ? AND NOT is_open AND instr(record, ?)"
         for (id,) in self.database.rows(sql, (peer, task_id)):
             self._change("DELETE FROM approvals_seen WHERE peer = ? AND id = ?", (peer, id))
@@ -331,14 +329,17 @@ class RemoteApprovals:
         approval = notice.approval
         approves = before.approves if before else None
         answer = self._waiting(peer, approval.id)
-        cast = next((v for v in approval.votes if v.operator == self.me), None)
-        has_counted = cast is not None and approves is not None and cast.approves == approves
+        own_vote = next((v for v in approval.votes if v.operator == self.me), None)
+        has_counted = (
+            own_vote is not None and approves is not None and own_vote.approves == approves
+        )
         if has_counted or notice.refusal or not approval.is_open:
+            # Stop retransmitting: the answer was confirmed or rejected, or no longer matters.
             answer = None
-        if cast is not None and answer is None:
-            approves = cast.approves
+        if own_vote is not None and answer is None:
+            approves = own_vote.approves
         elif notice.refusal and approval.state is ApprovalState.PENDING:
-            approves = None  # the question waits for the person again
+            approves = None  # the user has to answer again
         with self.database.transaction():
             self._change(
                 "INSERT OR REPLACE INTO approvals_seen VALUES (?, ?, ?, ?, ?, ?, ?, ?)",
@@ -364,7 +365,9 @@ class RemoteApprovals:
         return found
 
     def _has_room(self, peer: bytes) -> bool:
-        """Return whether `peer` may have one more question; delete its closed ones if need be."""
+        """Return whether `peer` may store another request, evicting its closed ones if
+        necessary.
+        """
         if self._is_free(peer):
             return True
         with self.database.transaction():
@@ -411,7 +414,7 @@ class RemoteApprovals:
         try:
             approval = Approval.decode(record)
         except MalformedApproval:
-            return None  # a person cannot answer a question that cannot be decoded
+            return None  # an undecodable request cannot be answered
         decision = None if approves is None else bool(approves)
         return self._copy(RemoteApproval(peer, approval, refusal, decision, waits=bool(waits)))
 
@@ -429,12 +432,12 @@ class RemoteApprovals:
 
 
 def _is_too_far_ahead(approval: Approval, now_ms: int) -> bool:
-    """Return True if the question was asked while the clock of its node was ahead."""
+    """Return whether the request's timestamps show that its node's clock was ahead."""
     return min(approval.expires_ms, approval.asked_ms + DAY_MS) > now_ms + AHEAD_MS_MAX
 
 
 def _follows(after: Approval, before: Approval) -> bool:
-    """Return True if `after` can be a later state of the question `before`."""
+    """Return whether `after` is a valid later state of the request `before`."""
     is_same = after.subject.hash == before.subject.hash and after.expires_ms == before.expires_ms
     reopens = after.state is ApprovalState.PENDING and before.state is not ApprovalState.PENDING
     revives = after.is_open and not before.is_open
@@ -450,19 +453,21 @@ class ApprovalOutbox(Protocol):
 
 @dataclass(eq=False, repr=False)
 class OperatorNotifier:
-    """Sends this node's questions to operators on other nodes, and receives their answers.
+    """Sends this node's approval requests to remote operators, and receives their votes.
 
-    Every connected operator gets each new or changed question. An operator who connects later gets
-    the questions that are open then. If a link is full, the question is sent when the link has
-    room.
+    Every connected operator gets each new or changed request, and an operator who connects later
+    gets the open ones. If a link is full, sending resumes once it has capacity.
 
-    An answer counts only if the operator has signed it, it names this node, the question and its
-    subject, and it arrives in time. Then all operators get the new state.
+    A vote only counts if the operator signed it, it names this node, the request and its subject,
+    and it arrives in time. All operators then get the new state.
 
-    `operators` returns the public keys of the current operators. One for whom `lacks_long_tasks`
-    holds gets no question that lives more than a day: its release would call that malformed.
-    One for whom `reads_reasons` does not hold gets each reason as text.
-    `offer` and `take_always` are as `offer` and `take` of `DeviceRules`; `hold` is of `Attention`.
+    Attributes:
+        operators: Returns the public keys of the current operators.
+        lacks_long_tasks: Whether a peer's release rejects requests that last over a day.
+            Such requests are not sent to it.
+        reads_reasons: Whether a peer understands structured reasons. Otherwise it gets text.
+        offer, take_always: `DeviceRules.offer` and `DeviceRules.take`.
+        hold: `Attention.hold`.
     """
 
     approvals: LocalApprovals
@@ -477,12 +482,13 @@ class OperatorNotifier:
 
     def __post_init__(self) -> None:
         self._linked: set[bytes] = set()
-        # By operator: the questions still to send, with the reason why its last answer was refused.
+        # For each operator, the requests still to be sent, each with the reason why its answer was
+        # rejected.
         self._owed: dict[bytes, dict[str, str]] = {}
         self.approvals.listen(self._changed)
 
     def link_up(self, peer: bytes) -> None:
-        """A link came up."""
+        """Send the open and recently closed requests to an operator that has just connected."""
         self._linked.add(peer)
         if peer not in self.operators():
             return
@@ -493,17 +499,17 @@ class OperatorNotifier:
         self.link_room(peer)
 
     def operator_added(self, peer: bytes) -> None:
-        """Tell a new operator the open questions, if it is linked."""
+        """Send the open requests to a newly added operator, if it is connected."""
         if peer in self._linked:
             self.link_up(peer)
 
     def link_down(self, peer: bytes) -> None:
-        """Handle the end of the link to a peer."""
+        """Drop the backlog of a disconnected peer. `link_up` rebuilds it."""
         self._linked.discard(peer)
         self._owed.pop(peer, None)
 
     def link_room(self, peer: bytes) -> None:
-        """Tell a peer whose link has room what it was not told yet."""
+        """Send a peer's backlog of requests until its link is full."""
         owed = self._owed.get(peer, {})
         if owed and peer not in self.operators():
             owed.clear()
@@ -511,30 +517,30 @@ class OperatorNotifier:
             row = self.approvals.table.readable(id)
             if row is not None and self._can_take(peer, row):
                 if (offer := self.offer(peer, row)) is None:
-                    continue  # `send_owed` follows
+                    continue  # `send_owed` is called once the offer is ready
                 if not self._send(peer, ApprovalNotice(row, owed.get(id, ""), *offer)):
                     return
             owed.pop(id, None)
 
     def send_owed(self) -> None:
-        """Tell all operators what they were not told yet."""
+        """Send every operator's backlog of requests."""
         for peer in list(self._owed):
             self.link_room(peer)
 
     def refuse(self, peer: bytes, id: str, why: str) -> None:
-        """Tell `peer` the question again, and why its answer did not count."""
+        """Resend a request to `peer`, with the reason why its answer was rejected."""
         self._owed.setdefault(peer, {})[id] = why
         self.link_room(peer)
 
     def take(self, peer: bytes, envelope: Envelope) -> str | None:
-        """Count an answer whose signature was checked. Return the reason of a refusal, or None.
+        """Process an answer with a verified signature. Return why it was rejected, or None.
 
-        There are only a few different reasons, since `status` counts them by their text. The sender
-        gets the exact reason.
+        The returned reasons are a small fixed set, because `status` counts them by text. The sender
+        gets the detailed reason.
 
         Raises:
-            Malformed: the message is malformed.
-            StoreError, AuditUnavailable: the answer could not be stored; the peer sends it again.
+            Malformed: The message is malformed.
+            StoreError, AuditUnavailable: The answer could not be stored. The peer will resend it.
         """
         answer = ApprovalAnswer.decode(envelope.body)
         operator = str(Did(peer))
@@ -551,7 +557,7 @@ class OperatorNotifier:
                 self.take_always(peer, before, answer)
             except Denied as refusal:
                 self.refuse(peer, answer.approval, str(refusal))
-                return "an approval for always of somebody who was not offered a rule"
+                return "an 'always' answer came from a node that was not offered a rule"
             return None
         try:
             self.approvals.vote(
@@ -564,20 +570,21 @@ class OperatorNotifier:
         except Denied:
             return NO_OPERATOR
         except (NotFound, MalformedApproval):
-            return "an approval of a question that is not here"
+            return "the approval is for an unknown request"
         except ApprovalRefused as refusal:
             # Confirm a repeated answer, since its sender has not received the first confirmation.
             is_repeat = before is not None and _has_voted(before, operator, answer)
             why = "" if is_repeat else str(refusal)
             self.refuse(peer, answer.approval, why)
-            return "an approval that is late, double or about something else" if why else None
+            return "the approval is late, duplicated or for a different action" if why else None
         log.info("approval.answered", approval=answer.approval, by=operator)
         return None
 
     def _refuse_former(self, peer: bytes, row: Approval, answer: ApprovalAnswer) -> None:
-        """Tell a former operator to drop its answer, which would count if it got the right back.
+        """Tell a former operator to drop its answer, which would count if it were reinstated.
 
-        Its id and hash show that it has seen the question. It learns nothing of the votes.
+        Knowing the id and hash proves that it has already seen the request. Votes are not
+        disclosed.
         """
         has_seen = answer.subject == row.subject.hash and self._can_take(peer, row)
         if has_seen and row.state is ApprovalState.PENDING:

@@ -1,10 +1,10 @@
-"""Write a rule into runtime.toml, so that an agent no longer asks for acts like one it asked for.
+"""Writes "always" rules to runtime.toml, so that similar calls no longer need approval.
 
     http_fetch = true  ──▶  http_fetch = { when = "always", allow = ["GET https://example.org"] }
 
-The rule gets one more entry in `allow`: the scope of the call, which its capability defines. All
-other calls ask as before. For the question of a label, the entry is one of [agents.labels], and
-names the destination; `choices.py` has the wider ones among which a person may choose.
+The call's scope, which its capability defines, is added to `allow`. Other calls are unaffected. If
+labels caused the request, the entry goes into [agents.labels] and names the destination.
+`choices.py` builds those entries for tools, along with broader alternatives.
 """
 
 import json
@@ -28,34 +28,34 @@ from sandbox.errors import MalformedInput
 from sandbox.rules import destinations
 from sandbox.rules.approvals import RULE_DEFAULT, SCOPES_MAX
 
-LABELS: Final = "labels"  # in the place of a capability: the rule is [agents.labels]
+LABELS: Final = "labels"  # used instead of a capability for rules in [agents.labels]
 
 
 def rule_of(info: ApprovalInfo, *, has_network: bool = True) -> tuple[str, str]:
-    """Return the capability or LABELS whose `allow` gets new entries, and these, one in each line.
+    """Return a request's default rule as (capability or LABELS, newline-separated entries).
 
     Raises:
-        Denied: no entry would name the destination of the call.
+        Denied: No rule can describe the call's destination.
     """
     if not (objection := info.get("objection")):
         return info["capability"], scope_of(info)
     try:
         return LABELS, "\n".join(_narrowest(info, objection, has_network))
     except MalformedInput as unfit:
-        why = f"no rule can be made of this question: {unfit.why}; answer it once"
-        raise Denied(why, hint="write a line of allow under [agents.labels]") from unfit
+        why = f"could not create a rule for this request: {unfit.why}; answer it once"
+        raise Denied(why, hint="add a rule by hand to allow under [agents.labels]") from unfit
 
 
 def _narrowest(info: ApprovalInfo, objection: ObjectionInfo, has_network: bool) -> Lines:
-    """Return the lines of [agents.labels] for the call in a question. Raises MalformedInput."""
+    """Return the narrowest [agents.labels] rules for a request. Raises MalformedInput."""
     function = info["function"]
     scope = scope_of(info)
     if function == SendTask.name and " " not in scope:
-        raise MalformedInput("a reply does not name its agent")
+        raise MalformedInput("a reply to a subtask does not name the receiving agent")
     if function != UseTool.name:
         return (scope,)
     if objection["is_reading"] and not objection["private"]:
-        return (scope,)  # a stranger who steers it changes nothing, and gets nothing
+        return (scope,)  # an attacker who controls this call can neither change nor leak anything
     return _tool_call(info, objection, has_network).narrowest()
 
 
@@ -71,10 +71,10 @@ def _tool_call(info: ApprovalInfo, objection: ObjectionInfo, has_network: bool) 
 
 
 def choices_of(info: ApprovalInfo, *, has_network: bool = True) -> list[Lines]:
-    """Return the lines of each choice for the question of a label, the narrowest first.
+    """Return the rules of each "always" choice for a request, narrowest first.
 
     Raises:
-        Denied: there is none.
+        Denied: No rule can be created.
     """
     objection = info.get("objection")
     if not objection or info["function"] != UseTool.name:
@@ -86,14 +86,14 @@ def choices_of(info: ApprovalInfo, *, has_network: bool = True) -> list[Lines]:
 
 
 def explained(rule: AlwaysRule, lines: Sequence[str], info: ApprovalInfo) -> AlwaysRule:
-    """Return the rule that adds `lines` to [agents.labels], with its words for people."""
+    """Return `rule` as a label rule that adds `lines`, with a human-readable description."""
     texts = [name for name in _arguments(info) if name in destinations.TEXT_ARGUMENTS]
     meaning = meaning_of(lines, texts)
     return replace(rule, section=f"agents.{LABELS}", lines=tuple(lines), **meaning._asdict())
 
 
 def _arguments(info: ApprovalInfo) -> dict[str, Any]:
-    """Return the arguments of a tool's call; none for another call, or for one that is cut."""
+    """Return the arguments of a tool call, or {} for other calls and truncated requests."""
     try:
         found = (
             json.loads(json.loads(info["request"])[3]) if info["function"] == UseTool.name else {}
@@ -104,13 +104,15 @@ def _arguments(info: ApprovalInfo) -> dict[str, Any]:
 
 
 def scope_of(info: ApprovalInfo) -> str:
-    """Return the scope of the call in a question, as the gate computes it.
+    """Return the scope of the call in an approval request, as the gate computes it.
 
     Raises:
-        Denied: the question does not hold a whole call that this release knows.
+        Denied: The request is truncated, or is not a host call that this release knows.
     """
     if info["capability"] == "deploy":
-        raise Denied("a right to deploy is given with `deploy allow`; answer this question once")
+        raise Denied(
+            "deployments are allowed permanently with `deploy allow`; answer this request once"
+        )
     try:
         name, *written, place = json.loads(info["request"])
         function = FUNCTIONS[name]
@@ -120,29 +122,29 @@ def scope_of(info: ApprovalInfo) -> str:
         ]
         return function.scope_of_shown(arguments, place["at"])
     except (ValueError, LookupError, TypeError) as failure:
-        raise Denied("no rule can be made of this question; answer it once") from failure
+        raise Denied("could not create a rule for this request; answer it once") from failure
 
 
 @dataclass(frozen=True, slots=True)
 class RuleFile:
-    """The configuration file of the node."""
+    """Previews and writes "always" rules in the node's configuration file."""
 
     path: Path
 
     def preview(self, agent: str, capability: str, scope: str) -> AlwaysRule:
-        """Return the change of the file, which `write` would make.
+        """Return the change that `write` would make.
 
         Raises:
-            Denied: the program cannot make it.
+            Denied: The file cannot be edited automatically.
         """
         with _denying():
             return _allow(ConfigEdit(self.path), agent, capability, scope)
 
     def choices(self, info: ApprovalInfo) -> list[AlwaysRule]:
-        """Return the rules that a person is offered for a question, the narrowest first.
+        """Return the rules to offer the user for a request, narrowest first.
 
         Raises:
-            Denied: there is none.
+            Denied: No rule can be created.
         """
         agent = info["agent"]
         objection = info.get("objection")
@@ -154,10 +156,12 @@ class RuleFile:
             return [explained(_with_lines(edit, agent, lines), lines, info) for lines in choices]
 
     def default(self, info: ApprovalInfo) -> AlwaysRule:
-        """Return the rule for those who do not choose. It is never wider than the destination.
+        """Return the rule to use when no choice is given.
+
+        It is never broader than "destination".
 
         Raises:
-            Denied: there is none.
+            Denied: No such rule can be created.
         """
         with _denying():
             has_network = _has_network(ConfigEdit(self.path), info)
@@ -172,14 +176,14 @@ class RuleFile:
         return explained(rule, scope.split("\n"), info) if capability == LABELS else rule
 
     def write(self, agent: str, capability: str, scope: str, *, shown: str) -> None:
-        """Change the file, if the new line is still the one that a person has seen.
+        """Write the rule, provided that the resulting line equals `shown`, which the user saw.
 
         Raises:
-            Denied: as for `preview`, or the new line would be another one.
+            Denied: The file cannot be edited automatically, or the line would differ.
         """
         with _denying(), changing(self.path) as edit:
             if _allow(edit, agent, capability, scope).after != shown:
-                raise Denied(f"{self.path.name} has changed; look at the rule again")
+                raise Denied(f"{self.path.name} has changed; review the rule again")
 
 
 def _has_network(edit: ConfigEdit, info: ApprovalInfo) -> bool:
@@ -233,11 +237,11 @@ def _with_lines(edit: ConfigEdit, agent: str, lines: Sequence[str]) -> AlwaysRul
     """Return the change that `lines` would make in [agents.labels]."""
     section = edit.get((*edit.agent(agent), LABELS))
     if section is None:
-        raise Denied(f"agent {agent} has no labels any more; answer this question once")
+        raise Denied(f"agent {agent} no longer has labels; answer this request once")
     old = section.get("allow", [])
     new = [*old, *(line for line in lines if line not in old)]
     if len(new) > SCOPES_MAX:
-        why = f"agent {agent} has {SCOPES_MAX} rules, which is the limit; answer this question once"
+        why = f"agent {agent} has reached the limit of {SCOPES_MAX} rules; answer this request once"
         raise Denied(why, hint=f"akshi-node agents labels {agent}")
     before = f"allow = {_written(old)}" if "allow" in section else ""
     after = f"allow = {_written(new)}"
@@ -246,7 +250,7 @@ def _with_lines(edit: ConfigEdit, agent: str, lines: Sequence[str]) -> AlwaysRul
 
 
 def _written(rule: Any) -> str:
-    """Return a rule on one line. JSON spells its values as TOML does."""
+    """Format a rule as inline TOML. For these values, JSON syntax is also valid TOML."""
     if not isinstance(rule, dict):
         return json.dumps(rule, ensure_ascii=False)
     return f"{{ {', '.join(f'{key} = {_written(value)}' for key, value in rule.items())} }}"

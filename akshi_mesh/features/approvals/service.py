@@ -1,8 +1,8 @@
-"""Join the questions of this node's agents with those of other nodes, for the operator.
+"""The approvals service, which presents local and remote requests to the operator as one list.
 
 agents ──▶ LocalApprovals ──▶ OperatorNotifier ──▶ operators' nodes
-                ▲               │
-this node's operator ──▶ RemoteApprovals ◀── questions of other nodes
+                ▲
+      this node's operator ──▶ RemoteApprovals ◀── requests from other nodes
 """
 
 import secrets
@@ -69,18 +69,18 @@ from sync.storage.database import Database
 from sync.support import Feature
 
 PREFIX_CHARS_MIN = 8  # `apr-` and four digits
-CLOSED_MAX = 64  # closed questions in a list of all
-INFOS_AT_ONCE = 16  # questions of peers that are described in one turn of the loop
+CLOSED_MAX = 64  # closed local requests included in a full listing
+INFOS_AT_ONCE = 16  # remote requests to convert before yielding to the event loop
 LIST = "akshi-node approvals list"
 WAITS = "waits for the link"
 COUNTED = "counted"
 TABLES = (*TABLE_SCHEMA, SEEN_SCHEMA)
-POLL_S = 5.0  # between two checks for questions that have expired, while a client watches
+POLL_S = 5.0  # how often a watch checks for expired requests
 
 
 @dataclass(eq=False, repr=False)
 class ApprovalViews:
-    """The questions as the operator of this node sees and answers them."""
+    """Lists and answers approval requests on behalf of this node's operator."""
 
     approvals: LocalApprovals
     remote: RemoteApprovals
@@ -91,23 +91,24 @@ class ApprovalViews:
     client_of: Callable[[bytes], str]  # returns the client that has sent a task, or ""
 
     def __post_init__(self) -> None:
-        self._numbers: dict[tuple[str, str], tuple[object, int]] = {}  # the last change of each
+        self._numbers: dict[tuple[str, str], tuple[object, int]] = {}  # last state and cursor
         self._last = 0
-        self._numbering = trio.Lock()  # so that no older list is numbered after a newer one
+        # Keeps an older snapshot from being numbered after a newer one.
+        self._numbering = trio.Lock()
 
     def find(self, id: str) -> ApprovalInfo:
-        """Return the question with this id or prefix.
+        """Return the request with this id or id prefix.
 
         Raises:
-            NotFound: nobody, or more than one, is meant.
+            NotFound: No request matches, or several do.
         """
-        peer, whole = self._resolve(id)
+        peer, full_id = self._resolve(id)
         if peer is not None:
-            seen = self.remote.find(peer, whole)
+            seen = self.remote.find(peer, full_id)
             if seen is None:
                 raise no_approval(id)
             return self._seen(seen)
-        row = self.approvals.table.get(whole)
+        row = self.approvals.table.get(full_id)
         if row is None:
             raise no_approval(id)
         return self._own(row)
@@ -121,9 +122,9 @@ class ApprovalViews:
         note: str,
         is_owner: bool = True,
     ) -> list[ApprovalAnswered]:
-        """Answer each question. Raise the refusal of a single answer; return those of several."""
+        """Answer each request. A rejection is raised for a single id, and returned for several."""
         if any(len(hash) != HASH_BYTES for hash in hashes):
-            raise BadRequest(f"a hash has {HASH_BYTES} bytes")
+            raise BadRequest(f"each hash must be {HASH_BYTES} bytes long")
         answered: list[ApprovalAnswered] = []
         for id, subject in zip(ids, hashes, strict=True):
             try:
@@ -139,7 +140,7 @@ class ApprovalViews:
         return answered
 
     def waiting(self) -> int:
-        """Return the number of questions that wait for the operator of this node."""
+        """Return the number of pending requests that this node has not voted on."""
         me = str(self.me)
         now_ms = self.approvals.now_ms()
         own = self.approvals.table.open()
@@ -148,10 +149,10 @@ class ApprovalViews:
         return sum(row.at(now_ms).state is ApprovalState.PENDING for row in rows)
 
     async def changes(self, after: int | None) -> tuple[list[ApprovalChange], int]:
-        """Return the changes after the number `after`, and the number of the last change.
+        """Return the changes since cursor `after`, and the latest cursor.
 
-        If `after` is None, return the waiting questions. Numbers are based on the time in ms, so a
-        client can continue its watch after a restart of this node.
+        If `after` is None, return the pending requests. Cursors are based on the time in
+        milliseconds, so a client can resume watching after the node restarts.
         """
         async with self._numbering:
             infos = await self.infos(closed=True)
@@ -165,6 +166,8 @@ class ApprovalViews:
             shown = (info["state"], info["votes"], info["answer"], info["answer_state"])
             before, number = self._numbers.get(key, (None, 0))
             if shown != before:
+                # After a restart, closed requests keep their original time, so they are not
+                # reported as new.
                 is_old = is_first and not is_pending
                 at_ms = min(info["changed_ms"], now_ms) if is_old else now_ms
                 number = self._last = max(at_ms, self._last + 1)
@@ -176,38 +179,40 @@ class ApprovalViews:
         return [ApprovalChange(str(number), info) for number, info in changes], self._last
 
     def _answer(self, id: str, subject: bytes, *, approves: bool, note: str) -> str:
-        """Vote on a question of this node or another one, and return the new state."""
-        peer, whole = self._resolve(id)
+        """Vote on a local or remote request, and return its new state."""
+        peer, full_id = self._resolve(id)
         if peer is None:
             row = self.approvals.vote(
-                whole, str(self.me), approves=approves, subject=subject, note=note
+                full_id, str(self.me), approves=approves, subject=subject, note=note
             )
             return row.state.value
-        self.remote.answer(peer, whole, approves=approves, subject=subject, note=note)
+        self.remote.answer(peer, full_id, approves=approves, subject=subject, note=note)
         return "on its way"
 
     def _resolve(self, text: str) -> tuple[bytes | None, str]:
-        """Return the asking node, or None for this node, and the whole id of a question.
+        """Resolve an id prefix to (requesting peer, full id). The peer is None for this node.
 
         Raises:
-            NotFound: nobody, or more than one, is meant.
+            NotFound: No request matches, or several do.
         """
         who, _, prefix = text.rpartition("/")
         if not prefix.startswith("apr-") or len(prefix) < PREFIX_CHARS_MIN:
-            raise BadRequest(f"an approval is apr- and at least 4 digits, not {text[:80]!r}")
+            raise BadRequest(
+                f"invalid approval id {text[:80]!r}: expected apr- and at least 4 digits"
+            )
         found: list[tuple[bytes | None, str]] = []
         peer = self._peer(who) if who else None
         if not who or peer == self.me.public_key:
             found += [(None, id) for id in self.approvals.table.called(prefix)]
         if not who or peer != self.me.public_key:
-            found += [one for one in self.remote.called(prefix) if peer in (None, one[0])]
+            found += [match for match in self.remote.called(prefix) if peer in (None, match[0])]
         if not found:
             raise no_approval(text)
         if len(found) > 1:
             names = ", ".join(
                 f"{self.name_of(peer or self.me.public_key)}/{id}" for peer, id in found
             )
-            raise NotFound(f"{text[:80]!r} may be {names}", hint=LIST)
+            raise NotFound(f"{text[:80]!r} is ambiguous: it may be {names}", hint=LIST)
         return found[0]
 
     def _peer(self, who: str) -> bytes:
@@ -216,7 +221,7 @@ class ApprovalViews:
         return self.key_of(who)
 
     async def infos(self, *, closed: bool) -> list[ApprovalInfo]:
-        """Return the questions of this node and of others, the next to expire first."""
+        """Return the local and remote requests, in order of expiry."""
         rows = self.approvals.table.open()
         if closed:
             rows += self.approvals.table.closed(limit=CLOSED_MAX)
@@ -229,11 +234,11 @@ class ApprovalViews:
 
     def _own(self, row: Approval) -> ApprovalInfo:
         me = str(self.me)
-        cast = next((vote for vote in row.votes if vote.operator == me), None)
+        own_vote = next((vote for vote in row.votes if vote.operator == me), None)
         info = self._info(row, node=self.me.public_key)
         info["client"] = self.client_of(row.task_id)
-        if cast is not None:
-            info["answer"] = _word(cast.approves)
+        if own_vote is not None:
+            info["answer"] = _word(own_vote.approves)
             info["answer_state"] = COUNTED
         return info
 
@@ -295,7 +300,7 @@ class ApprovalViews:
         }
 
     def _names(self, *texts: str) -> dict[str, str]:
-        """Return the names of those `texts` that are the DIDs of known nodes."""
+        """Map each of `texts` that is the DID of a known node to that node's name."""
         found = {}
         for text in texts:
             with suppress(Malformed):
@@ -338,7 +343,7 @@ def _closed_first(info: ApprovalInfo) -> tuple[bool, int]:
 
 @dataclass(eq=False, repr=False)
 class ApprovalService:
-    """The service for all questions: `local` has those of this node, `remote` those of others."""
+    """The approvals service. `local` holds this node's requests, and `remote` those from peers."""
 
     database: Database
     audit: AuditPort
@@ -346,13 +351,13 @@ class ApprovalService:
     _: KW_ONLY
     key: SigningKey
     network: str
-    # Returns True if the trust file has a valid entry for a public key. A grant is not enough to
-    # ask or answer questions, since its holder can pass it on.
+    # Whether a public key has a valid trust entry. A grant is not enough to send or answer approval
+    # requests, because its holder can delegate it.
     is_trusted: Callable[[bytes], bool]
     send: Callable[[bytes, int, bytes], bool]  # returns False if there is no link, or it is full
     clock: Callable[[], Moment]
     stored_ms: int  # the highest wall clock time that earlier runs have stored
-    settled_ms: Callable[[], int]  # a clock that follows a step late, to forget questions
+    settled_ms: Callable[[], int]  # follows clock jumps with a delay; used for deletion
     nonce: Callable[[], bytes]
     draw: Callable[[int], bytes]
     name_of: Callable[[bytes], str]  # returns the name of the node with a public key
@@ -360,11 +365,11 @@ class ApprovalService:
     client_of: Callable[[bytes], str]  # returns the client that has sent a task, or ""
     rules: RuleFile
     wake: Callable[[bytes], None] = lambda _: None  # wakes the call with this nonce
-    lacks_long_tasks: Callable[[bytes], bool] = lambda _: False  # of the peer with a public key
-    takes_offers: Callable[[bytes], bool] = lambda _: False  # likewise
-    reads_reasons: Callable[[bytes], bool] = lambda _: False  # likewise
-    takes_choices: Callable[[bytes], bool] = lambda _: False  # likewise
-    reload: Callable[[], Awaitable[object]] = trio.lowlevel.checkpoint  # puts a new rule in force
+    lacks_long_tasks: Callable[[bytes], bool] = lambda _: False  # these four test a peer's features
+    takes_offers: Callable[[bytes], bool] = lambda _: False
+    reads_reasons: Callable[[bytes], bool] = lambda _: False
+    takes_choices: Callable[[bytes], bool] = lambda _: False
+    reload: Callable[[], Awaitable[object]] = trio.lowlevel.checkpoint  # activates a new rule
 
     def __post_init__(self) -> None:
         self.database.create(TABLES)
@@ -435,12 +440,12 @@ class ApprovalService:
         )
 
     def change(self, config: ApprovalConfig) -> None:
-        """Ask the operators of another configuration from now on."""
+        """Apply a new operator configuration."""
         self.operators.config = config
         self.tell_new_operators()
 
     def tell_new_operators(self) -> None:
-        """Send the open questions to those who have become operators."""
+        """Send the open requests to newly added operators."""
         before = self._told
         self._told = set(self.operators.all())
         for operator in self._told - before:
@@ -455,7 +460,7 @@ class ApprovalService:
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Close expired questions and send unconfirmed answers, until cancelled."""
+        """Expire requests and retransmit unconfirmed answers, until cancelled."""
         async with trio.open_nursery() as nursery:
             await nursery.start(self.local.run)
             await nursery.start(self.remote.run)
@@ -464,24 +469,24 @@ class ApprovalService:
         raise AssertionError("unreachable: they run until they are cancelled")
 
     async def rule_for(self, id: str) -> AlwaysRule:
-        """Return the rule that would allow acts like that of a question, without asking.
+        """Return the default "always" rule for a request.
 
         Raises:
-            Denied: another node asks and offers no rule, or the rule must be written by hand.
+            Denied: The requesting node offers no rule, or the rule must be written by hand.
         """
         info = self.views.find(id)
         if info["node"] == self._me:
             return await trio.to_thread.run_sync(self.rules.default, info)
         seen = self._offering(info)
         if not seen.offer:
-            why = "no rule for only this destination can be made of this question"
+            why = "could not create a rule limited to this request's destination"
             raise Denied(why, hint=f"akshi-node approvals always {info['id']} --choice tool")
-        # With "; " in a value, the lines cannot be told from the scope; then it is shown as it is.
+        # If a value contains "; ", the offer cannot be split back into rules, so show it unchanged.
         lines = seen.offer.split("; ")
         return _offered(info, lines if all(map(_is_tool_line, lines)) else [seen.offer])
 
     async def choices_for(self, id: str) -> list[AlwaysRule]:
-        """Return the rules among which a person can choose, the narrowest first. Raises Denied."""
+        """Return the "always" rules available for a request, narrowest first. Raises Denied."""
         info = self.views.find(id)
         if info["node"] == self._me:
             return await trio.to_thread.run_sync(self.rules.choices, info)
@@ -489,19 +494,22 @@ class ApprovalService:
         return found or [await self.rule_for(id)]
 
     def _offering(self, info: ApprovalInfo) -> RemoteApproval:
-        """Return the question of another node if that offers a rule; else raise why it does not."""
+        """Return a remote request that offers a rule, or raise Denied to explain why it does
+        not.
+        """
         peer = Did.parse(info["node"]).public_key
         if info["state"] != "pending":
-            raise Denied(f"this question is over: {info['state']}", hint=LIST)
+            raise Denied(f"this request is no longer pending: {info['state']}", hint=LIST)
         if (seen := self.remote.find(peer, info["id"])) and (seen.offer or seen.choices):
             return seen
-        (choices_of if self.takes_choices(peer) else rule_of)(info)  # raises if nobody has a rule
+        (choices_of if self.takes_choices(peer) else rule_of)(info)  # raises if no rule is possible
         if info["quorum"] > 1:
             raise Denied(
-                f"it needs {info['quorum']} votes, so only {info['name']} can write a rule"
+                f"the request needs {info['quorum']} votes, so only {info['name']} can write a rule"
             )
         raise Denied(
-            f"{info['name']} offers this node no rule: only its owner and own devices get one",
+            f"{info['name']} did not offer this node a rule: only its owner and own devices "
+            "can answer with 'always'",
             hint=f"on {info['name']}, run: akshi-node approvals always {info['id']}",
         )
 
@@ -517,18 +525,20 @@ class ApprovalService:
     async def always(
         self, id: str, subject: bytes, *, after: str, note: str, by: str = ""
     ) -> AlwaysRule:
-        """Write the rule whose line is `after`, then approve as the owner, or as the device `by`.
+        """Write the rule identified by `after`, then approve as the owner or as the device `by`.
 
-        For a question of another node, ask that node to do so.
+        For a remote request, ask the requesting node to do both.
         """
-        rule = next((one for one in await self.choices_for(id) if one.after == after), None)
+        rule = next(
+            (choice for choice in await self.choices_for(id) if choice.after == after), None
+        )
         rule = rule or await self.rule_for(id)
         info = self.views.find(id)
         if info["hash"] != subject.hex() or info["state"] != "pending":
-            raise Denied("this question has changed, or is over", hint=LIST)
+            raise Denied("this request has changed, or is no longer pending", hint=LIST)
         if info["node"] != self._me:
             if after != rule.after:
-                raise Denied(f"{info['name']} offers another rule; look at it again")
+                raise Denied(f"{info['name']} now offers a different rule; review it again")
             peer = Did.parse(info["node"]).public_key
             self.remote.answer(
                 peer, info["id"], approves=True, subject=subject, note=note, always=rule.scope
@@ -543,8 +553,10 @@ class ApprovalService:
         return rule
 
     async def watch(self, after: int | None) -> AsyncGenerator[ApprovalChange]:
-        """Yield the changes since `after`, or the waiting questions, then each new change."""
-        share = LoopShare()  # peers may have hundreds of long questions here
+        """Yield the changes since `after` (or the pending requests, if None), then follow new
+        changes.
+        """
+        share = LoopShare()  # peers can have hundreds of large requests stored here
         while True:
             changed = self._changed.watch()
             with share.charged():
@@ -556,9 +568,11 @@ class ApprovalService:
                 await changed.wait()
 
     async def waiting(self) -> AsyncGenerator[Waiting]:
-        """Yield each question that waits, and again when it ends or a chat stops holding it."""
+        """Yield each pending request, and again when it closes or its notification delay
+        changes.
+        """
         share = LoopShare()
-        told = dict[tuple[str, str], Waiting]()
+        reported = dict[tuple[str, str], Waiting]()
         while True:
             changed = self._changed.watch()
             with share.charged():
@@ -568,14 +582,14 @@ class ApprovalService:
                 for info in infos
                 if info["state"] == "pending" and info["answer"] is None
             }
-            for key in [key for key in told if key not in now]:
-                yield replace(told.pop(key), is_open=False)
+            for key in [key for key in reported if key not in now]:
+                yield replace(reported.pop(key), is_open=False)
             for key, info in now.items():
                 is_held = self.attention.is_held(info["id"])
-                before = told.get(key)
+                before = reported.get(key)
                 if before is None or before.is_held != is_held:
-                    told[key] = replace(before or for_notifications(info), is_held=is_held)
-                    yield told[key]
+                    reported[key] = replace(before or for_notifications(info), is_held=is_held)
+                    yield reported[key]
             await share.settle()
             with trio.move_on_after(POLL_S):
                 await changed.wait()
@@ -583,12 +597,11 @@ class ApprovalService:
     # --- for the router ----------------------------------------------------------------------
 
     def link_up(self, peer: bytes) -> None:
-        """A link came up."""
+        """Send a newly connected peer its outstanding requests and answers."""
         self._notifier.link_up(peer)
         self.remote.send_answers(peer)
 
     def link_down(self, peer: bytes) -> None:
-        """Handle the end of the link to a peer."""
         self._notifier.link_down(peer)
 
     def link_room(self, peer: bytes) -> None:
@@ -597,21 +610,21 @@ class ApprovalService:
         self.remote.send_answers(peer)
 
     def take(self, peer: bytes, envelope: Envelope) -> str | None:
-        """Process a question or an answer of `peer`; return the reason of a refusal, or None.
+        """Process a request or answer from `peer`. Return why it was rejected, or None.
 
         Raises:
-            Malformed: the message is malformed.
-            StoreError: the message could not be stored; the peer must send it again.
+            Malformed: The message is malformed.
+            StoreError: The message could not be stored, so the peer must resend it.
         """
         if envelope.kind is Kind.APPROVAL_REQUEST:
             return self.remote.take(peer, envelope)
-        assert envelope.kind is Kind.APPROVAL, "the mesh hands on these two kinds"
+        assert envelope.kind is Kind.APPROVAL, "the router only delivers these two kinds"
         try:
             return self._notifier.take(peer, envelope)
         except AuditUnavailable:  # without a confirmation, the peer sends the message again
-            return "an approval that could not be written down"
+            return "the approval could not be written to the audit log"
 
-    # --- inside -----------------------------------------------------------------------------------
+    # --- internals ---
 
     def _has_changed(self) -> None:
         self._changed.notify()
@@ -642,7 +655,7 @@ class ApprovalService:
 
 
 def _offered(info: ApprovalInfo, lines: Sequence[str]) -> AlwaysRule:
-    """Return the rule with these lines, which the node that asks has offered to write."""
+    """Build an `AlwaysRule` from the `lines` that the requesting node offered to write."""
     file = f"runtime.toml on {info['name']}"
     scope = "; ".join(lines)
     rule = AlwaysRule(file, info["agent"], "", f"allow {scope}", "", scope)
@@ -654,7 +667,11 @@ def _is_tool_line(line: str) -> bool:
 
 
 def for_notifications(asked: ApprovalInfo) -> Waiting:
-    """Return a question for a notification, which leaves the node before anybody has said yes."""
+    """Describe a request for a notification.
+
+    Notifications leave the node before any approval, so for a task that may hold private data, the
+    summary omits all text that the agent chose.
+    """
     words = in_short(asked)
     is_private = not asked.get("is_public") and asked["capability"] != DEPLOYMENT
     told = in_outline(asked) if is_private or asked.get("objection") else words
@@ -674,7 +691,7 @@ def for_notifications(asked: ApprovalInfo) -> Waiting:
 
 
 def build(node: NodeContext) -> ApprovalService:
-    """Construct the service of a running node."""
+    """Build the approvals service and register it with a running node."""
     service = ApprovalService(
         node.database,
         node.audit,

@@ -1,8 +1,8 @@
-"""Write a request in words: one sentence, each of its values, and a plain reason.
+"""Describes an approval request for users: a summary sentence, its values, and the risk.
 
-The terminal, the browser and notifications all show these words. A person must see everything that
-they allow. So every value of the canonical request is in `parts`, whatever it is called; only its
-name and its form are for people.
+The terminal, the dashboard and notifications all use this description. Users must see everything
+that they approve, so `parts` includes every value in the canonical request. Only names and
+formatting are adjusted for readability.
 """
 
 import json
@@ -23,9 +23,9 @@ from sandbox.rules.objections import Objection
 from sandbox.rules.tool_lines import plain_name
 
 _AMOUNT: Final = re.compile(r"(?<![\w.])(\d{1,15}(?:\.\d{1,6})?)([A-Z]{3,8})\b")
-WHOLE_CHARS_MAX: Final = 120  # of a text that a row of a list shows completely
-PATH_CHARS_MAX: Final = 80  # of a name that stands before each of the values below it
-ROW_CHARS_MAX: Final = 1_000  # of a request that a row of a list puts into words
+WHOLE_CHARS_MAX: Final = 120  # the longest string that a list row shows in full
+PATH_CHARS_MAX: Final = 80  # the longest key path that is repeated before each nested value
+ROW_CHARS_MAX: Final = 1_000  # larger requests get only a generic summary in lists
 _NAMES: Final[Mapping[str, tuple[str, ...]]] = {
     "journal.append": ("tag", "text"),
     "journal.read": ("cursor", "limit"),
@@ -41,10 +41,10 @@ _NAMES: Final[Mapping[str, tuple[str, ...]]] = {
     "a2a.wait": ("tasks", "limit"),
     "a2a.cancel": ("task",),
 }
-# What a risk field means, by the start of its name; the first match counts.
+# Explanations of risk fields, by name prefix. The first match wins.
 _REASONS: Final = (
     ("mcp.reads", "this tool reads your data"),
-    ("mcp.list-tools", "it learns which tools there are"),
+    ("mcp.list-tools", "it lists the available tools"),
     ("mcp.", "this tool may change things"),
     ("http_fetch.payment", "it spends money"),
     ("http_fetch.secret", "it uses a secret"),
@@ -60,7 +60,7 @@ _REASONS: Final = (
     ("filesystem.", "it reads your files"),
 )
 _ONLY_READS: Final = "this tool only reads, but its server sees what it is asked"
-# A tool whose name begins with one of these says itself what it does.
+# A tool name that starts with one of these verbs can be used directly in the summary sentence.
 _VERBS: Final = (
     "add append book cancel copy create delete download edit fetch find forward get invite list "
     "move open post publish read remove rename run save schedule search send set share update "
@@ -69,9 +69,9 @@ _VERBS: Final = (
 _RECEIVERS: Final = frozenset(
     {"attendees", "bcc", "cc", "channel", "participants", "recipient", "recipients", "to"}
 )
-RECEIVERS_MAX: Final = 3  # by name in a sentence
-_UNLISTED: Final = "the node rates such a call as risky"
-# What a function does, without any of its arguments.
+RECEIVERS_MAX: Final = 3  # recipients named in the summary
+_UNLISTED: Final = "the node rates this kind of call as risky"
+# Descriptions of host functions that reveal none of their arguments.
 _OUTLINES: Final = {
     "http-fetch.fetch": "send a request to a web server",
     "journal.append": "write into its journal",
@@ -79,22 +79,22 @@ _OUTLINES: Final = {
     "a2a.send": "send a message to another agent",
     "inference.prompt": "ask a model",
     "filesystem.read-file": "read a file",
-    "filesystem.read-piece": "read a piece of a file",
+    "filesystem.read-piece": "read part of a file",
 }
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Wording:
-    """A request in words. No text has a control character, except the line ends of a value.
+    """A human-readable request. It has no control characters, except newlines within values.
 
     Attributes:
-        sentence: such as "clerk on server wants to use the tool write_file of files".
-        wants: its end, after "wants to".
-        parts: every value of the request, with its name.
-        reason: why the act is risky, such as "this tool may change things".
-        warning: what the node says about a question that waits, or empty. Show it on top.
-        remedy: the command that ends a warning about stored labels, or empty.
-        is_whole: True if the sentence contains all of the request.
+        sentence: For example, "clerk on server wants to use the tool write_file of files".
+        wants: The part of the sentence after "wants to".
+        parts: Every value in the request, with its name.
+        reason: Why the action is risky, such as "this tool may change things".
+        warning: The node's warning about a pending request, or empty. Display it first.
+        remedy: The command that clears the stored labels behind the warning, or empty.
+        is_whole: Whether the sentence alone conveys the entire request.
     """
 
     sentence: str
@@ -107,7 +107,7 @@ class Wording:
 
 
 def in_words(info: ApprovalInfo) -> Wording:
-    """Return the request of `info` in words."""
+    """Return the full human-readable description of a request."""
     function = info["function"]
     plain = _plain(info)
     if info["capability"] == "deploy":  # each line is a name and a value
@@ -122,7 +122,7 @@ def in_words(info: ApprovalInfo) -> Wording:
             for name, kind, value in zip(names, kinds, arguments, strict=True)
         ]
         found.append(("target", checked["at"]))
-    except (ValueError, TypeError, LookupError, RecursionError):  # cut, or of another release
+    except (ValueError, TypeError, LookupError, RecursionError):  # truncated, or unknown format
         return _wording(info, plain, (("", _readable(info["request"])),))
     values = [value for _, value in found]
     parts = tuple(
@@ -146,7 +146,7 @@ def in_words(info: ApprovalInfo) -> Wording:
 
 
 def _only_arguments(parts: tuple[tuple[str, str], ...]) -> tuple[tuple[str, str], ...]:
-    """Return the parts of a tool's call without its server and tool, which the sentence has."""
+    """Return a tool call's parts without the server and tool, which the summary already names."""
     place = "/".join(text for _, text in parts[:2])
     return tuple(
         (name.removeprefix("arguments."), text)
@@ -156,19 +156,19 @@ def _only_arguments(parts: tuple[tuple[str, str], ...]) -> tuple[tuple[str, str]
 
 
 def _with_amount(parts: tuple[tuple[str, str], ...], charge: Any) -> tuple[tuple[str, str], ...]:
-    """Return the parts of a charge with its micro-units and currency as one exact amount."""
+    """Return a charge's parts, with micro-units and currency merged into one exact amount."""
     try:
         amount = Money(charge["amount_micros"], charge["currency"])
-    except (MalformedInput, LookupError, TypeError):  # another node has sent the request
+    except (MalformedInput, LookupError, TypeError):  # a peer's request can be malformed
         return parts
     replaced = {("amount_micros", str(amount.micro)), ("currency", amount.currency)}
     return ("amount", money(str(amount))), *(part for part in parts if part not in replaced)
 
 
 def in_short(info: ApprovalInfo) -> Wording:
-    """Return the request for a row of a list, without all parts of a long one.
+    """Describe a request for a list row, omitting the values of a large request.
 
-    A list can have hundreds of rows, and reading one request of 32 KB takes up to 30 ms.
+    A list can have hundreds of rows, and parsing one 32 KB request takes up to 30 ms.
     """
     if len(info["request"]) <= ROW_CHARS_MAX:
         return in_words(info)
@@ -176,10 +176,10 @@ def in_short(info: ApprovalInfo) -> Wording:
 
 
 def in_outline(info: ApprovalInfo) -> Wording:
-    """Return the request without any word that its agent has chosen.
+    """Describe a request without using any text that the agent chose.
 
-    It has only fixed words, and names from the owner's configuration: of the agent, of its node,
-    and of an MCP server. The name of a host, a tool, a file or a source could be private data.
+    Only fixed phrases and configured names (agent, node and MCP server) appear, because the name of
+    a host, tool, file or source could carry private data.
     """
     wants = _OUTLINES.get(info["function"], f"use {info['capability']}")
     if info["function"] == "mcp.call-tool":
@@ -207,7 +207,7 @@ def _wording(
 
 
 def _warning(info: ApprovalInfo) -> tuple[str, str]:
-    """Return what the node says about a question that waits, and the command that may end it."""
+    """Return the warning for a pending request, and the command that may clear it."""
     if not (fields := info.get("objection")):
         return info["why"], ""
     objection = Objection(
@@ -223,13 +223,13 @@ def _warning(info: ApprovalInfo) -> tuple[str, str]:
 
 
 def _reason(info: ApprovalInfo) -> str:
-    """Return what the fields of the highest tier mean, each meaning once."""
+    """Explain the request's highest-tier risk fields, without duplicates."""
     if info["capability"] == "deploy":
         return "it changes what runs on this node"
     rated = (field.rpartition(": ") for field in info["fields"])
     worst = [name for name, _, rating in rated if rating.startswith(info["tier"])]
     if info["tier"] == "low" or not worst:
-        return "the rules of this agent ask for such calls"
+        return "this agent's rules require approval for such calls"
     if any(field.startswith("mcp.reads:") for field in info["fields"]) and worst != ["mcp.reads"]:
         return _ONLY_READS
     meanings = (
@@ -254,7 +254,7 @@ def _texts(values: Iterable[Any]) -> list[str]:
 
 
 def _flat(value: Any, above: str = "") -> Iterator[tuple[str, str]]:
-    """Yield each value in `value` with the path to it. A long path is not repeated in full."""
+    """Yield (path, text) for every leaf of `value`. Long paths are abbreviated."""
     if len(above) > PATH_CHARS_MAX and isinstance(value, dict | list) and value:
         yield above, "…"
         above = f"…{above[-PATH_CHARS_MAX // 2 :]}"
@@ -286,7 +286,7 @@ def _fetch(info: ApprovalInfo, parts: Parts) -> str:
 
 
 def _use_tool(info: ApprovalInfo, parts: Parts) -> str:
-    """Return what a call does. For a label, that is where it goes, in the words of its tool."""
+    """Describe a tool call. For requests caused by labels, name the action and its destination."""
     server = parts["server"]
     tool = parts["tool"]
     verb, *things = name_in_words(tool).split(" ")
@@ -332,10 +332,10 @@ _PHRASES: Final[Mapping[str, Callable[[ApprovalInfo, Parts], str]]] = {
     "a2a.send": lambda info, _: f"give a task to {_agent_of(info)}",
     "inference.prompt": lambda info, _: f"ask the model {info['target']}",
     "filesystem.read-file": lambda _, parts: f"read the file {parts['path']}",
-    "filesystem.read-piece": lambda _, parts: f"read a piece of the file {parts['path']}",
+    "filesystem.read-piece": lambda _, parts: f"read part of the file {parts['path']}",
 }
 
 
 def money(text: str) -> str:
-    """Return `text` with a space in each amount, such as `0.40 EUR`."""
+    """Insert a space between each amount in `text` and its currency, as in `0.40 EUR`."""
     return _AMOUNT.sub(r"\1 \2", text)
