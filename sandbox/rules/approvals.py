@@ -51,7 +51,7 @@ FIELDS_MAX = 24  # per call; the excess is replaced by one `too-many-fields` fie
 FIELD_CHARS_MAX = 96
 LINES_MAX = 4_096
 _SEGMENT = re.compile(r"[A-Za-z0-9_*/-]+|\*")
-_ODD = re.compile(r"[^A-Za-z0-9_./-]")
+_UNSAFE_CHARS = re.compile(r"[^A-Za-z0-9_./-]")
 HASH_BYTES: Final = 32
 # The longest string in a subject. Longer strings are replaced by a prefix and a digest.
 TEXT_BYTES_MAX: Final = 256
@@ -193,7 +193,7 @@ def legible(field: str) -> str:
     """Truncate and sanitize a field name for use in tables, audit records and terminals."""
     if len(field) > FIELD_CHARS_MAX:
         field = field[: FIELD_CHARS_MAX - 1] + "~"
-    return _ODD.sub("~", field)
+    return _UNSAFE_CHARS.sub("~", field)
 
 
 def _worst_first(judged: RiskRatedField) -> tuple[int, str]:
@@ -216,8 +216,8 @@ def _check_key(path: str) -> None:
     segments = path.split(".")
     if len(path) > FIELD_CHARS_MAX or not all(map(_SEGMENT.fullmatch, segments)):
         raise MalformedInput("expected words joined by dots", what="risk of", text=path)
-    if any("*" in segment for segment in segments[:-1]) or segments[-1].count("*") > (
-        segments[-1] == "*"
+    if any("*" in segment for segment in segments[:-1]) or (
+        "*" in segments[-1] and segments[-1] != "*"
     ):
         raise MalformedInput("* stands alone, at the end", what="risk of", text=path)
     if path == "*":

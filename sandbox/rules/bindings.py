@@ -31,9 +31,8 @@ def bound_arguments(
         # Only scalars are free. The keys of an object below a free argument could be recipients.
         if isinstance(value, dict):
             members = {key: prune((*path, key), child) for key, child in value.items()}
-            return {
-                key: child for key, child in members.items() if child is not _REMOVED
-            } or _REMOVED
+            kept = {key: child for key, child in members.items() if child is not _REMOVED}
+            return kept or _REMOVED
         if isinstance(value, list):
             items = [prune(path, item) for item in value]
             return [item for item in items if item is not _REMOVED] or _REMOVED

@@ -219,7 +219,7 @@ def refusal(
         return _not_allowed(NO_BUDGET, f"the agent has a budget in {policy.daily.currency} only")
     if policy.per_action is not None and money.micro > policy.per_action.micro:
         return _exceeded(PER_ACTION, f"{money} exceeds the limit of {policy.per_action} per action")
-    own = _over_the_day("the agent may spend", policy.daily, account.agent, money)
+    own = _check_daily_limit("the agent may spend", policy.daily, account.agent, money)
     return own or _others_refuse(account, money)
 
 
@@ -228,15 +228,19 @@ def _others_refuse(account: Account, money: Money) -> Refusal | None:
         cap = allowance.cap
         if cap is None or cap.currency != money.currency:
             return _not_allowed(NO_BUDGET, f"{allowance.who} was granted no {money.currency}")
-        if found := _over_the_day(f"{allowance.who} was granted", cap, allowance.spent, money):
+        if found := _check_daily_limit(f"{allowance.who} was granted", cap, allowance.spent, money):
             return found
     cap = account.node_cap
     if cap is not None and cap.currency != money.currency:
         return _not_allowed(NO_BUDGET, f"this node has a budget in {cap.currency} only")
-    return None if cap is None else _over_the_day("this node may spend", cap, account.node, money)
+    return (
+        None if cap is None else _check_daily_limit("this node may spend", cap, account.node, money)
+    )
 
 
-def _over_the_day(whose: str, cap: Money, spent: Iterable[Money], money: Money) -> Refusal | None:
+def _check_daily_limit(
+    whose: str, cap: Money, spent: Iterable[Money], money: Money
+) -> Refusal | None:
     left = cap.micro - spent_in(spent, money.currency)
     if money.micro <= left:
         return None

@@ -45,7 +45,7 @@ _NUMBER = re.compile(r"[0-9]+|0x[0-9a-f]*")
 _PATH = re.compile(r"(?:/(?:[A-Za-z0-9._~!$&'()*+,;=:@-]|%[0-9A-Fa-f]{2})*)+")
 _QUERY = re.compile(r"(?:[A-Za-z0-9._~!$&'()*+,;=:@/?\[\]-]|%[0-9A-Fa-f]{2})*")
 _ENCODED = re.compile(r"%[0-9A-Fa-f]{2}")
-_ODD = re.compile(r"[\x00-\x20\x7f\\]")
+_UNSAFE_CHARS = re.compile(r"[\x00-\x20\x7f\\]")
 _UNSEEN = re.compile(r"[\x00-\x1f\x7f/\\]")  # characters that a decoded segment may not contain
 # An npm scoped package name, the only segment that may contain an encoded slash. Even if a server
 # splits it in two, the path stays under the allowed prefix.
@@ -181,9 +181,11 @@ class EndpointRule:
         """
         *words, place = text.split(" ")
         is_private = bool(words) and words[0] == "private"
-        words = words[is_private:]
+        if is_private:
+            words = words[1:]
         follows = bool(words) and words[0] == "redirects"
-        words = words[follows:]
+        if follows:
+            words = words[1:]
         if len(words) > 1:
             raise MalformedInput(
                 "expected methods such as GET,POST and then a host", what="endpoint", text=text
@@ -217,7 +219,9 @@ class EndpointRule:
         return tuple(sorted({word.upper() for word in words}))
 
     def __str__(self) -> str:
-        words = ["private"] * self.is_private + ["redirects"] * self.follows
+        words = ["private"] if self.is_private else []
+        if self.follows:
+            words.append("redirects")
         if self.methods != METHODS:
             words.append("index" if self.is_index else ",".join(self.methods))
         host = f"[{self.host}]" if ":" in self.host else self.host
@@ -262,7 +266,7 @@ def _split(text: str) -> tuple[str, str, int | None, str, str]:
     """Split a URL into normalized scheme, host, port, path and query. `Url` validates the parts."""
     if len(text) > URL_CHARS_MAX:
         raise MalformedInput(f"longer than {URL_CHARS_MAX} characters", what="url", text=text)
-    if _ODD.search(text):
+    if _UNSAFE_CHARS.search(text):
         raise MalformedInput(
             "contains a space, a backslash or a control character", what="url", text=text
         )
@@ -286,14 +290,14 @@ def _split(text: str) -> tuple[str, str, int | None, str, str]:
         )
     return (
         scheme.lower(),
-        _spelled(host, text),
+        _normalized_host(host, text),
         None if port is None else int(port),
         path,
         query or "",
     )
 
 
-def _spelled(host: str, text: str) -> str:
+def _normalized_host(host: str, text: str) -> str:
     """Normalize a host: lowercase it, apply IDNA, and strip brackets and one trailing dot."""
     if host.startswith("["):
         if ":" not in host:
@@ -310,7 +314,7 @@ def _spelled(host: str, text: str) -> str:
 def _a_labels(host: str, text: str) -> str:
     import idna  # half a megabyte of tables that most nodes never need
 
-    small = "".join(map(_small, host))
+    small = "".join(map(_lowercase, host))
     try:
         # Encode each label separately: idna treats four characters as a dot.
         labels = [idna.alabel(label).decode() for label in small.removesuffix(".").split(".")]
@@ -321,7 +325,7 @@ def _a_labels(host: str, text: str) -> str:
     return ".".join(labels).lower()
 
 
-def _small(letter: str) -> str:
+def _lowercase(letter: str) -> str:
     """Lowercase a letter, but leave look-alikes such as the Kelvin sign unchanged."""
     small = letter.lower()
     return small if small.upper() == letter and small == letter.casefold() else letter

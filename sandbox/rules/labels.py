@@ -97,7 +97,7 @@ class LabelRules:
             if len(lines) > SCOPES_MAX:
                 raise MalformedInput(f"more than {SCOPES_MAX} entries", key=key)
             for line in lines:
-                if wanted := _wanted_scope(line) if key == "allow" else _wanted_source(line):
+                if wanted := _expected_scope(line) if key == "allow" else _expected_source(line):
                     raise MalformedInput(f"expected {wanted}, not {line[:80]!r}", key=key)
 
     def vouched(self, label: Label) -> Label:
@@ -105,19 +105,19 @@ class LabelRules:
         return Label(label.outside.difference(self.trusted), label.private.difference(self.public))
 
 
-def _wanted_source(line: str) -> str:
+def _expected_source(line: str) -> str:
     """Return "" if `line` is a valid source, or else a description of the expected syntax."""
     if line.lower().startswith(("http://", "https://")):
-        return _wanted_origin(line)
+        return _expected_origin(line)
     forms = "files:/FOLDER, https://HOST, mcp:SERVER, peer:NAME, client:NODE/NAME, journal:NAME"
     return "" if _SOURCE.fullmatch(line) else f"{forms}, {ATTACHMENT} or {HISTORY}"
 
 
-def _wanted_scope(line: str) -> str:
+def _expected_scope(line: str) -> str:
     """Return "" if `line` is a valid allow rule, or else a description of the expected syntax."""
     method, _, place = line.partition(" ")
     if method in METHODS:
-        wanted = _wanted_origin(place.partition(" with ")[0])
+        wanted = _expected_origin(place.partition(" with ")[0])
         return wanted and f"{method} and {wanted}"
     if method == "call-tool":
         try:
@@ -129,7 +129,7 @@ def _wanted_scope(line: str) -> str:
     return "" if _SCOPE.fullmatch(line) else f"{forms}, charge PAYEE by RAIL, or append"
 
 
-def _wanted_origin(text: str) -> str:
+def _expected_origin(text: str) -> str:
     try:
         origin = Url.parse(text).origin
     except MalformedInput:
@@ -256,7 +256,7 @@ def objection(rules: LabelRules, label: Label, exit: Egress, typed: str = "") ->
     private = label.private if asks.after_private else CLEAN.private
     if exit.reach is Reach.LOOKS:  # data may be sent back to the host that it came from
         private -= {exit.place}
-    if not (is_steered or private) or _may_get_anything(rules, exit, typed):
+    if not (is_steered or private) or _allows_private_data(rules, exit, typed):
         return None
     # Only a single user-typed value is exempt, because a combination could encode anything.
     if destinations.is_typed(exit.only_word, typed):
@@ -274,7 +274,7 @@ def objection(rules: LabelRules, label: Label, exit: Egress, typed: str = "") ->
 
 def is_allowed(rules: LabelRules, exit: Egress, typed: str = "") -> bool:
     """Return whether an allow rule matches the call."""
-    return _is_listed(rules, exit) or _may_get_anything(rules, exit, typed)
+    return _is_listed(rules, exit) or _allows_private_data(rules, exit, typed)
 
 
 def remedy(exit: Egress) -> str:
@@ -287,7 +287,7 @@ def _is_listed(rules: LabelRules, exit: Egress) -> bool:
     return any(scope in rules.allow for scope in exit.scopes)
 
 
-def _may_get_anything(rules: LabelRules, exit: Egress, typed: str) -> bool:
+def _allows_private_data(rules: LabelRules, exit: Egress, typed: str) -> bool:
     if not exit.is_tool:
         return _is_listed(rules, exit)
     listed = destinations.listed(rules.allow, exit.scopes[0])

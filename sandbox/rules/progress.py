@@ -11,7 +11,7 @@ from sandbox.errors import Fault
 
 LONG_SLEEP_MS: Final = 5_000  # shorter sleeps may be a polling loop that never ends
 # Calls that return a response from another party. `task.take` collects a started call's result.
-_OF_OTHERS: Final = frozenset(
+_EXTERNAL_RESPONSES: Final = frozenset(
     {"inference.prompt", "http-fetch.fetch", "mcp.call-tool", "task.ask", "task.take"}
 )
 
@@ -31,7 +31,7 @@ class ProgressTracker:
         """Return whether this call and its result count as progress."""
         if isinstance(answer, Fault) or answer == "null":  # "null" means that no subtask finished
             return False
-        if function in _OF_OTHERS:
+        if function in _EXTERNAL_RESPONSES:
             return True
         if function == "task.wait":
             return isinstance(arguments[0], int) and arguments[0] >= LONG_SLEEP_MS

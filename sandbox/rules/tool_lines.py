@@ -38,7 +38,7 @@ _LINE: Final = re.compile(
 _PATHS: Final = "destination dir directory file filename filepath folder path paths source"
 PATH_ARGUMENTS: Final = frozenset(_PATHS.split())
 # Characters at which a server might decode, expand or split a path.
-_ODD: Final = frozenset('\\%$`;|<>*?:@"{}')
+_UNSAFE_CHARS: Final = frozenset('\\%$`;|<>*?:@"{}')
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,7 +121,7 @@ def is_below(leaf: ArgumentLeaf, folder: str) -> bool:
     if len(rest) > destinations.PATH_CHARS_MAX or not rest.isprintable():
         return False
     rest = unicodedata.normalize("NFKC", rest)
-    if ".." in rest or not _ODD.isdisjoint(rest):
+    if ".." in rest or not _UNSAFE_CHARS.isdisjoint(rest):
         return False
     return all(name == name.strip(" ,&'~") != "" and name[0] != "." for name in rest.split("/"))
 

@@ -93,12 +93,12 @@ def _note_unbound_rules(session: Session, agent: str | None) -> None:
 def _print_approval(info: ApprovalInfo) -> None:
     _print(page(info, columns()))
     if info["state"] == "pending":
-        output.hint(f"akshi-node approvals approve {_whole_id(info)}")
-        if line := _standing_right(info):
+        output.hint(f"akshi-node approvals approve {_qualified_id(info)}")
+        if line := _deploy_allow_command(info):
             output.hint(f"to allow such packages from now on: {line}")
 
 
-def _standing_right(info: ApprovalInfo) -> str:
+def _deploy_allow_command(info: ApprovalInfo) -> str:
     """Return the `deploy allow` command suggested in a deployment request, unwrapped, or ""."""
     if (info["capability"], info["name"]) != ("deploy", "self"):  # otherwise the text is untrusted
         return ""
@@ -107,7 +107,7 @@ def _standing_right(info: ApprovalInfo) -> str:
     return line if is_command and len(line) <= HINT_CHARS_MAX else ""
 
 
-def _whole_id(info: ApprovalInfo) -> str:
+def _qualified_id(info: ApprovalInfo) -> str:
     """Return an unambiguous id for hints. A peer could reuse the id of a local request."""
     return info["id"] if info["name"] == "self" else f"{info['node']}/{info['id']}"
 
@@ -296,7 +296,7 @@ def _confirm(questions: list[ApprovalInfo], decision: Decision) -> None:
         _print(show(question, columns()), file=sys.stderr)
     count = output.plural(len(questions), "request")
     if not is_interactive:
-        ids = " ".join(map(_whole_id, questions))
+        ids = " ".join(map(_qualified_id, questions))
         raise Refused(
             f"{count} not answered: without a terminal, add --yes",
             hint=f"akshi-node approvals approve {ids}"

@@ -465,7 +465,7 @@ class LocalApprovals:
             about = row.subject.hash if subject is None else subject
             # Discard votes from former operators.
             row = row.counting(self.entitled)
-            self._refuse_second_yes(row, operator, approves=approves)
+            self._refuse_duplicate_owner_vote(row, operator, approves=approves)
             after = row.voted(
                 operator, approves=approves, subject=about, now_ms=self.clock.ms(), note=note
             )
@@ -474,7 +474,7 @@ class LocalApprovals:
             changed.append(self._keep(after))
         return after
 
-    def _refuse_second_yes(self, row: Approval, operator: str, *, approves: bool) -> None:
+    def _refuse_duplicate_owner_vote(self, row: Approval, operator: str, *, approves: bool) -> None:
         """Raise if the owner already approved on another device.
 
         A quorum counts people, not devices.
@@ -537,7 +537,7 @@ class LocalApprovals:
                     why = "the call or the configuration has changed"
                     changed.append(self._keep(last.withdrawn(why, now_ms=now_ms)))
             nonce = question.subject.nonce
-            why_not = self._why_not(asker, capability, now_ms)
+            why_not = self._throttle_reason(asker, capability, now_ms)
             is_called = self.queue.is_called(nonce)
             if why_not is not None and is_called is None:
                 return TooMany(why_not)
@@ -563,7 +563,7 @@ class LocalApprovals:
         )
         return id
 
-    def _why_not(self, asker: str, capability: str, now_ms: int) -> str | None:
+    def _throttle_reason(self, asker: str, capability: str, now_ms: int) -> str | None:
         """Return why `asker` is currently throttled, or None."""
         # Deployments have their own limit, and a corrected package should not have to wait.
         if asker.startswith(_DEPLOYER):
@@ -591,7 +591,7 @@ class LocalApprovals:
             nonces = [
                 nonce
                 for nonce, capability in self.queue.next_of(asker, room, now_ms=now_ms)
-                if self._why_not(asker, capability, now_ms) is None
+                if self._throttle_reason(asker, capability, now_ms) is None
             ]
             for nonce in nonces:
                 with self.database.transaction():
@@ -681,7 +681,8 @@ def _record(approval: Approval) -> AuditRecord:
         facts.append(("votes", f"{len(approval.votes)} of {approval.quorum}"))
     if event is AuditEvent.ASKED:
         facts += risk.facts()
-        facts += [("why", why_of(approval))] if approval.objection else []
+        if approval.objection:
+            facts.append(("why", why_of(approval)))
     if event in {AuditEvent.APPROVED, AuditEvent.DENIED}:
         facts.append(("by", approval.votes[-1].operator))
         detail = approval.votes[-1].note or detail

@@ -77,7 +77,8 @@ class QuestionQueue:
         asker = ""
         sql = "SELECT min(asker) FROM approvals_queue WHERE asker > ?"
         while (asker := self._database.value(sql, (asker,))) is not None:
-            found += [asker] if self.has(asker) else []
+            if self.has(asker):
+                found.append(asker)
         return found
 
     def next_of(self, asker: str, room: int, *, now_ms: int) -> list[tuple[bytes, str]]:

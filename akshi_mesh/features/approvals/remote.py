@@ -421,7 +421,8 @@ class RemoteApprovals:
     def _copy(self, found: RemoteApproval) -> RemoteApproval:
         key = (found.peer, found.approval.id)
         if self._commits != self.database.commits:
-            self._commits, self._uncommitted = self.database.commits, set()
+            self._commits = self.database.commits
+            self._uncommitted = set()
         self._uncommitted.add(key)
         self._cache[key] = found
         return found
@@ -484,7 +485,7 @@ class OperatorNotifier:
         self._linked: set[bytes] = set()
         # For each operator, the requests still to be sent, each with the reason why its answer was
         # rejected.
-        self._owed: dict[bytes, dict[str, str]] = {}
+        self._backlog: dict[bytes, dict[str, str]] = {}
         self.approvals.listen(self._changed)
 
     def link_up(self, peer: bytes) -> None:
@@ -495,7 +496,7 @@ class OperatorNotifier:
         since_ms = self.approvals.now_ms() - RECENT_MS
         recent = self.approvals.table.closed(limit=RECENT_MAX)
         rows = [*self.approvals.table.open(), *(row for row in recent if row.changed_ms > since_ms)]
-        self._owed[peer] = {row.id: "" for row in rows}
+        self._backlog[peer] = {row.id: "" for row in rows}
         self.link_room(peer)
 
     def operator_added(self, peer: bytes) -> None:
@@ -506,11 +507,11 @@ class OperatorNotifier:
     def link_down(self, peer: bytes) -> None:
         """Drop the backlog of a disconnected peer. `link_up` rebuilds it."""
         self._linked.discard(peer)
-        self._owed.pop(peer, None)
+        self._backlog.pop(peer, None)
 
     def link_room(self, peer: bytes) -> None:
         """Send a peer's backlog of requests until its link is full."""
-        owed = self._owed.get(peer, {})
+        owed = self._backlog.get(peer, {})
         if owed and peer not in self.operators():
             owed.clear()
         for id in list(owed):
@@ -524,12 +525,12 @@ class OperatorNotifier:
 
     def send_owed(self) -> None:
         """Send every operator's backlog of requests."""
-        for peer in list(self._owed):
+        for peer in list(self._backlog):
             self.link_room(peer)
 
     def refuse(self, peer: bytes, id: str, why: str) -> None:
         """Resend a request to `peer`, with the reason why its answer was rejected."""
-        self._owed.setdefault(peer, {})[id] = why
+        self._backlog.setdefault(peer, {})[id] = why
         self.link_room(peer)
 
     def take(self, peer: bytes, envelope: Envelope) -> str | None:
@@ -593,7 +594,7 @@ class OperatorNotifier:
     def _changed(self, approval: Approval) -> None:
         for peer in self.operators():
             if peer in self._linked:
-                self._owed.setdefault(peer, {})[approval.id] = ""
+                self._backlog.setdefault(peer, {})[approval.id] = ""
                 self.link_room(peer)
 
     def _can_take(self, peer: bytes, row: Approval) -> bool:

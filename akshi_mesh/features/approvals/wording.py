@@ -116,7 +116,8 @@ def in_words(info: ApprovalInfo) -> Wording:
         return _wording(info, plain, rows)
     try:
         _, *arguments, checked = json.loads(info["request"])
-        kinds, names = FUNCTIONS[function], _NAMES.get(function, ("",))
+        kinds = FUNCTIONS[function]
+        names = _NAMES.get(function, ("",))
         found = [
             (name, json.loads(value) if kind == "j" else value)
             for name, kind, value in zip(names, kinds, arguments, strict=True)
