@@ -219,7 +219,9 @@ def _check_key(path: str) -> None:
     if any("*" in segment for segment in segments[:-1]) or (
         "*" in segments[-1] and segments[-1] != "*"
     ):
-        raise MalformedInput("* stands alone, at the end", what="risk of", text=path)
+        raise MalformedInput(
+            "* is only allowed as the entire last segment", what="risk of", text=path
+        )
     if path == "*":
         raise MalformedInput("* alone would rate every field", what="risk of", text=path)
 

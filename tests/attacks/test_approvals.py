@@ -147,7 +147,7 @@ async def test_request_that_changes_after_the_approval_is_refused(
     setup.say(setup.row)
     await settle()
     assert guest.fault.code is FaultCode.APPROVAL_DENIED
-    assert guest.fault.why == "approval_denied: it was given for another request"
+    assert guest.fault.why == "approval_denied: the approval was given for another request"
     assert setup.staged == []
 
 

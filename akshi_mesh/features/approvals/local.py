@@ -98,7 +98,7 @@ _EVENTS: Final = {
 
 def no_approval(id: str) -> NotFound:
     """Return the error for an unknown id, which may also be an old request that was pruned."""
-    return NotFound(f"no approval {id!r} here", hint="akshi-node approvals list")
+    return NotFound(f"approval request {id!r} not found", hint="akshi-node approvals list")
 
 
 class ApprovalStore:

@@ -59,7 +59,7 @@ def test_one_secret_may_have_several_endpoints() -> None:
         (LEAST + "methods = []", "line 4: 'methods' is empty"),
         (LEAST + 'methods = ["FETCH"]', "line 1: secret 'weather':"),
         (LEAST + 'agent = ""', "line 1: secret 'weather':"),
-        (LEAST + 'header = "Host"', "a secret cannot be the header Host"),
+        (LEAST + 'header = "Host"', "a secret cannot be sent in the header Host"),
         (LEAST + 'format = "Bearer"', "expected one {} or {base64}"),
         (LEAST + 'fromat = "Bearer {}"', "did you mean 'format'?"),
         (LEAST.replace("api.", "*."), "expected one host"),

@@ -79,7 +79,7 @@ async def test_session_runs_a_task_and_answers_its_calls() -> None:
         Answer(1, Fault(FaultCode.INVALID, "expected either prompt or messages")),
     ]
     assert not played.worker.is_killed
-    assert played.session.is_whole
+    assert played.session.is_reusable
 
 
 def test_a_task_is_json_around_the_message() -> None:
@@ -169,5 +169,5 @@ async def test_nondeterministic_call_ends_the_worker() -> None:
     assert isinstance(outcome, AttemptFailed)
     assert outcome.code == "nondeterministic"
     assert played.worker.is_killed
-    assert not played.session.is_whole, "the next task would get a dead worker"
+    assert not played.session.is_reusable, "the next task would get a dead worker"
     assert node.state.staged == ["one"]

@@ -216,7 +216,7 @@ def test_every_outcome_has_its_fault() -> None:
     assert row.at(END_MS).decision == TimedOut()
     assert row.withdrawn("gone", now_ms=START_MS).decision == Withdrawn("gone")
     used = yes(row).used(subject=row.subject.hash, now_ms=START_MS)
-    assert used.decision == ApprovalDenied("it was used before")
+    assert used.decision == ApprovalDenied("the approval was already used")
 
 
 def test_approval_expires_at_the_exact_millisecond() -> None:
@@ -247,9 +247,9 @@ def test_votes_of_removed_operators_do_not_count() -> None:
 
 
 def test_vote_for_another_subject_does_not_count() -> None:
-    with pytest.raises(ApprovalRefused, match="is for something else"):
+    with pytest.raises(ApprovalRefused, match="is for a different action"):
         asked().voted("did:key:a", approves=True, subject=WRONG, now_ms=START_MS)
-    with pytest.raises(ApprovalRefused, match="is for something else"):
+    with pytest.raises(ApprovalRefused, match="is for a different action"):
         yes(asked()).used(subject=WRONG, now_ms=START_MS)
 
 
@@ -314,7 +314,7 @@ def test_shortened_request_of_an_earlier_release_cannot_be_approved() -> None:
     cut = replace(asked(request=b"x" * 5_000), shown=b"x" * 4_096)
     row = Approval.decode(cut.encode())
     assert (row, row.is_cut) == (cut, True)
-    with pytest.raises(ApprovalRefused, match="shows only a part"):
+    with pytest.raises(ApprovalRefused, match="shows only part"):
         yes(row)
     no = row.voted("did:key:a", approves=False, subject=row.subject.hash, now_ms=START_MS)
     assert no.state is ApprovalState.DENIED

@@ -140,7 +140,7 @@ def test_index_is_only_read_and_has_scoped_names() -> None:
     ]
     with pytest.raises(MalformedInput, match="expected methods"):
         EndpointRule.parse("index POST a.example")
-    with pytest.raises(MalformedInput, match="only read"):
+    with pytest.raises(MalformedInput, match="only allows GET"):
         replace(rule, methods=("POST",))
 
 

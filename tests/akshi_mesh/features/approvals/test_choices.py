@@ -242,7 +242,7 @@ async def test_a_device_chooses_and_an_older_one_gets_the_destination(nursery, f
 async def test_a_rule_that_is_no_choice_is_not_written(nursery, file):
     host, device = await linked(nursery, file, asking("files/edit", EDIT))
     asked, wider = seen(device).approval, "call-tool files/edit in /etc"
-    with pytest.raises(Denied, match="look at the rule again"):
+    with pytest.raises(Denied, match="review the rule again"):
         await host.service.always(
             asked.id, asked.subject.hash, after=f'allow = ["{wider}"]', note=""
         )

@@ -106,7 +106,7 @@ def test_answer_counts_only_for_the_shown_question(
 ) -> None:
     session = session_over(service_with_history(), monkeypatch)
     shown, *_ = session.call(operations.list_)
-    with pytest.raises(ApprovalRefused, match="is for something else"):
+    with pytest.raises(ApprovalRefused, match="is for a different action"):
         _answer(session, [{**shown, "hash": "ab" * 32}], "approve", None, ask=False)
 
 
@@ -126,7 +126,7 @@ def test_always_writes_the_rule_that_it_shows_and_reloads(
     monkeypatch.setattr(Session, "call", call)
     session = Session(Home(Path("/nowhere"), Path("/nowhere")), None, as_json=False)
     monkeypatch.setattr(sys, "stdin", io.StringIO())
-    with pytest.raises(Refused, match="nothing was written"):
+    with pytest.raises(Refused, match="no rule was written"):
         always(session, question()["id"])
     assert "approvals_always" not in called
     always(session, question()["id"], yes=True)
@@ -240,7 +240,7 @@ def test_show_prints_every_detail() -> None:
         ],
     )
     shown = "\n".join(page(info, 200))
-    for part in ("2.00EUR to shop", "weather", "did:key:z6MkA/one", "2 who say yes", "99" * 32):
+    for part in ("2.00EUR to shop", "weather", "did:key:z6MkA/one", "2 approvals", "99" * 32):
         assert part in shown
     assert "vote    | approve by alice: fine\\x07" in shown
     elsewhere = question(name="laptop", answer="approve", answer_state="waits for the link")

@@ -84,7 +84,7 @@ async def test_an_answer_without_the_right_does_not_count_when_the_right_is_back
     device.service.remote.answer(
         one.peer, one.approval.id, approves=True, subject=subject, note="", always=always
     )
-    assert "may not answer" in seen(device).refusal
+    assert "no longer allowed" in seen(device).refusal
     host.store = with_right
     device.service.remote.send_answers(one.peer)
     await trio.testing.wait_all_tasks_blocked()

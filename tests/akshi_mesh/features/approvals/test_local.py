@@ -133,7 +133,7 @@ async def test_after_a_restart_the_same_call_finds_its_unused_yes(
     assert again.decision == Approved(row.id)
     second.consume(row.id, row.subject.hash, now_ms=world.wall_ms)
     third = world.approvals()
-    assert await third.ask(question()) == ApprovalDenied("it was used before")
+    assert await third.ask(question()) == ApprovalDenied("the approval was already used")
 
 
 async def test_another_request_of_the_same_call_is_another_question(

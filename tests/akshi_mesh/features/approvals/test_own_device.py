@@ -57,7 +57,7 @@ def test_a_guest_is_told_that_it_waits_and_nothing_of_the_request(nodes):
     question = pending(laptop)[0]["id"]
     laptop.must("approvals", "approve", question)
     assert "approves" not in server.must("trust", "list").out
-    wait_until(lambda: "may not answer" in pending(laptop)[0]["answer_state"], "the refusal")
+    wait_until(lambda: "no longer allowed" in pending(laptop)[0]["answer_state"], "the refusal")
     assert pending(server)[0]["votes"] == []
     server.must("trust", "add", "laptop", "--approves")
     laptop.must("approvals", "approve", question)

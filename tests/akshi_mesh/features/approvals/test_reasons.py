@@ -50,17 +50,17 @@ def tool_call(shown, **changes):
 
 def test_wording_of_an_objection():
     assert objection_text(LEAK, "reader") == (
-        "it has read private data from the folder notes, which could leave with this; earlier tasks"
-        " have stored some of this in its database and its journal; if you vouch for that:"
+        "it has read private data from the folder notes, which this call could leak; earlier tasks"
+        " have stored some of this in its database and its journal; if you trust that data:"
         " akshi-node agents labels reader --clear"
     )
-    steered = "it has read text from web; others may have written that, and may want this"
+    steered = "it has read untrusted text from web, which may have prompted this call"
     assert objection_text(STEERED, "reader") == steered
     both = objection_text(replace(LEAK, is_steered=True), "reader")
     assert "others may have written what it read from the folder notes and a.example" in both
     assert len(objection_text(replace(STEERED, outside=("x" * 500,) * 9), "reader")) < 600
     linked = objection_text(replace(STEERED, has_link=True), "reader")
-    assert linked.startswith(f"{steered}; its text has a link")
+    assert linked.startswith(f"{steered}; the text has a link")
 
 
 def test_why_is_that_of_the_last_step():

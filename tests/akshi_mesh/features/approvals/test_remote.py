@@ -147,14 +147,14 @@ async def test_a_question_cannot_take_the_id_of_a_question_of_this_node(
     Asking(alice, nursery)
     await settle()
     why = send_notice(net, replace(asked(), id=row(alice).id))
-    assert why == "a question with the id of a question of this node"
+    assert why == "the approval request reuses the id of a local request"
     assert not alice.service.remote.all()
 
 
 def test_question_refuses_a_different_summary(net: Net, alice: Site) -> None:
-    with raises_malformed("approval message", match="what is shown is not what is asked"):
+    with raises_malformed("approval message", match="does not match the subject's hash"):
         send_notice(net, replace(asked(), shown=b"x" * len(asked().shown)))
-    with raises_malformed("approval message", match="lives too long"):
+    with raises_malformed("approval message", match="timeout is too long"):
         send_notice(net, replace(asked(), expires_ms=asked().asked_ms + 31 * DAY_MS))
 
 
@@ -167,7 +167,7 @@ def test_question_from_a_wrong_clock_is_refused_without_blame(net: Net, alice: S
     """Whoever sends what is malformed is banned; a clock that was wrong is no reason for that."""
     one, later = asked(), 10**9
     ahead = {name: getattr(one, name) + later for name in ("asked_ms", "expires_ms", "changed_ms")}
-    assert send_notice(net, replace(one, **ahead)) == "a question that ends too far ahead"
+    assert send_notice(net, replace(one, **ahead)) == "the approval request is dated too far ahead"
     assert alice.service.remote.all() == []
 
 
@@ -240,7 +240,7 @@ async def test_answer_survives_a_clock_that_is_ahead_for_a_moment(
 def test_an_answer_is_for_what_the_operator_has_seen(net: Net, alice: Site) -> None:
     send_notice(net, asked())
     one = seen(alice)
-    with pytest.raises(ApprovalRefused, match="is for something else"):
+    with pytest.raises(ApprovalRefused, match="is for a different action"):
         alice.service.remote.answer(
             one.peer, one.approval.id, approves=True, subject=bytes(32), note=""
         )
@@ -310,7 +310,7 @@ async def test_an_answer_of_somebody_who_is_no_operator(
     net: Net, node: Site, pending: Approval
 ) -> None:
     why = net.deliver(MALLORY.public_key, NODE.public_key, forged(MALLORY, pending))
-    assert why == "an approval of somebody who is not an operator of this node"
+    assert why == "the approval came from a node that is not an operator of this node"
     assert still_pending(node)
 
 
@@ -357,7 +357,7 @@ async def test_an_answer_about_another_subject(net: Net, node: Site, pending: Ap
 async def test_an_answer_to_nothing(net: Net, node: Site, pending: Approval) -> None:
     data = forged(BOB, pending, approval="apr-" + "f" * 16)
     assert net.deliver(BOB.public_key, NODE.public_key, data) == (
-        "an approval of a question that is not here"
+        "the approval is for an unknown request"
     )
     assert still_pending(node)
 
