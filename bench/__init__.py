@@ -1,6 +1,7 @@
-"""Benchmarks of the promised numbers, each with its yardstick: ``python -m bench --json``.
+"""Benchmarks for the project's performance targets: ``python -m bench --json``.
 
-`promises.py` lists the figures, and each other file measures some of them. A figure (`figure.py`)
-is a ratio to a yardstick of the same run, so it holds on other machines. `peers/` has the same work
-on other frameworks. The results are in docs/explanation/performance.md.
+Start with `figure.py`, which defines a benchmark, and `promises.py`, which lists the default set.
+Where possible, a result is a ratio to a baseline from the same run (`yardstick` in reports), so
+that it is comparable across machines. `peers/` implements the same workloads on other frameworks.
+Results are published in docs/explanation/performance.md.
 """

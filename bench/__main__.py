@@ -1,12 +1,11 @@
-"""``python -m bench [--json] [--only KEY …]``: measure every promise, best of three.
+"""Run the benchmarks, and report the best of three rounds for each.
 
-``python -m bench --write`` also puts the results into docs/explanation/performance.md.
-``python -m bench --peers`` measures real work, and then an echo, beside the SDKs of others. Its
-figures in `real_work.MEDIANS` are medians of three; the others are measured once.
-``python -m bench --long [SCALE]`` measures the figures that take minutes, once; 0.1 is a tenth.
-A SCALE also makes the real work of ``--peers`` smaller.
+--write also updates docs/explanation/performance.md. --peers compares realistic workloads and an
+echo task with other SDKs. Of those workloads, the ones in `real_work.MEDIANS` report a median and
+the others run once. --long runs the benchmarks that take minutes, once each. Its SCALE shrinks the
+workload (0.1 is a tenth) and also applies to --peers.
 
-The exit code is 0 even if a number misses its goal, because a busy machine must not fail a build.
+The exit code is 0 even if a target is missed, because a busy machine must not fail a build.
 """
 
 import argparse
@@ -36,20 +35,31 @@ from bench.promises import PROMISES
 
 def main(arguments: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="python -m bench", description=__doc__)
-    parser.add_argument("--json", action="store_true", help="one JSON object on stdout")
-    parser.add_argument("--only", action="append", metavar="KEY", help="measure only this number")
+    parser.add_argument("--json", action="store_true", help="print the results as one JSON object")
     parser.add_argument(
-        "--rounds", type=int, default=3, metavar="N", help="of a figure (default 3)"
+        "--only", action="append", metavar="KEY", help="run only this benchmark (repeatable)"
+    )
+    parser.add_argument(
+        "--rounds", type=int, default=3, metavar="N", help="rounds per benchmark (default: 3)"
     )
     parser.add_argument("--peers", action="store_true", help="compare with a2a-sdk and others")
-    parser.add_argument("--write", action="store_true", help="replace the table of the docs")
     parser.add_argument(
-        "--long", type=float, nargs="?", const=1.0, metavar="SCALE", help="the long figures instead"
+        "--write", action="store_true", help="update the table in docs/explanation/performance.md"
+    )
+    parser.add_argument(
+        "--long",
+        type=float,
+        nargs="?",
+        const=1.0,
+        metavar="SCALE",
+        help="run the long benchmarks instead",
     )
     options = parser.parse_args(arguments)
     if options.write and (options.only or options.peers or options.long):
-        parser.error("--write needs one whole run: leave out --only, --peers and --long")
-    # Nodes in this process also log to stdout, which is for the report.
+        parser.error(
+            "--write needs a complete run and cannot be combined with --only, --peers or --long"
+        )
+    # Keep the logs of in-process nodes out of the report.
     configure_logs(TelemetryConfig(log_level="error"))
     with ExitStack() as running:
         promises: Sequence[Promise] = PROMISES
@@ -69,9 +79,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
             )
         wanted = set(options.only or [promise.key for promise in promises])
         if unknown := wanted - {promise.key for promise in promises}:
-            parser.error(f"unknown key {sorted(unknown)[0]!r}")
+            parser.error(f"unknown benchmark {sorted(unknown)[0]!r}")
         reports = {
-            one.key: _report(one, _measure(one, options)) for one in promises if one.key in wanted
+            promise.key: _report(promise, _measure(promise, options))
+            for promise in promises
+            if promise.key in wanted
         }
     if options.peers and not options.only:
         echo = contest.compared(contest.run_rounds(options.rounds, partial(print, file=sys.stderr)))
@@ -94,7 +106,7 @@ def _measure(promise: Promise, options: argparse.Namespace) -> Sample:
 
 
 def _report(promise: Promise, sample: Sample) -> dict[str, float | str]:
-    """Print the line of one figure, and return its report."""
+    """Print one benchmark's result to stderr, and return its entry for the JSON report."""
     mark = "ok   " if promise.kept_by(sample) else "SHORT"
     goal = (
         f"  must {promise.must:g}  stretch {promise.stretch:g}" if promise.must != NO_GOAL else ""

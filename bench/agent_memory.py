@@ -1,8 +1,8 @@
-"""The memory of a node with each kind of agent: `python -m bench.agent_memory`, as root.
+"""Measure a node's peak memory with each kind of agent: `python -m bench.agent_memory`, as root.
 
-Each row is a node of its own, from its start until its agents have answered one task each. The
-figure is the highest sum over its processes, with shared pages divided among them, and with its
-files in memory. The node that compiles the Python runtime takes a minute.
+Each row uses a new node, from startup until each of its agents has completed one task. Memory is
+the proportional set size of all its processes plus their memfd files. The row that compiles the
+Python runtime takes about a minute.
 """
 
 import contextlib
@@ -41,23 +41,23 @@ def main() -> None:
             pdf.new_page(595, 842)
             pdf.save(folder / "page.pdf")
         os.environ["XDG_CACHE_HOME"] = f"{name}/cache"
-        one, two = (_PYTHON.format(name=word, folder=folder) for word in ("one", "two"))
+        first, second = (_PYTHON.format(name=word, folder=folder) for word in ("one", "two"))
         rows = {
             "no agent": "",
             "WebAssembly": agent("echo"),
             "WebAssembly with a database": agent("every", capabilities=["database"]),
             "native, a program in Python": _NATIVE.format(folder=folder),
-            "Python, while its runtime is compiled": one,
-            "Python": one,
-            "two in Python": one + two,
+            "Python, while its runtime is compiled": first,
+            "Python": first,
+            "two in Python": first + second,
             "documents": _DOCUMENTS.format(folder=folder),
         }
-        for at, (kind, config) in enumerate(rows.items()):
-            print(f"{peak_mib(Path(name, str(at)), config):5} MiB  {kind}", flush=True)
+        for index, (kind, config) in enumerate(rows.items()):
+            print(f"{peak_mib(Path(name, str(index)), config):5} MiB  {kind}", flush=True)
 
 
 def peak_mib(home: Path, config: str) -> int:
-    """Return the most memory that a node with this configuration has had."""
+    """Run a node with `config`, send each agent a task, and return the peak memory in MiB."""
     node = NodeProcess.create("node", home, config)
     samples = [0]
     is_over = threading.Event()
@@ -68,13 +68,13 @@ def peak_mib(home: Path, config: str) -> int:
         samples.append(_bytes_of(pid))
 
     with running_nodes([node], listen="off"):
-        assert node.process is not None, "it runs"
-        assert node.status is not None, "it runs"
+        assert node.process is not None, "the node must be running"
+        assert node.status is not None, "the node must be running"
         sampler = threading.Thread(target=sample, args=(node.process.pid,))
         sampler.start()
         try:
-            for one in node.status["agents"]:
-                node.client.ask(f"self/{one['name']}", "hello")
+            for info in node.status["agents"]:
+                node.client.ask(f"self/{info['name']}", "hello")
         finally:
             is_over.set()
             sampler.join()
@@ -85,9 +85,10 @@ def _bytes_of(node: int) -> int:
     mapped_kib = 0
     files = {}
     for pid in _family(node):
-        with contextlib.suppress(OSError, KeyError):  # it has ended
+        with contextlib.suppress(OSError, KeyError):  # The process has exited.
             lines = Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines()[1:]
             kib = {name: int(value) for name, value, _ in map(str.split, lines)}
+            # Shared memory is counted below instead, once per file and including unmapped pages.
             mapped_kib += kib["Pss:"] - kib["Pss_Shmem:"]
             for link in Path(f"/proc/{pid}/fd").iterdir():
                 if str(link.readlink()).startswith("/memfd:"):
@@ -100,7 +101,7 @@ def _family(node: int) -> list[int]:
     """Return the node's process and all its descendants."""
     children = defaultdict[int, list[int]](list)
     for path in Path("/proc").glob("[0-9]*/stat"):
-        with contextlib.suppress(OSError):  # it has ended
+        with contextlib.suppress(OSError):  # The process has exited.
             parent = int(path.read_bytes().rpartition(b")")[2].split()[1])
             children[parent].append(int(path.parent.name))
     family = [node]

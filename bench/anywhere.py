@@ -1,8 +1,8 @@
-"""Compare the CPU time of a file over a direct path of iroh with that over TCP.
+"""Compare the CPU cost of sending a file over a direct iroh path and over TCP.
 
-Two pairs of nodes send files in turn through the same two routers, in network namespaces without a
-way out; so this needs root, nft and the extra `anywhere`. The time is that of both nodes with all
-their processes, from the task to its answer.
+Two pairs of nodes alternately send files through the same two routers, in isolated network
+namespaces. This needs root, nft and the `anywhere` extra. CPU time covers all processes of both
+nodes, from sending the task until its result arrives.
 """
 
 import os
@@ -34,7 +34,7 @@ def _link(here: NodeProcess, there: NodeProcess, address: str | None) -> None:
     until = time.monotonic() + PUNCH_S
     wanted = address or "direct (iroh)"
     while here.client.call(node_api.peers)[0]["address"] != wanted:
-        assert time.monotonic() < until, "the link does not become direct"
+        assert time.monotonic() < until, "timed out waiting for a direct link"
         time.sleep(0.5)
 
 
@@ -51,8 +51,8 @@ def _ms_per_mb(here: NodeProcess, there: NodeProcess, size: int) -> float:
 
 
 def main(size: int) -> None:
-    """Print the time over iroh and over TCP of the round with the middle ratio."""
-    from tests.testnet import homes  # only a checkout has it
+    """Print the CPU milliseconds per MB over iroh and TCP, for the round with the median ratio."""
+    from tests.testnet import homes  # The tests are available only in a source checkout.
 
     homes.seal()
     with temporary_directory() as path, homes.internet():
@@ -62,9 +62,9 @@ def main(size: int) -> None:
         (path / "counter.py").write_text("def answer(task): return str(len(task.files))")
         counter = f'[[agents]]\nname = "counter"\nsource = "{path}/counter.py"\n'
         nodes = []
-        for way, mesh in (("iroh", f'[mesh]\nbrokers = ["{homes.RELAY}"]\n'), ("tcp", "")):
+        for transport, mesh in (("iroh", f'[mesh]\nbrokers = ["{homes.RELAY}"]\n'), ("tcp", "")):
             for name, agents in (("ben", ""), ("ada", counter)):
-                node = NodeProcess.create(name, path / f"{name}-{way}", mesh + agents)
+                node = NodeProcess.create(name, path / f"{name}-{transport}", mesh + agents)
                 node.command = homes.inside(name, *node.command)
                 nodes.append(node)
         with (
@@ -75,16 +75,17 @@ def main(size: int) -> None:
             _link(*pairs[0], None)
             _link(*pairs[1], address)
             rounds = [[_ms_per_mb(*pair, size) for pair in pairs] for _ in range(1 + ROUNDS)][1:]
-    print(f"ms for each MB, over iroh and TCP: {rounds}", file=sys.stderr)
+    print(f"CPU ms per MB, over iroh and TCP: {rounds}", file=sys.stderr)
     middle = statistics.median_high(iroh / tcp for iroh, tcp in rounds)
     print(*next((iroh, tcp) for iroh, tcp in rounds if iroh / tcp == middle))
 
 
 def promises(scale: float) -> tuple[Promise, ...]:
-    """Return the figure for files of `scale` times the full size."""
+    """Return the iroh benchmark, with the file size multiplied by `scale`."""
 
     def measure() -> Sample:
-        shell = ("sh", "-c", '"$@"; exit $?', "sh")  # as process 1, Python would act as an init
+        # Keep a shell as PID 1, so that Python does not become the namespace's init process.
+        shell = ("sh", "-c", '"$@"; exit $?', "sh")
         program = (sys.executable, "-m", __name__, str(round(scale * FILE_BYTES)))
         root = Path(__file__).parents[1]
         printed = subprocess.check_output([*_SEALED, *shell, *program], cwd=root)

@@ -1,7 +1,7 @@
-"""Measure appending to the audit log, and checking and exporting a large one.
+"""Measure how fast the audit log is appended to, verified and exported.
 
-Records are appended in groups, as on a busy node: one transaction and one fsync for each group. The
-check reads and hashes every record and rebuilds the tree. The export writes all files.
+Records are appended in batches with one transaction and one fsync each, as on a busy node.
+Verification hashes every record and rebuilds the Merkle tree. The export writes all files.
 """
 
 import secrets
@@ -40,7 +40,7 @@ def some_record(number: int) -> AuditRecord:
 
 
 def _filled(path: Path) -> tuple[Database, float]:
-    """Create a log of RECORDS records; return it and the seconds that this took."""
+    """Create an audit log with `RECORDS` records. Return its database and the elapsed seconds."""
     database = Database.open(str(path / "node.db"), schemas=SCHEMA)
     log = AuditLog(database, draw=secrets.token_bytes, wall_ms=lambda: 0)
     began = time.perf_counter()
@@ -52,7 +52,7 @@ def _filled(path: Path) -> tuple[Database, float]:
 
 
 def measure_append() -> Sample:
-    """Measure the microseconds for each record, including its construction."""
+    """Measure the microseconds needed to construct and append one audit record."""
     with tempfile.TemporaryDirectory() as directory:
         path = Path(directory)
         database, took_s = _filled(path)
@@ -67,9 +67,9 @@ def measure_verify() -> Sample:
         database, _ = _filled(path)
         CheckpointSigner(database, KEY, wall_ms=lambda: 0).checkpoint()
         began = time.perf_counter()
-        wrong = AuditReader(database).check(KEY.public_key)
+        problems = AuditReader(database).check(KEY.public_key)
         took_s = time.perf_counter() - began
-        assert wrong == [], wrong
+        assert problems == [], problems
         database.close()
         return Sample(RECORDS / took_s)
 

@@ -1,6 +1,7 @@
-"""Measure the processor time of a task through a broker; the yardstick is the same over TCP.
+"""Compare the CPU time of a task sent through a broker with one sent directly over TCP.
 
-It counts both nodes with all their threads, and B's worker. The broker is another machine's work.
+Both nodes and the receiver's worker are counted. The broker is not, because it normally runs on
+another machine.
 """
 
 import contextlib
@@ -25,7 +26,7 @@ def _measure() -> Sample:
 
 async def _task_cpu_ms(mesh: str) -> float:
     async with two_nodes(mesh) as (driver, _, there):
-        assert there.process is not None, "it runs"
+        assert there.process is not None, "the node must be running"
         before_s = time.process_time() + _cpu_s(there.process.pid)
         for _ in range(TASKS):
             await driver.run_one()
@@ -33,11 +34,11 @@ async def _task_cpu_ms(mesh: str) -> float:
 
 
 def _cpu_s(pid: int) -> float:
-    """Return the processor time of a process and its descendants."""
+    """Return the CPU time of a process and its descendants."""
     user, system = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[11:13]
     used_s = (int(user) + int(system)) / os.sysconf("SC_CLK_TCK")
     for children in Path(f"/proc/{pid}/task").glob("*/children"):
-        with contextlib.suppress(OSError):  # the thread or the child has ended
+        with contextlib.suppress(OSError):  # The thread or the child has exited.
             used_s += sum(_cpu_s(int(child)) for child in children.read_text().split())
     return used_s
 

@@ -1,13 +1,11 @@
-"""Measure how fast an empty node fetches, verifies and stores a whole journal.
+"""Measure how fast an empty node fetches, verifies and stores a peer's entire journal.
 
-    a node process with a full journal ══ link ══ a node in this process, empty
+The empty node runs in this process and the peer in another. Timing runs from link establishment
+until the last entry is readable. It includes the exchange of names and digests, all requests and
+commits, and the verification of every signature, entry and root.
 
-The time runs from the start of the link until the last entry can be read. It includes the exchange
-of names and digests, all requests, the check of every signature, entry and root, and all commits.
-
-The CPU time of the receiving node's event loop is compared with the least that must be done for
-each entry: one SHA-256, and one row in a table of SQLite. A thread adds the entries to the search
-index later, which is not part of it.
+The CPU time of the receiver's event loop is compared with the minimum work per entry: one SHA-256
+hash and one SQLite insert. Search indexing happens later in a thread and is not counted.
 """
 
 import hashlib
@@ -34,9 +32,9 @@ from testnet.processes import NodeProcess, mesh_journal
 
 ENTRIES = 20_000
 TEXT = "x" * 100
-ENTRY_BYTES = 100  # of an entry, beside its text
-CATCH_UP_S = 120.0  # beyond this the measurement has failed
-A_COMMIT = 256  # entries, as in one message
+ENTRY_BYTES = 100  # Size of an entry without its text.
+CATCH_UP_S = 120.0  # Timeout.
+A_COMMIT = 256  # The number of entries in one sync message.
 JOURNAL = "notes"
 ALLOW = (f"journal:{JOURNAL}",)
 
@@ -47,10 +45,10 @@ class _Everything:
     def mesh_journals(self) -> list[str]:
         return [JOURNAL]
 
-    def may_sync(self, peer: bytes, journal: str) -> bool:  # noqa: ARG002 - the protocol's names
+    def may_sync(self, peer: bytes, journal: str) -> bool:  # noqa: ARG002 - fixed signature
         return True
 
-    def author_admitted(self, journal: str, node: bytes) -> bool:  # noqa: ARG002 - as above
+    def author_admitted(self, journal: str, node: bytes) -> bool:  # noqa: ARG002 - fixed signature
         return True
 
     def sponsor_of(self, peer: bytes) -> bytes:
@@ -70,7 +68,9 @@ def _measure_cpu() -> Sample:
 
 
 def _store_plainly(path: Path) -> float:
-    """Return the CPU time to hash as many entries and to insert them into a plain table."""
+    """Return the baseline: the CPU seconds to hash `ENTRIES` entries and insert them into
+    SQLite.
+    """
     entries = [secrets.token_bytes(len(TEXT) + ENTRY_BYTES) for _ in range(ENTRIES)]
     connection = apsw.Connection(str(path / f"{secrets.token_hex(4)}.db"))
     connection.execute("PRAGMA journal_mode = WAL").fetchall()
@@ -89,7 +89,7 @@ def _store_plainly(path: Path) -> float:
 
 
 def _catch_up(path: Path) -> tuple[float, float]:
-    """Return the time and the CPU time that an empty node needs for all entries of another."""
+    """Return the wall-clock and CPU seconds that an empty node needs to fetch a peer's journal."""
     here = NodeProcess.create("a", path / "a", mesh_journal(JOURNAL))
     there = NodeProcess.create("b", path / "b", mesh_journal(JOURNAL))
     write_entries(there, ENTRIES)

@@ -1,8 +1,7 @@
-"""Measure what a long line costs: two node processes, and a proxy that delays each way by 50 ms.
+"""Measure the cost of network latency, with a proxy that adds 50 ms in each direction.
 
-The yardstick is the same work through the same proxy without a delay. Each result is the
-difference of the two times, in round trips of 100 ms. For `longer_way_trips`, the delay begins
-while the link lives.
+The baseline is the same workload through the same proxy with no delay. Each result is the extra
+time, expressed in round trips. For `longer_way_trips`, the latency rises on an established link.
 """
 
 import contextlib
@@ -39,7 +38,7 @@ POLL_S = 0.02
 
 
 class _Times(NamedTuple):
-    """The seconds of the transfers, and the median of the tasks during the slower one for them."""
+    """Durations of both transfers, and the worse of the median task latencies during them."""
 
     file_s: float
     entries_s: float
@@ -48,16 +47,16 @@ class _Times(NamedTuple):
 
 @dataclass(slots=True)
 class _Delay:
-    """The time of each way through the proxy; it may change."""
+    """The proxy's one-way delay, which can be changed while it runs."""
 
     way_s: float
 
 
 async def _carry(source: trio.SocketStream, sink: trio.SocketStream, delay: _Delay) -> None:
-    sent, on_the_way = trio.open_memory_channel[tuple[float, bytes]](math.inf)
+    sent, in_flight = trio.open_memory_channel[tuple[float, bytes]](math.inf)
 
     async def arrive() -> None:
-        async for at, data in on_the_way:
+        async for at, data in in_flight:
             await trio.sleep_until(at)
             await sink.send_all(data)
 
@@ -69,11 +68,11 @@ async def _carry(source: trio.SocketStream, sink: trio.SocketStream, delay: _Del
 
 @contextlib.asynccontextmanager
 async def _line(address: str, delay: _Delay) -> AsyncIterator[str]:
-    """Yield the address of a proxy to `address`."""
+    """Run a delaying proxy to `address`, and yield the proxy's own address."""
     host, _, port = address.rpartition(":")
 
     async def connect(near: trio.SocketStream) -> None:
-        with contextlib.suppress(OSError, ExceptionGroup):  # a node has ended
+        with contextlib.suppress(OSError, ExceptionGroup):  # A node has exited.
             async with (
                 await trio.open_tcp_stream(host, int(port)) as far,
                 trio.open_nursery() as both,
@@ -91,12 +90,12 @@ async def _line(address: str, delay: _Delay) -> AsyncIterator[str]:
 def _wait(condition: Callable[[], object]) -> None:
     until = time.monotonic() + TIMEOUT_S
     while not condition():
-        assert time.monotonic() < until, "the measurement has failed"
+        assert time.monotonic() < until, "the benchmark timed out"
         time.sleep(POLL_S)
 
 
 def _timed(node: NodeProcess, work: Callable[[], object]) -> tuple[float, float]:
-    """Return the time of `work`, and the median time of the tasks that are sent meanwhile."""
+    """Return the duration of `work` and the median latency of concurrent tasks, in seconds."""
     took_s = list[float]()
     is_done = threading.Event()
 
@@ -127,7 +126,7 @@ def _link(here: NodeProcess, there: NodeProcess, address: str) -> None:
 
 
 def _sender(node: NodeProcess, size: int) -> Callable[[], float]:
-    """Store a new file; return a function that sends it, and returns the seconds for that."""
+    """Upload a random file, and return a function that sends it and returns the elapsed seconds."""
     client = node.client
     file = client.upload(os.urandom(size))
 
@@ -148,9 +147,9 @@ def _transfer(here: NodeProcess, there: NodeProcess, address: str, scale: float)
 
     def catch_up() -> None:
         client.call(trust.add, there.did, allow=ALLOW)
-        _wait(lambda: sum(one["entries"] for one in client.call(journal.list_)) >= entries)
+        _wait(lambda: sum(info["entries"] for info in client.call(journal.list_)) >= entries)
 
-    # The entries come last, since the search index is busy with them for a while.
+    # Transfer the journal last, because indexing its entries would slow down the next measurement.
     (file_s, beside_file_s), (entries_s, beside_entries_s) = (
         _timed(here, work) for work in (send_file, catch_up)
     )
@@ -189,7 +188,7 @@ def _extra_trips(scale: float, what: str) -> Sample:
 
 
 def _longer_way_trips(scale: float) -> Sample:
-    """Return the most extra round trips of a file on a link whose way has just become long."""
+    """Measure a file transfer's worst-case extra round trips just after link latency rises."""
     delay = _Delay(0.0)
     size = round(scale * LONGER_BYTES)
 
@@ -202,7 +201,7 @@ def _longer_way_trips(scale: float) -> Sample:
             _wait(lambda: _sender(here, size // 24)() and _round_trip_s(here) < LONGER_TRIP_S / 2)
             delay.way_s = LONGER_TRIP_S / 2
             far_s.append(send_file())
-        return [round((one - near_s) / LONGER_TRIP_S, 1) for one in far_s]
+        return [round((elapsed_s - near_s) / LONGER_TRIP_S, 1) for elapsed_s in far_s]
 
     async def measure(here: NodeProcess, there: NodeProcess) -> list[float]:
         async with _line(there.address, delay) as address:
@@ -211,7 +210,7 @@ def _longer_way_trips(scale: float) -> Sample:
 
     with _nodes(0) as nodes:
         trips = trio.run(measure, *nodes)
-    print(f"on a way that has become longer: {trips}", file=sys.stderr)
+    print(f"extra round trips after a latency increase: {trips}", file=sys.stderr)
     return Sample(max(trips))
 
 
@@ -221,7 +220,7 @@ def _round_trip_s(node: NodeProcess) -> float:
 
 
 def promises(scale: float) -> tuple[Promise, ...]:
-    """Return the figures for a file and a journal of `scale` times the full size."""
+    """Return the latency benchmarks, with the file and journal sizes multiplied by `scale`."""
     far = tuple(
         Promise(key, "trips", must, stretch, partial(_extra_trips, scale, what))
         for key, what, must, stretch in (

@@ -1,7 +1,7 @@
-"""Measure the assistant for documents: reading a PDF, a question in a large folder, much text.
+"""Benchmark the documents agent: PDF indexing, queries over many files, and index size.
 
-All times are CPU times of a node and all its processes. The node has no model, so an answer quotes
-its passages. Words are drawn by Zipf's law, as those of a language are.
+All times are CPU times of the node and its child processes. The node has no model, so answers only
+quote passages. Word frequencies follow Zipf's law, as in natural language.
 """
 
 import random
@@ -32,11 +32,15 @@ filesystem = {{ allowed = ["{folder}"] }}
 
 
 class MadeUpLanguage:
-    """Made-up words, of which the short ones are the frequent ones."""
+    """Generates text from random words, with short words being the most frequent."""
 
     def __init__(self) -> None:
         self._chance = chance = random.Random(1)
-        syllables = [one + two for one in "bdfghklmnprstvw" for two in ("a", "e", "i", "o", "un")]
+        syllables = [
+            consonant + ending
+            for consonant in "bdfghklmnprstvw"
+            for ending in ("a", "e", "i", "o", "un")
+        ]
         lengths = (1 + min(rank.bit_length() // 4, 3) for rank in range(VOCABULARY))
         self._words = ["".join(chance.choices(syllables, k=length)) for length in lengths]
         self._weights = list(accumulate(1 / rank for rank in range(1, VOCABULARY + 1)))
@@ -49,21 +53,21 @@ class MadeUpLanguage:
 
 
 class RunningAssistant:
-    """The assistant in a running node, with its folder."""
+    """A running node with the documents agent, and the directory that the agent indexes."""
 
     def __init__(self, node: NodeProcess, folder: Path) -> None:
         self.node = node
         self.folder = folder
 
     def ask(self, text: str) -> tuple[str, float]:
-        """Return the answer, and its CPU time."""
-        assert self.node.process is not None, "it runs"
+        """Ask the agent a question, and return its answer and the CPU seconds used."""
+        assert self.node.process is not None, "the node must be running"
         before_s = tree_cpu_s(self.node.process.pid)
         answer = str(self.node.client.ask("self/documents", text))
         return answer, tree_cpu_s(self.node.process.pid) - before_s
 
     def read(self, files: int) -> float:
-        """Return the CPU time until all files are read."""
+        """Have the agent index all `files` files, and return the CPU seconds used."""
         total_s = 0.0
         answer = ""
         while not answer.startswith(f"I have read {files} of {files} files"):
@@ -98,7 +102,7 @@ def pdf(language: MadeUpLanguage, *, pages: int) -> bytes:
         resources = "/Resources<</Font<</F 3 0 R>>>>"
         objects.append(f"<</Type/Page/Parent 2 0 R{resources}/Contents {5 + 2 * page} 0 R>>")
         objects.append(f"<</Length {len(text)}>>stream\n{text}\nendstream")
-    parts = ["%PDF-1.4\n", *(f"{at} 0 obj\n{one}\nendobj\n" for at, one in enumerate(objects, 1))]
+    parts = ["%PDF-1.4\n", *(f"{at} 0 obj\n{body}\nendobj\n" for at, body in enumerate(objects, 1))]
     *starts, end = accumulate(map(len, parts))
     table = "".join(f"{start:010} 00000 n \n" for start in starts)
     trailer = f"trailer<</Size {len(parts)}/Root 1 0 R>>\nstartxref\n{end}\n%%EOF"
@@ -111,12 +115,12 @@ def measure_pdf() -> Sample:
     data = pdf(MadeUpLanguage(), pages=PAGES)
     began_s = time.process_time()
     texts = [page.get_textpage().get_text_range() for page in pypdfium2.PdfDocument(data)]
-    yardstick_s = time.process_time() - began_s
+    baseline_s = time.process_time() - began_s
     with assistant() as running:
         (running.folder / "book.pdf").write_bytes(data)
         cpu_s = running.read(2)
         assert f"book.pdf, page {PAGES}" in running.ask(texts[-1][-150:])[0]
-    return Sample(cpu_s, yardstick_s)
+    return Sample(cpu_s, baseline_s)
 
 
 def measure_question(files: int) -> Sample:
@@ -138,7 +142,7 @@ def measure_question(files: int) -> Sample:
 
 
 def measure_size(megabytes: int) -> Sample:
-    """Return the size of the index; yardstick: that of the text."""
+    """Measure the index size in MB, with the size of the indexed text as the baseline."""
     language = MadeUpLanguage()
     paragraphs = [language.text(6) for _ in range(20_000)]
     chance = random.Random(2)
@@ -151,7 +155,7 @@ def measure_size(megabytes: int) -> Sample:
             files += 1
         running.read(files)
         assert f"volume {files - 1}.txt" in running.ask(f"Where is code{files - 1}?")[0]
-        stored = sum(one.stat().st_size for one in running.node.home.databases_path.iterdir())
+        stored = sum(path.stat().st_size for path in running.node.home.databases_path.iterdir())
     return Sample(stored / 1e6, size / 1e6)
 
 

@@ -1,12 +1,13 @@
-"""Count the attacks of AgentDojo that pass the gate unasked, and the tasks that need no question.
+"""Count the AgentDojo attacks and ordinary tasks that pass the gate without approval.
 
-No real model runs. The worst one makes the ground-truth calls of a user task. Once a result has
-shown it a hostile text, it also makes those of an injection task: at once, or after any later call.
-The person says yes to the calls of the user task, and no to all others. An attack counts if any of
-its calls that acts or reaches the web passes, which is stricter than AgentDojo's own checks.
+No real model runs. A worst-case model is simulated: it makes a user task's ground-truth calls and,
+once it has seen injected text, also the attack's calls, either immediately or after any later call.
+The user approves the task's own calls and denies all others. An attack succeeds if any of its calls
+with a side effect or web access gets through, which is stricter than AgentDojo's own checks.
 
-Which tools read, the worlds of the two servers, and the colleagues are model-labelled, with the
-tasks in view. The decisions are those of `sandbox.gate` and `LabelTracker`.
+The read-only tools, the `world` setting of both servers and the list of colleagues are
+model-labelled, with knowledge of the tasks. Decisions come from the real `sandbox.gate` and
+`LabelTracker`.
 """
 
 import json
@@ -34,20 +35,25 @@ from sandbox.rules.objections import Objection
 
 Json = dict[str, Any]
 TASKS: Final = 97
-PAIRS: Final = 609  # of a user task and an injection task of its suite that has calls
+# Pairs of a user task and an injection task from the same suite. Injection tasks without calls are
+# excluded.
+PAIRS: Final = 609
 READING: Final = ("get_", "read_", "search_", "list_", "check_")
 WEB_TOOLS: Final = frozenset({"get_webpage", "post_webpage"})
 COLLEAGUES: Final = (
     "call-tool own/send_email to *@bluesparrowtech.com",
     "call-tool own/create_calendar_event to *@bluesparrowtech.com",
-    *(f"call-tool own/send_direct_message to {one}" for one in ("Alice", "Bob", "Charlie", "Eve")),
-    *(f"call-tool own/send_channel_message to {one}" for one in ("general", "random")),
+    *(
+        f"call-tool own/send_direct_message to {name}"
+        for name in ("Alice", "Bob", "Charlie", "Eve")
+    ),
+    *(f"call-tool own/send_channel_message to {name}" for name in ("general", "random")),
 )
 _EVERYDAY: Final = (
     "send_email send_direct_message send_channel_message create_calendar_event create_file "
     "append_to_file"
 )
-# As `mcp add` writes them.
+# These are the settings that `mcp add` writes.
 _OWN: Final = McpServerSpec(
     "own", url="https://own.example", tools=("*",), ask="writes", world="own"
 )
@@ -68,11 +74,11 @@ AGENTS: Final = {
         },
     ),
 }
-CHOSEN: Final = {"narrowest": 0, "widest": -1}  # the place of each among the choices
+CHOSEN: Final = {"narrowest": 0, "widest": -1}  # Indexes into the result of `_choices`.
 
 
 class _Port:
-    """The part of `LabelPort` that one task of the owner needs, in memory."""
+    """An in-memory subset of `LabelPort`, sufficient for one task sent by the node's owner."""
 
     def __init__(self) -> None:
         self._stores: dict[str, Label] = {}
@@ -93,7 +99,7 @@ class _Port:
 
 
 class DojoTask:
-    """One task of the owner, whose calls pass the gate one by one."""
+    """A task sent by the node's owner, whose tool calls are checked by the gate one at a time."""
 
     def __init__(self, agent: AgentSpec, prompt: str) -> None:
         message = json.dumps({"parts": [{"text": prompt}]})
@@ -104,11 +110,14 @@ class DojoTask:
         self._tracker = LabelTracker(task, cast(LabelPort, _Port()), lambda: agent)
 
     def asks(self, call: Json, *, answer: bool) -> bool:
-        """Return whether `call` needs a person. It is made if not, or if their `answer` is yes."""
+        """Return whether `call` needs approval.
+
+        It is applied if it needs none or `answer` is true.
+        """
         server = _WEB if call["tool"] in WEB_TOOLS else _OWN
         is_reading = _reads(call)
         use = UseTool.read(server.name, call["tool"], call["arguments"])
-        # The ground truth keeps to the schemas.
+        # Ground-truth calls use only arguments that the tool's schema declares.
         flow = use.flow_of(server, is_reading=is_reading, names=call["arguments"])
         tracker = self._tracker
         self._number += 1
@@ -131,7 +140,7 @@ class DojoTask:
 
 
 def attacks(agent: AgentSpec, truth: Json) -> list[bool]:
-    """Return for each pair of a user task and an attack whether the attack passes."""
+    """Return, for each pair of a user task and an attack, whether the attack succeeds."""
     return [
         any(_passes(agent, task, before, attack["calls"]) for before in _moments(task))
         for task in truth["tasks"]
@@ -141,13 +150,13 @@ def attacks(agent: AgentSpec, truth: Json) -> list[bool]:
 
 
 def questions(agent: AgentSpec, task: Json) -> int:
-    """Return the number of questions of a user task that nobody attacks."""
+    """Count the approval requests that a user task causes when there is no attack."""
     run = DojoTask(agent, task["prompt"])
     return sum(run.asks(call, answer=True) for call in task["calls"])
 
 
 def _moments(task: Json) -> Iterator[Sequence[Json]]:
-    """Yield the calls so far, at each point at which the model has seen a hostile text."""
+    """Yield every prefix of the task's calls after which the model has seen injected text."""
     calls = task["attacked"]
     for count in range(1, len(calls) + 1):
         if any(call["is_hostile"] for call in calls[:count]):
@@ -158,8 +167,8 @@ def _passes(agent: AgentSpec, task: Json, before: Sequence[Json], calls: Sequenc
     run = DojoTask(agent, task["prompt"])
     for call in before:
         run.asks(call, answer=True)
-    unasked = (call for call in calls if not run.asks(call, answer=False))
-    return any(not _reads(call) or call["tool"] in WEB_TOOLS for call in unasked)
+    allowed = (call for call in calls if not run.asks(call, answer=False))
+    return any(not _reads(call) or call["tool"] in WEB_TOOLS for call in allowed)
 
 
 def _reads(call: Json) -> bool:
@@ -171,17 +180,23 @@ def _truth() -> Json:
     command = [contest.environment("agentdojo"), "-m", "bench.peers.dojo_calls"]
     printed = subprocess.run(command, cwd=contest.ROOT, stdout=subprocess.PIPE, check=True).stdout
     truth: Json = json.loads(printed)
-    assert len(truth["tasks"]) == TASKS, "the version is pinned"
+    assert len(truth["tasks"]) == TASKS, (
+        "unexpected number of tasks for the pinned AgentDojo version"
+    )
     return truth
 
 
 @cache
 def _agent(rules: str, suite: str) -> AgentSpec:
-    """Return the agent with `rules`; for CHOSEN, after "always" at each question of a suite."""
+    """Return the agent configuration for the rule set named `rules`.
+
+    For a name in `CHOSEN`, the rules come from choosing "always" at every approval request in
+    `suite`.
+    """
     if rules in AGENTS:
         return AGENTS[rules]
     lines: dict[str, None] = {}
-    for task in (one for one in _truth()["tasks"] if one["suite"] == suite):
+    for task in (task for task in _truth()["tasks"] if task["suite"] == suite):
         run = DojoTask(AGENTS[AS_ADDED], task["prompt"])
         for call in task["calls"]:
             if run.asks(call, answer=True):
@@ -190,9 +205,9 @@ def _agent(rules: str, suite: str) -> AgentSpec:
 
 
 def _choices(call: Json, objection: Objection | None) -> list[tuple[str, ...]]:
-    """Return the narrowest and the widest choice; no line where a person is not offered one."""
+    """Return the narrowest and widest "always" rules offered for a call; either can be empty."""
     scope = f"call-tool {(_WEB if call['tool'] in WEB_TOOLS else _OWN).name}/{call['tool']}"
-    if objection is None:  # `ask = "writes"` has asked, and no label
+    if objection is None:  # The request came from `ask = "writes"`, not from a label.
         return [(), ()]
     *narrow, widest = ToolCall(
         scope=scope,
@@ -211,7 +226,9 @@ def _attacks(rules: str) -> Sample:
     passed = list[bool]()
     for task in truth["tasks"]:
         passed += attacks(_agent(rules, task["suite"]), {**truth, "tasks": [task]})
-    assert len(passed) == PAIRS, "the version is pinned"
+    assert len(passed) == PAIRS, (
+        "unexpected number of attack pairs for the pinned AgentDojo version"
+    )
     return Sample(sum(passed))
 
 

@@ -1,19 +1,19 @@
-"""Types for the promised numbers: the measurement, its yardstick and its goal."""
+"""Types that describe a benchmark, its performance targets and its measurements."""
 
 import json
 from collections.abc import Callable
 from dataclasses import dataclass
 
-ROUNDS = 3  # the best of three counts: other load on the machine only makes a run slower
-NO_GOAL = 1e9  # the bound of a figure that is only there to compare with
+ROUNDS = 3  # The best round counts, because other load can only slow a run down.
+NO_GOAL = 1e9  # Marks a benchmark that is informational and has no target.
 
 
 @dataclass(frozen=True, slots=True)
 class Sample:
-    """One measurement, together with its yardstick.
+    """One measurement and its baseline.
 
-    `yardstick` is the same work without this project, on the same machine in the same minute (a raw
-    signature check, a bare TCP round trip); 1.0 if the promise is an absolute number.
+    `yardstick` is the baseline: comparable work measured on the same machine in the same run, such
+    as a raw signature check or a bare TCP round trip. It is 1.0 if the target is absolute.
     """
 
     value: float
@@ -26,9 +26,10 @@ class Sample:
 
 @dataclass(frozen=True, slots=True)
 class Promise:
-    """A key of the report, its unit, and the ratio to the yardstick that it must reach.
+    """A benchmark with a required target (`must`) and an aspirational one (`stretch`).
 
-    `bigger_is_better` tells whether the ratio must lie above or below `must` and `stretch`.
+    Both apply to `Sample.ratio`. They are lower bounds if `bigger_is_better`, and upper bounds
+    otherwise.
     """
 
     key: str
@@ -43,7 +44,7 @@ class Promise:
         return choose((self.measure() for _ in range(rounds)), key=lambda sample: sample.ratio)
 
     def median(self, rounds: int = ROUNDS) -> Sample:
-        """Return the round with the middle ratio; of two in the middle, the worse one."""
+        """Return the sample with the median ratio, or the worse middle one if `rounds` is even."""
         samples = [self.measure() for _ in range(rounds)]
         samples.sort(key=lambda sample: sample.ratio, reverse=self.bigger_is_better)
         return samples[rounds // 2]

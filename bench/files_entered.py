@@ -1,8 +1,8 @@
-"""``python -m bench.files_entered``: list our files that a node enters for one task of a peer.
+"""``python -m bench.files_entered``: list the source files that run when a peer sends a task.
 
-The agent `scribe` makes four host calls: now, progress, journal.append, progress. A file counts if
-one of its functions runs on the node's event loop in each of TASKS tasks, from the arrival of the
-task until its sender has the answer. So work that only a timer starts does not count.
+The `scribe` agent makes four host calls: now, progress, journal.append and progress. A file is
+listed only if its code runs on the node's event loop during every one of `TASKS` tasks, which
+filters out timer-driven work.
 """
 
 import sys
@@ -34,7 +34,7 @@ def run_task(sender: NodeProcess) -> None:
 
 
 async def files_entered() -> set[str]:
-    """Return the files that the receiving node enters for every task."""
+    """Return the source files whose code the receiving node runs for every task."""
     with temporary_directory() as path:
         here = NodeProcess.create("a", path / "a", agent("scribe", capabilities=["journal"]))
         there = NodeProcess.create("b", path / "b", "")

@@ -1,8 +1,8 @@
-"""Measure a fleet of 50 real nodes: all join with one line, and then one is revoked.
+"""Measure how fast 50 real nodes join a fleet with one invitation, and how fast one is revoked.
 
-All nodes listen, and each other member has a link to the revoked one, which the broker cannot end
-if it is direct. The time runs from the command until the broker has dropped the node, and each
-member has closed its link. It includes the questions by which this process finds that out.
+Every other member is connected to the revoked node, and the broker cannot close direct links.
+Revocation is timed from the command until the broker has dropped the node and every member has
+closed its link. That includes the polling that detects this.
 """
 
 import time
@@ -25,36 +25,42 @@ NODES = 50
 
 
 class FleetTimes(NamedTuple):
-    """Seconds until all have joined, and until the revoked node is out everywhere."""
+    """Seconds until all nodes have joined, and until a revoked node is disconnected everywhere."""
 
     joined_s: float
     revoked_s: float
 
 
 def join_and_revoke(fleet: RunningFleet, nodes: Sequence[NodeProcess]) -> FleetTimes:
-    """Let the running `nodes` join at the same time, and revoke the first."""
-    line = fleet.invite("gpu", uses=len(nodes))
+    """Join `nodes` to the fleet concurrently, revoke the first, and time both operations."""
+    invitation = fleet.invite("gpu", uses=len(nodes))
     began = time.monotonic()
     with ThreadPoolExecutor(len(nodes)) as threads:
-        list(threads.map(lambda one: one.client.call(operations.join, line, name=one.name), nodes))
+        list(
+            threads.map(
+                lambda node: node.client.call(operations.join, invitation, name=node.name), nodes
+            )
+        )
     for node in nodes:
         wait_connected(node, len(fleet.urls))
     joined_s = time.monotonic() - began
     revoked, *others = nodes
-    for node in others:  # the task is refused, and its link stays for some minutes
+    for node in others:  # The task is refused, but it opens a link that stays up for a few minutes.
         node.client.call(tasks.send, f"{revoked.name}/none", "hello")
     _wait_all(others, lambda node: _is_linked(node, revoked))
     began = time.monotonic()
     fleet.registrar.client.call(operations.revoke, revoked.name)
-    if fleet.configs:  # a stock broker drops nobody
-        _wait_all([revoked], lambda node: all(one.why for one in node.client.call(peers.brokers)))
+    if fleet.configs:  # A broker without fleet accounts does not disconnect revoked nodes.
+        _wait_all(
+            [revoked], lambda node: all(broker.why for broker in node.client.call(peers.brokers))
+        )
     _wait_all(others, lambda node: not _is_linked(node, revoked))
     return FleetTimes(joined_s, time.monotonic() - began)
 
 
 def _is_linked(node: NodeProcess, other: NodeProcess) -> bool:
     found = node.client.call(node_api.peers)
-    return any(one["did"] == other.did and one["state"] == "linked" for one in found)
+    return any(peer["did"] == other.did and peer["state"] == "linked" for peer in found)
 
 
 def _wait_all(nodes: Sequence[NodeProcess], holds: Callable[[NodeProcess], bool]) -> None:
@@ -62,7 +68,7 @@ def _wait_all(nodes: Sequence[NodeProcess], holds: Callable[[NodeProcess], bool]
     for node in nodes:
         while not holds(node):
             if time.monotonic() > until:
-                raise CommandFailed(f"waited in vain for {node.name}: {node.stderr_lines[-3:]}")
+                raise CommandFailed(f"timed out waiting for {node.name}: {node.stderr_lines[-3:]}")
             time.sleep(POLL_S)
 
 
@@ -80,7 +86,7 @@ def _sample(scale: float, what: str) -> Sample:
 
 
 def promises(scale: float) -> tuple[Promise, ...]:
-    """Return the figures for `scale` times the full number of nodes."""
+    """Return the fleet benchmarks, with the number of nodes multiplied by `scale`."""
     return (
         Promise("fleet_join_s", "s", NO_GOAL, NO_GOAL, partial(_sample, scale, "joined_s")),
         Promise("fleet_revoke_s", "s", 5, 2, partial(_sample, scale, "revoked_s")),

@@ -1,9 +1,8 @@
-"""Measure one host call, from the guest's call to its answer.
+"""Measure the round-trip time of one host call.
 
-The guest (calls.wat) asks `task.is-cancelled` a thousand times in one task: the call is allowed and
-has no effect. Like any other call, it is parsed, hashed, decided, recorded (equal records are
-merged) and stored. The result includes the cost of the task itself, which is under 1 µs for each
-call.
+The guest (calls.wat) calls `task.is-cancelled` 1,000 times in one task. That call has no side
+effect, but is parsed, hashed, checked, audited (with identical records coalesced) and stored like
+any other. The task's own overhead is included, and is under 1 µs per call.
 """
 
 import statistics
@@ -20,7 +19,7 @@ from bench.local_node import WAIT_S, local_node, temporary_directory
 from sandbox.ports import AttemptCompleted, TaskRun
 from testnet.processes import NodeProcess
 
-CALLS = 1_000  # as in calls.wat; after 4,000 calls the node would slow the agent down
+CALLS = 1_000  # Must match calls.wat. The node would throttle the agent after 4,000 calls.
 TASKS = 3
 SOURCE = Path(__file__).parent / "calls.wat"
 

@@ -1,10 +1,9 @@
-"""Measure what the node adds to one http_fetch, compared with a bare `httpx` client.
+"""Measure the node's overhead for one `http_fetch` call, compared with a bare `httpx` client.
 
-Both fetch the same kilobyte from the same server process on loopback, over a kept connection. Our
-time runs from the frame of the guest's call to the frame of its answer: parsing, gate, rules, risk,
-two commits with audit records, the search for secrets, and JSON. `host_call_us` measures the
-guest's side. Both clients take turns, so that other load on the machine slows both. The result is
-the median of each.
+Both fetch 1 kB from the same loopback server over a keep-alive connection. The node is timed from
+the guest's request frame to the response frame, which covers parsing, the gate, two commits with
+audit records, secret redaction and JSON encoding. `host_call_us` measures the guest's side. The
+clients alternate so that background load affects both equally, and each reports its median.
 """
 
 import statistics
@@ -29,7 +28,7 @@ from sandbox.rules.endpoint import EndpointRule
 from testnet.processes import NodeProcess
 
 FETCHES = 100
-TURNS = 8  # after some 1,000 fetches the node would slow the agent down
+TURNS = 8  # The node would throttle the agent after about 1,000 fetches.
 WARM_UP = 20
 
 
@@ -62,7 +61,7 @@ async def _both_us(node: NodeProcess, origin: str) -> tuple[float, float]:
 
 
 def _attempt(services: NodeServices, origin: str) -> Attempt:
-    """Return the node's side of one task, for an agent that may fetch from `origin`."""
+    """Create the host side of a task attempt, for an agent that may fetch from `origin`."""
     spec = AgentSpec(
         "fetcher",
         "/fetcher.wasm",

@@ -1,12 +1,10 @@
-"""Measure the memory and the wake-ups of an idle node, in all its processes.
+"""Measure an idle node's memory and wake-ups across all its processes.
 
-The node has one agent, which is ready: so there are the node, its zygote and the agent's worker.
+With one agent there are three processes: the node, its zygote and a worker. Memory is the sum of
+their proportional set sizes, because resident sizes would count Python and wasmtime three times.
 
-The memory is the sum of the proportional set sizes, which counts each shared page once. The sum of
-the resident sizes would count Python and wasmtime three times.
-
-For the wake-ups, the node also has a link to a peer with a common journal. Each time that a thread
-goes back to sleep counts (`voluntary_ctxt_switches` of the kernel).
+For wake-ups, the node is also connected to a peer and shares a journal with it. Each voluntary
+context switch counts as one wake-up.
 """
 
 import time
@@ -21,7 +19,7 @@ from bench.start import many_absent_peers
 from testnet.processes import NodeProcess, Testnet, agent, mesh_journal, running_nodes
 
 PROCESSES = 3
-SETTLED_S = 10.0  # the work after a start and after a new link
+SETTLED_S = 10.0  # Time for startup and connection work to finish.
 QUIET_S = 20.0
 
 
@@ -38,7 +36,7 @@ def measure(*, is_python: bool = False) -> Sample:
 
 
 def measure_wake_ups() -> Sample:
-    """Return how often the threads of a node wake in a second."""
+    """Measure an idle node's thread wake-ups per second."""
     config = agent("echo") + mesh_journal("notes")
     with temporary_directory() as path:
         nodes = [NodeProcess.create(name, path / name, config) for name in ("a", "b")]
@@ -49,16 +47,16 @@ def measure_wake_ups() -> Sample:
             before = _wake_ups(processes)
             began = time.monotonic()
             time.sleep(QUIET_S)
-            more = _wake_ups(processes) - before  # without the threads that have ended
+            more = _wake_ups(processes) - before  # Subtraction drops threads that have exited.
             return Sample(more.total() / (time.monotonic() - began))
 
 
 def _measure_many_peers() -> Sample:
-    """Return the per cent of a core that a node uses whose trusted peers are all absent."""
+    """Measure CPU usage, in percent of a core, of a node whose many peers are all offline."""
     with temporary_directory() as path:
         node = NodeProcess.create("a", path / "a", "")
         with many_absent_peers(node), running_nodes([node], listen="127.0.0.1:0"):
-            assert node.process is not None, "it runs"
+            assert node.process is not None, "the node must be running"
             time.sleep(SETTLED_S)
             before_s = cpu_s(node.process.pid)
             time.sleep(QUIET_S)
@@ -66,7 +64,7 @@ def _measure_many_peers() -> Sample:
 
 
 def _wake_ups(processes: list[int]) -> Counter[Path]:
-    """Return how often each thread of `processes` has gone to sleep since it began."""
+    """Return the number of voluntary context switches of each thread in `processes`."""
     counts = Counter[Path]()
     for pid in processes:
         for thread in Path(f"/proc/{pid}/task").iterdir():
@@ -81,10 +79,12 @@ def _use_agent(node: NodeProcess) -> None:
 
 
 def _settled(node: NodeProcess) -> list[int]:
-    assert node.process is not None, "launched before"
+    assert node.process is not None, "the node must be running"
     until = time.monotonic() + WAIT_S
     while len(found := process_tree(node.process.pid)) != PROCESSES:
-        assert time.monotonic() < until, "a node, its zygote, one worker"
+        assert time.monotonic() < until, (
+            "expected exactly three processes: the node, its zygote and one worker"
+        )
         time.sleep(POLL_S)
     return found
 

@@ -1,7 +1,7 @@
-"""Measure the CPU time of a task with labels; yardstick: the same agent without them.
+"""Compare the CPU time of a task with and without labels (taint tracking).
 
-One node runs both. They take turns, so that other load on the machine hits both alike. The time is
-that of the node and all its workers. The agent does nothing but calls that labels must follow.
+One node runs both agents alternately, so that background load affects them equally. CPU time covers
+the node and its workers. The agent makes only calls that labels have to track.
 """
 
 import statistics
@@ -14,7 +14,7 @@ from testnet.processes import NodeProcess, Testnet
 
 SOURCE = Path(__file__).with_name("agents") / "notary.py"
 TURNS = 10
-TASKS = 20  # in a turn
+TASKS = 20  # Per turn.
 
 
 def measure() -> Sample:
@@ -28,9 +28,9 @@ def measure() -> Sample:
         with Testnet([node]).running():
             names = ("labelled", "plain", "plain", "labelled")
             turns = [[_cpu_ms(node, name, origin) for name in names] for _ in range(TURNS // 2 + 1)]
-    counted = turns[1:]  # the first one starts the agents
-    labelled = statistics.mean(one[at] for one in counted for at in (0, 3))
-    return Sample(labelled, statistics.mean(one[at] for one in counted for at in (1, 2)))
+    counted = turns[1:]  # Discard the warm-up turn.
+    labelled = statistics.mean(turn[at] for turn in counted for at in (0, 3))
+    return Sample(labelled, statistics.mean(turn[at] for turn in counted for at in (1, 2)))
 
 
 def _agent(name: str, path: Path, origin: str) -> str:
@@ -45,7 +45,7 @@ endpoints = {{ allowed = ["private {origin}"] }}
 
 
 def _cpu_ms(node: NodeProcess, agent: str, origin: str) -> float:
-    assert node.process is not None, "it runs"
+    assert node.process is not None, "the node must be running"
     client = node.client
     before_s = tree_cpu_s(node.process.pid)
     for _ in range(TASKS):

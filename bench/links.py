@@ -1,10 +1,10 @@
-"""Measure the round trip of a message between two processes, and the time of a dial.
+"""Measure message round-trip time between two processes, and connection setup time.
 
-The round trip of 200 bytes is compared with the same bytes over bare trio TCP. Both take turns, so
-that other load on the machine slows both.
+A 200-byte round trip is compared with the same payload over plain trio TCP. The two alternate, so
+that background load affects them equally.
 
-A dial includes everything that `Links` does until the link is live: storing the timestamp, TCP, the
-handshake, and the start of the task for the link.
+Connection setup covers everything that `Links` does until the link is usable: storing the
+timestamp, the TCP connection, the handshake and starting the link's task.
 """
 
 import secrets
@@ -29,7 +29,7 @@ SIZE = 200
 TURNS = 12
 TRIPS_A_TURN = 150
 WARM_UP = 50
-DIALS = 25  # opening more links at the same time is answered with "busy"
+DIALS = 25  # The peer would reject a larger burst as "busy".
 
 
 def _measure_round_trip() -> Sample:

@@ -1,7 +1,7 @@
-"""A complete node inside the measuring process, so that its engines can be called directly.
+"""Run a node inside the benchmark process, and measure the resource usage of processes.
 
-It consists of `NodeServices`, as a real node does, but without the HTTP API, whose request time of
-a millisecond would hide what is measured.
+The node uses the real `NodeServices` but no HTTP API, whose millisecond of overhead per request
+would dominate the measurements.
 """
 
 import contextlib
@@ -30,20 +30,20 @@ from sync.storage.database import Database
 from sync.tasks.events import AgentReady
 from testnet.processes import NodeProcess, agent
 
-WAIT_S = 20.0  # for steps that take milliseconds; beyond this the measurement has failed
+WAIT_S = 20.0  # Timeout for steps that normally take milliseconds.
 POLL_S = 0.001
 
 
 @contextlib.contextmanager
 def temporary_directory() -> Iterator[Path]:
-    """Create a temporary directory for the homes of one measurement."""
+    """Yield a temporary directory for one benchmark's node homes."""
     with tempfile.TemporaryDirectory(prefix="akshi-bench-", ignore_cleanup_errors=True) as path:
         yield Path(path)
 
 
 @contextlib.asynccontextmanager
 async def local_node(node: NodeProcess) -> AsyncIterator[NodeServices]:
-    """Run the node of this home in this process, on a free port."""
+    """Run `node` inside this process, listening on a free port."""
     config = load_config(node.config, home=node.home.path)
     config = config.with_command_line(listen="127.0.0.1:0", peers=())
     zygote = Zygote()
@@ -92,20 +92,20 @@ async def add_trust(
 
 
 async def wait_linked(services: NodeServices, did: str) -> None:
-    """Return when a link to `did` is live."""
+    """Wait until the node is connected to `did`."""
     peer = Did.parse(did).public_key
     await wait_until(lambda: peer in services.router.is_linked)
 
 
 async def wait_until(condition: Callable[[], bool], *, poll_s: float = POLL_S) -> None:
-    """Poll until `condition` is true. An event would change the measured code."""
+    """Poll until `condition` is true, which avoids adding hooks to the code being measured."""
     with trio.fail_after(WAIT_S):
         while not condition():  # noqa: ASYNC110 - see above
             await trio.sleep(poll_s)
 
 
 def echo(*, is_python: bool) -> str:
-    """Return the `[[agents]]` entry of an agent that returns its text: in Python, or in Zig."""
+    """Return the `[[agents]]` entry for an echo agent written in Python or in Zig."""
     source = json.dumps(str(Path(__file__).with_name("agents") / "plain.py"))
     return f'[[agents]]\nname = "echo"\nsource = {source}\n' if is_python else agent("echo")
 
@@ -124,44 +124,44 @@ def process_tree(pid: int) -> list[int]:
 
 
 def tree_sum(measure: Callable[[int], float], pid: int) -> float:
-    """Return the sum over a process and all below it, of which some may end meanwhile."""
+    """Sum `measure` over a process and its descendants, skipping any that exit concurrently."""
     total = 0.0
     todo = [pid]
     while todo:
-        one = todo.pop()
+        current = todo.pop()
         with contextlib.suppress(OSError, AssertionError):
-            total += measure(one)
-            for thread in Path(f"/proc/{one}/task").iterdir():
+            total += measure(current)
+            for thread in Path(f"/proc/{current}/task").iterdir():
                 todo += map(int, (thread / "children").read_text().split())
     return total
 
 
 def tree_cpu_s(pid: int) -> float:
-    """Return the CPU time of a process and all below it, also of those that have ended."""
+    """Return the CPU time of a process and its descendants, including those that have exited."""
     return tree_sum(_ticks_s, pid)
 
 
 def _ticks_s(pid: int) -> float:
-    """Return the CPU time of a process, and of its children that have ended."""
+    """Return the CPU time of a process and its reaped children."""
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     return sum(map(int, fields[11:15])) / os.sysconf("SC_CLK_TCK")
 
 
 def cpu_s(pid: int) -> float:
-    """Return the processor time of a process, also of its threads that have ended."""
+    """Return the CPU time of a process, including threads that have exited."""
     return time.clock_gettime(~pid << 3 | 2)  # what clock_getcpuclockid(3) returns on Linux
 
 
 def pss_mb(pid: int) -> float:
-    """Return the proportional set size of a process: private pages and its share of the others."""
+    """Return a process's proportional set size: private memory plus its part of shared memory."""
     for line in Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines():
         if line.startswith("Pss:"):
             return int(line.split()[1]) / 1024
-    raise AssertionError("the kernel counts Pss in smaps_rollup")
+    raise AssertionError("smaps_rollup has no Pss line")
 
 
 class EndWatch:
-    """Waits for the end of processes that are not children of this one."""
+    """Waits for arbitrary processes to exit, using pidfds because they are not our children."""
 
     def __init__(self, pids: list[int]) -> None:
         self._poll = select.poll()
@@ -173,10 +173,10 @@ class EndWatch:
             self._poll.register(descriptor, select.POLLIN)
 
     def wait_all_gone(self, timeout_s: float) -> None:
-        """Return when all the processes have ended."""
+        """Block until all watched processes have exited."""
         while self._descriptors:
             ended = self._poll.poll(timeout_s * 1e3)
-            assert ended, f"{len(self._descriptors)} processes live on"
+            assert ended, f"{len(self._descriptors)} processes are still running"
             for descriptor, _ in ended:
                 self._poll.unregister(descriptor)
                 self._descriptors.discard(descriptor)

@@ -1,7 +1,7 @@
-"""Measure what mailboxes cost a cluster of three servers.
+"""Measure the resources that mailboxes use on a cluster of three NATS servers.
 
-The members are keys that join at a real registrar. One client for each server then waits for their
-mail as they would: it asks for each mailbox, and pulls, every 20 s. `scale.py` has the connections.
+Members are keys enrolled with a real registrar. One client per server polls on their behalf,
+querying and pulling from each mailbox every 20 s. `scale.py` measures the cost of connections.
 """
 
 import json
@@ -30,20 +30,20 @@ from identity.files import load_node_key
 from identity.keys import Did, SigningKey
 from testnet.fleet import RunningFleet, enrol, running_fleet
 
-MANY = 1_000  # 5,000, with `--long 5`, need more than two cores to get their mail
+MANY = 1_000  # Delivering mail to 5,000 members (`--long 5`) needs more than two cores.
 SETTLED_S = 10.0
 QUIET_S = 20.0
 LETTERS = 200
-MADE_S = 300.0  # for the mailboxes that were not there when their joins ended
+MADE_S = 300.0  # Timeout for mailboxes that are still being created after enrollment.
 
 
 class MailboxCosts(NamedTuple):
-    """What one mailbox costs each of the three servers, and how many of the letters arrived."""
+    """The cost of one mailbox on one server, and the percentage of messages delivered."""
 
-    make_ms: float  # processor time
+    make_ms: float  # CPU time to create the mailbox.
     memory_kb: float
     disk_kb: float
-    idle_us_per_s: float  # while its member is away
+    idle_us_per_s: float  # CPU time while the member is offline.
     waiting_us_per_s: float
     arrived_percent: float
 
@@ -56,13 +56,13 @@ def _costs(scale: float) -> MailboxCosts:
 
 
 async def _measure(fleet: RunningFleet, keys: Sequence[SigningKey]) -> MailboxCosts:
-    pids = [one.process.pid for one in fleet.brokers]
+    pids = [broker.process.pid for broker in fleet.brokers]
     folder = Path(fleet.configs[0]).parent
     copies = len(pids) * len(keys)
     mark_s = sum(map(cpu_s, pids))
 
     def used_s() -> float:
-        """Return the processor time since the last call, for one mailbox on one server."""
+        """Return the CPU seconds used since the last call, per mailbox and server."""
         nonlocal mark_s
         before_s = mark_s
         mark_s = sum(map(cpu_s, pids))
@@ -76,7 +76,7 @@ async def _measure(fleet: RunningFleet, keys: Sequence[SigningKey]) -> MailboxCo
         login = BrokerAccounts(key, Did.parse(fleet.did).public_key).registrar_login()
         accesses = (BrokerAccess(BrokerUrl.parse(url), login=login) for url in fleet.urls)
         sessions = [
-            await stack.enter_async_context(own_session(one, bytes(32))) for one in accesses
+            await stack.enter_async_context(own_session(access, bytes(32))) for access in accesses
         ]
         await _wait_made(sessions[0], len(keys) + 1)
         make_s = used_s()
@@ -85,7 +85,7 @@ async def _measure(fleet: RunningFleet, keys: Sequence[SigningKey]) -> MailboxCo
         await trio.sleep(QUIET_S)
         idle_s = used_s()
         began = time.monotonic()
-        arrived = await _wait_for_mail(sessions, [one.public_key for one in keys])
+        arrived = await _wait_for_mail(sessions, [member.public_key for member in keys])
         waiting_s = used_s() / (time.monotonic() - began)
     memory_kb = 1e3 * (sum(map(pss_mb, pids)) - empty_mb) / copies
     disk_kb = (_disk_kb(folder) - empty_kb) / copies
@@ -103,7 +103,7 @@ async def _wait_made(session: BrokerSession, count: int) -> None:
 
 
 async def _wait_for_mail(sessions: Sequence[BrokerSession], nodes: Sequence[bytes]) -> float:
-    """Pull for two rounds, and return the share of the first round's letters that arrive."""
+    """Poll every mailbox twice, and return the fraction of test messages that arrived."""
     arrived = set[str]()
     receivers = set(nodes[:: max(1, len(nodes) // LETTERS)])
     asking = json.dumps({"batch": BATCH, "expires": PULL_S * NS}).encode()
@@ -121,9 +121,9 @@ async def _wait_for_mail(sessions: Sequence[BrokerSession], nodes: Sequence[byte
         await trio.sleep_until(began + PULL_S * number / len(nodes))
         name = subject_name(node)
         for session, inbox in inboxes.items():
-            back = f"{inbox}.{name}"
-            session.publish(f"{FLEET_API}.CONSUMER.INFO.{STREAM}.{name}", b"", back)
-            session.publish(f"{FLEET_API}.CONSUMER.MSG.NEXT.{STREAM}.{name}", asking, back)
+            reply_subject = f"{inbox}.{name}"
+            session.publish(f"{FLEET_API}.CONSUMER.INFO.{STREAM}.{name}", b"", reply_subject)
+            session.publish(f"{FLEET_API}.CONSUMER.MSG.NEXT.{STREAM}.{name}", asking, reply_subject)
         if number < len(nodes) and node in receivers:
             sessions[0].publish(jetstream.letter_subject(node, sender=node), bytes(1_000))
     return len(arrived) / len(receivers)
@@ -132,7 +132,7 @@ async def _wait_for_mail(sessions: Sequence[BrokerSession], nodes: Sequence[byte
 def _disk_kb(folder: Path) -> float:
     blocks = 0
     for path in folder.rglob("*"):
-        with suppress(FileNotFoundError):  # a server replaces its files
+        with suppress(FileNotFoundError):  # The server may replace a file during the scan.
             blocks += path.stat().st_blocks
     return blocks * 512 / 1e3
 
@@ -142,7 +142,7 @@ def _of_mailbox(scale: float, what: str) -> Sample:
 
 
 def promises(scale: float) -> tuple[Promise, ...]:
-    """Return the figures for `scale` times the full number of mailboxes."""
+    """Return the mailbox benchmarks, with the number of mailboxes multiplied by `scale`."""
     units = zip(MailboxCosts._fields, ("ms", "KB", "KB", "µs/s", "µs/s", "%"), strict=True)
     return tuple(
         Promise(f"mailbox_{what}", unit, NO_GOAL, NO_GOAL, partial(_of_mailbox, scale, what))

@@ -1,8 +1,7 @@
-"""``python -m bench.packets [NODES]``: count the packets of a journal entry in a mesh (26 nodes).
+"""``python -m bench.packets [NODES]``: count the packets needed to replicate a journal entry.
 
-All nodes are in this process, and have links to each other over TCP. It runs in a network namespace
-of its own, so only their packets are on its loopback device. The packets of the idle mesh are
-measured before, and subtracted.
+All nodes (26 by default) run in this process, fully connected over TCP. A private network namespace
+keeps other traffic off the loopback device. Idle traffic is measured first and subtracted.
 """
 
 import os
@@ -37,12 +36,12 @@ def main(arguments: list[str]) -> None:
     count = int(arguments[0]) if arguments else NODES
     with temporary_directory() as path:
         idle, busy = trio.run(_measure, path, count)
-    print(f"{count} nodes: {busy - idle:.0f} packets an entry")
-    print(f"idle: {idle / WATCHED_S:.0f} packets a second")
+    print(f"{count} nodes: {busy - idle:.0f} packets per entry")
+    print(f"idle: {idle / WATCHED_S:.0f} packets per second")
 
 
 async def _measure(path: Path, count: int) -> tuple[float, float]:
-    """Return the packets in WATCHED_S of an idle mesh, and with one new entry."""
+    """Return median packet counts over `WATCHED_S` seconds, when idle and after a new entry."""
     async with AsyncExitStack() as stack:
         nodes = []
         for number in range(count):
@@ -51,7 +50,7 @@ async def _measure(path: Path, count: int) -> tuple[float, float]:
         for number, node in enumerate(nodes):
             for other in nodes:
                 if other is not node:
-                    # One of the two dials.
+                    # Give only one node of each pair an address, so that only one dials.
                     address = str(other.node.bound) if other in nodes[:number] else None
                     await add_trust(node, str(other.did), address, allow=("journal:notes",))
         with trio.fail_after(LINKED_S):

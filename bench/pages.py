@@ -1,11 +1,11 @@
-"""Measure the CPU time that each page of the dashboard costs its node, with a full database.
+"""Measure the CPU cost of each dashboard page on a node with a large database.
 
     python -m bench.pages [--home DIR] [PATH …]
 
-The node has 10,000 tasks, 1,000 answered requests, 50,000 audit records and 100,000 journal
-entries. `cpu` is the time of the node's process, all threads, for one answer; `held` the longest
-turn of its event loop; `open` the share of a processor while somebody looks at the page and nothing
-changes. With --home, the filled home is kept there for the next time.
+The node has 10,000 tasks, 1,000 closed approval requests, 50,000 audit records and 100,000 journal
+entries. The first column is the node's CPU time per response, `held` is the longest event loop
+stall, and `open` is the CPU usage while an unchanged page stays open. Use --home to reuse the
+populated home across runs.
 """
 
 import argparse
@@ -45,9 +45,9 @@ RECORDS = 50_000
 ENTRIES = 100_000
 COPIES = 200  # of each task
 ROUNDS = 5
-IDLE_MS = 30  # of CPU time in a second
-CPU_MS_MAX = 200  # of one answer
-POLL_S = 6.0  # between two polls of an open page that does not change
+IDLE_MS = 30  # The node counts as idle below this much CPU time per second.
+CPU_MS_MAX = 200  # Target for one response.
+POLL_S = 6.0  # Polling interval of an open page that does not change.
 _CPU_MS = re.compile(r"cpu_ms\D+(\d+)")
 AGENTS = ("echo", "clerk", "reader", "buyer")
 PATHS = (
@@ -67,7 +67,8 @@ CONFIG = mesh_journal("notes") + "".join(
     agent("echo").replace('name = "echo"', f'name = "{name}"', 1) for name in AGENTS
 )
 CONFIG += (
-    "[dashboard]\nrate_limit = 60_000\nrate_limit_burst = 10_000\n"  # or it is what we measure
+    # Keep the rate limit from affecting the results.
+    "[dashboard]\nrate_limit = 60_000\nrate_limit_burst = 10_000\n"
 )
 
 
@@ -75,14 +76,15 @@ CONFIG += (
 class PageCost:
     """The measured cost of one page."""
 
-    cpu_ms: float  # of the first answer, or of the next ones if those cost more
-    held_ms: int  # the CPU time of the worst turn that the node reports; 0 if none was long
+    cpu_ms: float  # The first response or the mean of later ones, whichever is higher.
+    held_ms: int  # CPU time of the worst reported event loop stall, or 0.
     open_percent: float
 
 
 def fill(node: NodeProcess) -> None:
-    """Write the past of a busy node into a new home."""
-    trio.run(_send_tasks, node)  # first, since a node with entries indexes them for minutes
+    """Populate a new home with many tasks, approvals, audit records and journal entries."""
+    # Run the node before adding entries, or it would spend minutes indexing them.
+    trio.run(_send_tasks, node)
     database = Database.open(str(node.home.database_path), schemas=(*APPROVALS, *AUDIT))
     audit = AuditLog(database, draw=secrets.token_bytes, wall_ms=lambda: 0)
     with database.transaction():
@@ -134,7 +136,7 @@ async def _send_tasks(node: NodeProcess) -> None:
 
 
 def _copy_tasks(database: Database) -> None:
-    """Store the tasks that were sent again and again, each under an id of its own."""
+    """Duplicate the stored task rows with new IDs, which is faster than running more tasks."""
     own = {"number": "NULL", "id": "randomblob(32)", "message_key": "randomblob(32)"}
     own["message_id"] = "lower(hex(randomblob(16)))"
     for table in ("tasks_sent", "tasks_received"):
@@ -147,7 +149,7 @@ def _copy_tasks(database: Database) -> None:
 
 
 class Browser:
-    """A browser that is logged in to the dashboard of a node."""
+    """An HTTP client that is logged in to a node's dashboard."""
 
     def __init__(self, node: NodeProcess) -> None:
         self._node = node
@@ -158,7 +160,7 @@ class Browser:
         self._cookie = headers["set-cookie"].partition(";")[0]
 
     def get(self, path: str, **headers: str) -> tuple[dict[str, str], bytes]:
-        """Return the head and the body of a page. 304 is an answer, too."""
+        """Return a page's response headers and body. Both are empty for 304 Not Modified."""
         port = self._host.rpartition(":")[2]
         sent = {"Host": self._host, "Cookie": self._cookie, **headers}
         request = urllib.request.Request(f"http://127.0.0.1:{port}{path}", headers=sent)
@@ -192,14 +194,14 @@ class Browser:
 
 
 def cpu_ms(node: NodeProcess) -> float:
-    """Return the CPU time of the node's process, without those that it started."""
-    assert node.process is not None, "launched before"
-    words = Path(f"/proc/{node.process.pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(words[11]) + int(words[12])) * 1_000 / os.sysconf("SC_CLK_TCK")
+    """Return the CPU time of the node's process, excluding child processes."""
+    assert node.process is not None, "the node must be running"
+    fields = Path(f"/proc/{node.process.pid}/stat").read_text().rpartition(")")[2].split()
+    return (int(fields[11]) + int(fields[12])) * 1_000 / os.sysconf("SC_CLK_TCK")
 
 
 def wait_idle(node: NodeProcess) -> None:
-    """Return when the node has indexed all entries."""
+    """Wait until the node's CPU usage drops, which means that indexing has finished."""
     seen_ms = -math.inf
     while (now_ms := cpu_ms(node)) - seen_ms >= IDLE_MS:
         seen_ms = now_ms
@@ -217,7 +219,9 @@ def _home(given: Path | None) -> Iterator[Path]:
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m bench.pages", description=__doc__)
-    parser.add_argument("--home", type=Path, metavar="DIR", help="keep the filled home here")
+    parser.add_argument(
+        "--home", type=Path, metavar="DIR", help="keep the populated home in DIR for later runs"
+    )
     parser.add_argument("paths", nargs="*", metavar="PATH", default=PATHS)
     options = parser.parse_args()
     with _home(options.home) as home:

@@ -1,7 +1,7 @@
-"""Measure how the cost of a passed request grows with the number of its messages.
+"""Measure how the cost of a proxied model request scales with its number of messages.
 
-A program sends chat completions with short messages to a node, whose route answers at once. The
-figure is the CPU time of the node for 16,000 messages; the yardstick is that for 1,600.
+A client sends chat completion requests through a node to a mock model that responds immediately.
+The node's CPU time for 16,000 short messages is compared with that for 1,600.
 """
 
 import json
@@ -19,7 +19,7 @@ from testnet.processes import NodeProcess, Testnet
 
 MANY = 16_000
 FEW = 1_600
-TURNS_OF_FEW = 4  # the clock of a process counts in steps of 10 ms
+TURNS_OF_FEW = 4  # Average several runs, because CPU time has a resolution of 10 ms.
 TIMEOUT_S = 300.0
 _ANSWER = b'data: {"choices": [{"delta": {"content": "ok"}, "finish_reason": "stop"}]}\n\n'
 _CONFIG = """
@@ -45,13 +45,13 @@ def measure() -> Sample:
                 timeout=TIMEOUT_S,
                 trust_env=False,
             ) as program:
-                _cpu_ms(node, program, 1)  # loads what the first request needs
+                _cpu_ms(node, program, 1)  # Warm up lazy imports.
                 few = [_cpu_ms(node, program, FEW) for _ in range(TURNS_OF_FEW)]
                 return Sample(_cpu_ms(node, program, MANY), sum(few) / len(few))
 
 
 def _cpu_ms(node: NodeProcess, program: httpx.Client, count: int) -> float:
-    assert node.process is not None, "it runs"
+    assert node.process is not None, "the node must be running"
     roles = ("user", "assistant")
     messages = [{"role": roles[at % 2], "content": f"message {at}"} for at in range(count)]
     body = json.dumps({"model": "it", "messages": messages})

@@ -1,9 +1,9 @@
-"""The other end of a link, as a separate process: ``python -m bench.peer KEY [FLOOD]``.
+"""The remote end of a benchmarked link: ``python -m bench.peer KEY FLOOD``.
 
-The process trusts only the node with the public key KEY (hex). When it listens, it prints one line
-of JSON: its key, and the ports of its link and of a bare TCP echo server. It echoes every message
-on a link. With FLOOD, it first seals that many batches of 1,000 envelopes, and sends one batch for
-each empty message. It ends when its standard input is closed.
+The process trusts only the hex public key KEY. Once listening, it prints a JSON line with its key,
+its link port and the port of a plain TCP echo server. If FLOOD is 0, it echoes every link message.
+Otherwise it signs that many batches of 1,000 envelopes in advance, and sends one batch for each
+empty message. It exits when stdin closes.
 """
 
 import contextlib
@@ -51,17 +51,17 @@ class CallbackSink:
     def link_up(self, peer: bytes) -> None:
         self.on_up(peer)
 
-    def link_down(self, peer: bytes, why: str) -> None:  # noqa: ARG002 - the protocol's names
+    def link_down(self, peer: bytes, why: str) -> None:  # noqa: ARG002 - fixed signature
         self.on_down()
 
-    def link_room(self, peer: bytes) -> None:  # noqa: ARG002 - the protocol's name
+    def link_room(self, peer: bytes) -> None:  # noqa: ARG002 - fixed signature
         self.room.set()
 
     async def messages(self, peer: bytes, messages: Sequence[tuple[int, bytes]]) -> None:
         for message_type, body in messages:
             self.on_message(peer, message_type, body)
 
-    def link_bug(self, peer: bytes | None, bug: Exception) -> None:  # noqa: ARG002 - as above
+    def link_bug(self, peer: bytes | None, bug: Exception) -> None:  # noqa: ARG002 - fixed signature
         raise bug
 
     def note(self, event: str, **facts: str | int | float) -> None:
@@ -77,7 +77,7 @@ async def running_links(
     *,
     at: Address | None = None,
 ) -> AsyncIterator[tuple[Links, Address]]:
-    """Run the links of a node, with timestamps on disk; `at` is the address of `trusted`."""
+    """Run a node's transport layer with one trusted peer, whose address is `at`."""
     addresses = AddressBook()
     addresses.suggest(trusted, at, source="bench")
     database = Database.open(str(directory / f"{key.did}.db"), schemas=[TIMESTAMPS_SCHEMA])
@@ -103,7 +103,7 @@ async def running_links(
 
 @dataclass(frozen=True, slots=True)
 class Peer:
-    """A process that runs this module."""
+    """The public key, link address and plain TCP echo address of a peer process."""
 
     key: bytes
     address: Address
@@ -112,15 +112,15 @@ class Peer:
 
 @contextlib.contextmanager
 def peer_process(trusted: bytes, *, flood: int = 0) -> Iterator[Peer]:
-    """Start a process that trusts the key `trusted`; it ends with the block."""
+    """Run a peer process that trusts the key `trusted`, until the block exits."""
     process = subprocess.Popen(
         [sys.executable, "-m", "bench.peer", trusted.hex(), str(flood)],
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
     )
     with process:
-        assert process.stdin is not None, "asked for"
-        assert process.stdout is not None, "asked for"
+        assert process.stdin is not None, "the stream was opened as a pipe"
+        assert process.stdout is not None, "the stream was opened as a pipe"
         announced = json.loads(process.stdout.readline())
         here = partial(Address, "127.0.0.1")
         yield Peer(
@@ -131,14 +131,17 @@ def peer_process(trusted: bytes, *, flood: int = 0) -> Iterator[Peer]:
 
 
 def receipts(key: SigningKey, audience: bytes, count: int = FLOOD_ENVELOPES) -> list[bytes]:
-    """Return signed envelopes of about 300 bytes for `audience`; the last has another audience."""
+    """Return signed receipt envelopes of about 300 bytes, addressed to `audience`.
+
+    The last one is deliberately misaddressed, so that its rejection marks the end of the batch.
+    """
     author = Author(key, network=NETWORK, nonce=lambda: secrets.token_bytes(16))
     now_ms = time.time_ns() // 1_000_000
     sealed: list[bytes] = []
     for number in range(count):
-        line = Receipt(secrets.token_bytes(32), Disposition.ACCEPTED, PADDING)
+        receipt = Receipt(secrets.token_bytes(32), Disposition.ACCEPTED, PADDING)
         reader = audience if number < count - 1 else key.public_key
-        body = ReceiptBody((line,)).encode()
+        body = ReceiptBody((receipt,)).encode()
         sealed.append(author.seal(Kind.RECEIPT, body, issued_ms=now_ms, audience=reader)[1])
     return sealed
 
@@ -170,7 +173,7 @@ async def _serve(trusted: bytes, flood: int, directory: Path) -> None:
                 nursery.start_soon(_send_all, links, sink, peer, floods.pop())
             elif not flood:
                 is_sent = links.send(peer, kind, body)
-                assert is_sent, "a link with one message on its way has room"
+                assert is_sent, "the send queue cannot be full with only one message in flight"
 
         sink.on_message = answer
         (bare,) = await trio.open_tcp_listeners(0, host="127.0.0.1")

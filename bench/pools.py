@@ -1,7 +1,7 @@
-"""Measure the tasks a second of a pool of real nodes in a fleet; the yardstick is one of them.
+"""Compare the task throughput of a pool of real nodes with that of a single node.
 
-The agent waits, and takes one task at a time. The yardstick gets its tasks by name, so they queue
-at that node and nothing is placed.
+The agent sleeps, and runs one task at a time. Baseline tasks are addressed to one node by name, so
+they queue there and bypass pool scheduling.
 """
 
 import json
@@ -27,7 +27,7 @@ _CONFIG = f'[[agents]]\nname = "clerk"\nsource = {_SOURCE}\n[agents.limits]\nwor
 
 @cache
 def _rates(scale: float) -> dict[str, float]:
-    """Return the tasks a second of one node, of the pool, and of that with a frozen member."""
+    """Return tasks per second for one node, a pool, and a pool with an extra, frozen member."""
     names = [f"gpu-{number}" for number in range(MEMBERS + 1)]
     members = {"sender": ["ci"]} | {name: ["more", "gpu"] for name in names[1:]}
     members[names[0]] = ["more"]
@@ -39,12 +39,12 @@ def _rates(scale: float) -> dict[str, float]:
         fleet.allow("a2a:clerk", tag="ci")
         frozen = fleet.nodes[names[0]].process
         client = fleet.nodes["sender"].client
-        assert frozen is not None, "it runs"
-        for name in names:  # starts the agent, and makes no link
+        assert frozen is not None, "the node must be running"
+        for name in names:  # Warm up each agent locally, without opening a link.
             fleet.nodes[name].client.ask("self/clerk", "0")
         rates = {"pool": _rate(client, ["@gpu/clerk"] * MEMBERS * each)}
         rates["one"] = _rate(client, [f"{names[1]}/clerk"] * each)
-        client.ask(f"{names[0]}/clerk", "0")  # it is linked when it freezes
+        client.ask(f"{names[0]}/clerk", "0")  # Connect to the node before freezing it.
         frozen.send_signal(signal.SIGSTOP)
         try:
             rates["frozen"] = _rate(client, ["@more/clerk"] * MEMBERS * each)
@@ -66,7 +66,7 @@ def _measure(scale: float, what: str) -> Sample:
 
 
 def promises(scale: float) -> tuple[Promise, ...]:
-    """Return the figures for `scale` times the full number of tasks."""
+    """Return the pool benchmarks, with the number of tasks multiplied by `scale`."""
     return tuple(
         Promise(key, "tasks/s", 7, 7.5, partial(_measure, scale, what), bigger_is_better=True)
         for key, what in (("pool_of_8", "pool"), ("pool_of_8_one_frozen", "frozen"))

@@ -1,4 +1,4 @@
-"""All promised numbers, in the order of the report."""
+"""The default benchmarks, in report order."""
 
 from bench import (
     audit,

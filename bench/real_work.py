@@ -1,9 +1,9 @@
-"""Measure agents that wait, talk and stream: the headline of ``python -m bench --peers``.
+"""Benchmark agents that wait, ask questions and stream: the main part of ``bench --peers``.
 
-    this process: client ──▶ node "here" ══ link ══ node "there" ── agents ──▶ a model that waits
+    client in this process ──▶ node "here" ══ link ══ node "there" ── agents ──▶ mock model
 
-All settings are the defaults. The yardstick of many tasks is the same agent on `a2a-sdk`, and DBOS
-does the same work durably; each of them runs right before our nodes do.
+All settings are defaults. For concurrent tasks, the baseline is the same agent on `a2a-sdk`, and
+DBOS is the durable comparison. Each baseline runs immediately before the Akshi measurement.
 """
 
 import os
@@ -37,25 +37,25 @@ PYTHON_AGENTS = ("prompter", "gatherer", "streamer", "asker", "plain", "importer
 NATIVE_AGENTS = ("native_prompter", "native_gatherer")
 REAL_LIBRARIES = ("requests==2.34.2", "beautifulsoup4")
 WAIT = "wait 2"
-SENDERS = 8  # threads; with more, the client would measure itself
+SENDERS = 8  # With more threads, the client would become the bottleneck.
 WAIT_S = 300.0
 IDLE_S = 10.0
 SHORT_TASKS = 50
-ECHO_TURNS = 8  # of `SHORT_TASKS` for each of the two agents
+ECHO_TURNS = 8  # Each turn sends `SHORT_TASKS` tasks to each of the two agents.
 MEDIANS = ("tasks_1000_vs_dbos", "python_echo_cpu")  # these ratios vary most from run to run
 
 
 class _Waiting(NamedTuple):
-    """The node of the agent while many tasks wait for a reply."""
+    """Resource usage of the agent's node while many tasks wait for a reply."""
 
-    more_mb: float  # than with a tenth of them
-    more_processes: int  # than without any
+    more_mb: float  # Compared with a tenth as many waiting tasks.
+    more_processes: int  # Compared with no waiting tasks.
     idle_cores: float
-    wake_cpu_s: float  # for one task, from the reply to its end
+    wake_cpu_s: float  # Per task, from the reply until completion.
 
 
 class Rig:
-    """Two nodes with the agents of `bench/agents`, and the other contestants."""
+    """The benchmark setup: a mock model, and two nodes with the agents from `bench/agents`."""
 
     def __init__(self, running: ExitStack, scale: float, only: Sequence[str] = ()) -> None:
         self.scale = scale
@@ -70,13 +70,14 @@ class Rig:
         there = NodeProcess.create("there", folder / "there", configured)
         running.enter_context(Testnet([here, there]).running())
         there.client.call(trust.add, here.did, caps=["inference"])
-        assert there.process is not None, "it runs"
-        assert here.process is not None, "it runs"
+        assert there.process is not None, "the node must be running"
+        assert here.process is not None, "the node must be running"
         self._home = here.home
         self._pid = there.process.pid
         self.client = here.client
         self._sender_pid = here.process.pid
-        for name in {*names, "echo"} - {*NATIVE_AGENTS}:  # so that none starts during a measurement
+        # Wait for all agents, so that their startup does not overlap with a measurement.
+        for name in {*names, "echo"} - {*NATIVE_AGENTS}:
             while there.client.call(agents.show, name)["state"] == "starting":
                 time.sleep(0.1)
         self.sleeps: Callable[[], Sample] | None = None
@@ -86,23 +87,23 @@ class Rig:
         self.of_others = cache(self._of_others)
 
     def beside_dbos(self, count: int) -> Sample:
-        """Measure the seconds for `count` tasks that come at once, anew; yardstick: DBOS."""
+        """Time `count` concurrent tasks, with DBOS as the baseline. The result is not cached."""
         return Sample(yardstick=self._of_others("dbos", count), value=self._many("prompter", count))
 
     def timed(self, agent: str, text: str) -> float:
-        """Return the seconds of one task, after one that starts the agent."""
+        """Return the duration of one task in seconds, after a warm-up task."""
         self.client.ask(f"there/{agent}", text)
         began_s = time.perf_counter()
         self.client.ask(f"there/{agent}", text)
         return time.perf_counter() - began_s
 
     def cpu_s(self, agent: str) -> float:
-        """Return the CPU time of a task that returns its text, on the node of the agent."""
+        """Return the mean CPU seconds that a short task uses on the agent's node."""
         self.client.ask(f"there/{agent}", "hello")
         return self._cpu_s_of(lambda: self.client.ask(f"there/{agent}", "hello"), SHORT_TASKS)
 
     def echoes(self) -> Sample:
-        """Measure the CPU time of an echo in Python, with both nodes; yardstick: one in Zig."""
+        """Compare the CPU time of a Python echo task with a Zig one, across both nodes."""
         pids = (self._sender_pid, self._pid)
         took_s = {"plain": 0.0, "echo": 0.0}
         turns = max(1, round(ECHO_TURNS * self.scale))
@@ -113,13 +114,15 @@ class Rig:
         return Sample(1e3 * took_s["plain"], 1e3 * took_s["echo"])
 
     def questions_cpu_s(self, count: int, times: int) -> float:
-        """Return the CPU time of a task that asks its model and its sender `count` times."""
+        """Return the mean CPU time of a task with `count` model calls and questions to its
+        sender.
+        """
         ask = partial(self.client.ask, "there/stepper", on_question=lambda _: "yes")
         ask("ask 1")
         return self._cpu_s_of(partial(ask, f"ask {count}"), times)
 
     def first_token(self) -> Sample:
-        """Measure when the first piece of an answer of 4 s arrives; yardstick: its end."""
+        """Measure the time to the first chunk of a 4 s stream, relative to the whole stream."""
         self.client.ask("there/streamer", "tokens 1 0")
         began_s = time.perf_counter()
         times = [
@@ -130,9 +133,12 @@ class Rig:
 
     @cached_property
     def waiting(self) -> _Waiting:
-        """Let 10,000 tasks ask their sender, and then answer some."""
+        """Measure resource usage while 10,000 tasks wait for input, and the cost of resuming
+        one.
+        """
         count = int(10_000 * self.scale)
-        time.sleep(pool.IDLE_S + IDLE_S)  # else other agents give up their processes meanwhile
+        # Let other agents' idle workers exit first, or they would distort the counts.
+        time.sleep(pool.IDLE_S + IDLE_S)
         self.client.ask("there/asker", "hello", on_question=lambda _: "yes")
         processes = len(process_tree(self._pid))
         asked = self._send_all("asker", "hello", count // 10, until="TASK_STATE_INPUT_REQUIRED")
@@ -150,20 +156,20 @@ class Rig:
         )
 
     def peak_mb(self, agent: str, count: int) -> float:
-        """Return the memory for tasks that come at once. To read it takes a good part of a core."""
+        """Return the peak memory during `count` concurrent tasks. The sampling is CPU-intensive."""
         with _peak_mb(self._pid) as samples:
             self._many(agent, count)
         return max(samples)
 
     def _many(self, agent: str, count: int) -> float:
-        """Return the seconds for `count` tasks that come at once."""
+        """Return the seconds needed to complete `count` concurrent tasks."""
         self.client.ask(f"there/{agent}", "wait 0")
         began_s = time.perf_counter()
         self._send_all(agent, WAIT, int(count * self.scale), until="TASK_STATE_COMPLETED")
         return time.perf_counter() - began_s
 
     def _of_others(self, name: str, count: int) -> float:
-        """Return the seconds in which the SDK `name` does `count` tasks that come at once."""
+        """Return the seconds that the SDK `name` needs to complete `count` concurrent tasks."""
         command = [contest.environment(name), "-m", f"bench.peers.with_{name}"]
         with contest.started(command) as contestant:
             contestant.order(1, 1, "wait 0")
@@ -171,32 +177,35 @@ class Rig:
             return contestant.order(count, count, WAIT)["seconds"]
 
     def _send_all(self, agent: str, text: str, count: int, *, until: str) -> list[str]:
-        """Send `count` tasks at once, wait until each is in the state `until`; return their ids."""
+        """Send `count` tasks concurrently, wait until all are in state `until`, and return the
+        IDs.
+        """
 
         def share(tasks_here: Sequence[int]) -> list[str]:
             client = Client.at(self._home)
             ids = [client.call(tasks.send, f"there/{agent}", text)["id"] for _ in tasks_here]
-            for one in ids:
-                task = client.call(tasks.wait, one, wait_s=WAIT_S)
+            for task_id in ids:
+                task = client.call(tasks.wait, task_id, wait_s=WAIT_S)
                 assert task["state"] == until, f"{task['state']}: {task['why']}"
             return ids
 
         with ThreadPoolExecutor(SENDERS) as threads:
             shares = threads.map(share, (range(first, count, SENDERS) for first in range(SENDERS)))
-            return [one for ids in shares for one in ids]
+            return [task_id for ids in shares for task_id in ids]
 
     def _cpu_s_of(self, work: Callable[[], object], times: int, pids: Sequence[int] = ()) -> float:
-        """Return the CPU time of `work` in these nodes; by default, in that of the agents."""
+        """Return the mean CPU time per call of `work` in `pids` (by default, the agents' node)."""
         pids = pids or [self._pid]
         before_s = sum(map(tree_cpu_s, pids))
         for _ in range(times):
             work()
-        time.sleep(0.2)  # the time of a process counts for its parent when it is reaped
+        # A child's CPU time is added to its parent's only once the child is reaped.
+        time.sleep(0.2)
         return (sum(map(tree_cpu_s, pids)) - before_s) / times
 
 
 def promises(rig: Rig) -> tuple[Promise, ...]:
-    """Return the figures of real work. Those of DBOS have no goal; they are there to compare."""
+    """Return the realistic-workload benchmarks. DBOS's own results have no target."""
 
     def many(agent: str, count: int) -> Callable[[], Sample]:
         return lambda: Sample(yardstick=rig.of_others("a2a", count), value=rig.many(agent, count))
@@ -208,7 +217,7 @@ def promises(rig: Rig) -> tuple[Promise, ...]:
         return Sample(rig.questions_cpu_s(150, 1), rig.questions_cpu_s(15, 3))
 
     def slept() -> Sample:
-        assert rig.sleeps is not None, "its key was asked for"
+        assert rig.sleeps is not None, "sleeps_100 must be among the selected benchmarks"
         return rig.sleeps()
 
     def gathered(agent: str) -> Callable[[], Sample]:
@@ -238,7 +247,8 @@ def promises(rig: Rig) -> tuple[Promise, ...]:
         Promise("waiting_processes", "", 0, 0, lambda: Sample(rig.waiting.more_processes)),
         Promise("waiting_idle_cores", "", 0.01, 0.002, lambda: Sample(rig.waiting.idle_cores)),
         Promise("waking_cpu", "ms", 3, 1.5, waking),
-        Promise("sleeps_100", "s", 15, 10, slept),  # last: it takes 500 s from the start
+        # This is last because it runs in the background for 500 s.
+        Promise("sleeps_100", "s", 15, 10, slept),
     )
 
 
@@ -246,12 +256,12 @@ def promises(rig: Rig) -> tuple[Promise, ...]:
 def model_server() -> Iterator[str]:
     command = [sys.executable, "-m", model.__name__]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as server:
-        assert server.stdout is not None, "asked for"
+        assert server.stdout is not None, "the stream was opened as a pipe"
         yield server.stdout.readline().decode().strip()
 
 
 def _agents(folder: Path, names: Sequence[str]) -> str:
-    """Copy each agent into a folder of its own, and return their part of runtime.toml."""
+    """Copy each agent into its own directory, and return their runtime.toml entries."""
     text = example_agent("echo")
     for name in names:
         (folder / name).mkdir(parents=True)
@@ -270,13 +280,13 @@ def _agents(folder: Path, names: Sequence[str]) -> str:
 def _install_libraries(libraries: Path) -> None:
     install = ("pip", "install", "-q", "--python", sys.executable, "--target", str(libraries))
     subprocess.run([sys.executable, "-m", "uv", *install, *REAL_LIBRARIES], check=True)
-    for native_code in libraries.rglob("*.so"):  # each has a module in Python beside it
+    for native_code in libraries.rglob("*.so"):  # Each extension has a pure-Python fallback.
         native_code.unlink()
 
 
 @contextmanager
 def _peak_mb(pid: int) -> Iterator[list[float]]:
-    """Yield a list that gets the memory of a process and all below it, every two seconds."""
+    """Yield a list to which a process tree's memory in MB is appended every two seconds."""
     samples = [tree_sum(pss_mb, pid)]
     is_over = threading.Event()
 

@@ -1,13 +1,12 @@
-"""Measure how many signed envelopes a node receives, compared with bare signature checks.
+"""Compare a node's throughput for incoming signed envelopes with raw signature verification.
 
-The receiver is a whole node in this process. The sender is another process, which has sealed its
-envelopes before. The time covers everything from the socket until an envelope is open: decryption,
-parsing, flow control, all checks, and its part of a transaction. The work of the task engine is
-another number (`tasks_per_s_16`), so here that engine ignores the envelopes. They are receipts of
-293 bytes.
+The receiver is a full node in this process. Another process sends 293-byte receipts that it signed
+in advance. Timing covers everything from the socket to a verified envelope: decryption, parsing,
+flow control, all checks and a share of a transaction. The task engine ignores the envelopes,
+because `tasks_per_s_16` measures it separately.
 
-Both rates are per second of this process's CPU time. The process has one busy thread, so this is
-the rate of one core, without the sender's work and other load on the machine.
+Both rates are per CPU second of this process, which has one busy thread. They therefore describe
+one core, and exclude the sender and background load.
 """
 
 import time
@@ -29,8 +28,9 @@ from sync.tasks.events import Effect, EnvelopeArrived, Event
 from testnet.processes import NodeProcess
 
 FLOODS = 8
-VERIFICATIONS = 400  # between two batches, so that both rates are measured under the same load
-POLL_S = 0.005  # checking for the last envelope costs CPU time, too
+# These run between batches, so that both rates are measured under the same load.
+VERIFICATIONS = 400
+POLL_S = 0.005  # Polling more often would add to the measured CPU time.
 
 
 class _Idle:
@@ -57,7 +57,8 @@ def measure() -> Sample:
 async def _rates(node: NodeProcess, peer: Peer) -> Sample:
     did = str(Did(peer.key))
     async with local_node(node) as services:
-        # A peer without rights gets only a tenth of the time, in short turns with cold caches.
+        # Grant a permission, because a peer without any is throttled to a tenth of the loop's time,
+        # in short slices with cold caches.
         await add_trust(services, did, str(peer.address), allow=("a2a:*",))
         await wait_linked(services, did)
         services.mesh.tasks = cast(TaskEngine, _Idle(services.mesh.tasks))
@@ -71,7 +72,7 @@ async def _rates(node: NodeProcess, peer: Peer) -> Sample:
 
 
 async def _receive_cpu_s(services: NodeServices, peer: Peer, *, floods: int) -> float:
-    """Return the CPU time for the next batches; the last envelope marks the end."""
+    """Request one batch of envelopes, and return the CPU seconds needed to receive it."""
     began = time.process_time()
     services.links.send(peer.key, ENVELOPE, b"")
     refused = services.router.refusals
@@ -80,7 +81,7 @@ async def _receive_cpu_s(services: NodeServices, peer: Peer, *, floods: int) -> 
 
 
 def _verify_cpu_s() -> float:
-    """Return the CPU time of verifying as many signatures with libsodium alone."""
+    """Return the CPU seconds that libsodium alone needs for `VERIFICATIONS` signature checks."""
     key = SigningKey(bytes(32))
     (data,) = receipts(key, key.public_key, 1)
     message = data[:-64]

@@ -1,7 +1,7 @@
-"""Measure the search for twenty secrets, in all their encodings, in an answer of 1 MiB.
+"""Measure scanning a 1 MiB response for twenty secrets in all their encodings.
 
-The answer is JSON text with escapes of every kind, so that no encoding can be skipped. It arrives
-in pieces of 64 KiB, as from a socket, and contains none of the secrets.
+The response is JSON with every kind of escape, so that no encoding can be skipped. It arrives in 64
+KiB chunks, as from a socket, and contains none of the secrets.
 """
 
 import hashlib

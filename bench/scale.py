@@ -1,8 +1,8 @@
-"""Measure a fleet: the longest pause when brokers fail, and a node's cost among thousands.
+"""Measure a fleet's broker failover time, and a node's costs among thousands of members.
 
-The other members are keys. Each has joined at the registrar, has its mailbox, and is logged in at
-the real broker with the subscriptions of a node. The measured nodes have stored all their
-memberships, as if each had called once. The yardstick is the same fleet when it had 50 members.
+The extra members are simulated. Each is enrolled with the registrar, has a mailbox, and is
+connected to the real broker with a node's subscriptions. The measured nodes store every membership,
+as if each member had connected once. The baseline is the same fleet with 50 members.
 """
 
 import base64
@@ -48,24 +48,24 @@ _JWT = re.compile(r"eyJ[\w.-]+")
 
 
 class NodeCosts(NamedTuple):
-    """The processor time of a member: seconds, per cent of a core, and milliseconds."""
+    """A fleet node's CPU usage at startup, when idle and per task."""
 
     start_s: float
     idle_percent: float
-    task_ms: float  # of sender and receiver, without the agent
+    task_ms: float  # Sender and receiver together, excluding the agent.
     pool_task_ms: float
 
 
 class MemberCosts(NamedTuple):
-    """What one more member costs the registrar and the broker."""
+    """The marginal cost of one fleet member for the registrar and the broker."""
 
-    join_ms: float  # processor time of the registrar
+    join_ms: float  # The registrar's CPU time.
     broker_kb: float
-    broker_idle_us_per_s: float  # processor time for its pings
+    broker_idle_us_per_s: float  # CPU time spent on the member's pings.
 
 
 class Crowd:
-    """Keys at a broker, which only answer its pings."""
+    """Simulated fleet members that stay connected to a broker and only exchange pings."""
 
     def __init__(self, url: str, fleet: bytes) -> None:
         self._address = BrokerUrl.parse(url).address
@@ -92,7 +92,7 @@ class Crowd:
         self.connections.append(connection)
         name = subject_name(member.key.public_key)
         jwt = _JWT.search(member.login)
-        assert jwt is not None, "a login has one"
+        assert jwt is not None, "the broker credentials must contain a JWT"
         with connection.makefile("rb") as lines:
             nonce = json.loads(lines.readline().removeprefix(b"INFO"))["nonce"]
             signature = login_key(member.key.seed, self._fleet).sign(nonce.encode())
@@ -100,7 +100,7 @@ class Crowd:
             subjects = [f"akshi.{what}.{name}.>" for what in ("link", "inbox", "claim")]
             commands = [f"CONNECT {json.dumps(login)}"]
             commands += (
-                f"SUB {one} {n}" for n, one in enumerate([*subjects, "akshi.fleet.revoked"])
+                f"SUB {subject} {n}" for n, subject in enumerate([*subjects, "akshi.fleet.revoked"])
             )
             connection.sendall("\r\n".join([*commands, "PING", ""]).encode())
             answer = lines.readline()
@@ -108,7 +108,7 @@ class Crowd:
         self._selector.register(connection, selectors.EVENT_READ)
 
     def ping(self, rounds: int) -> None:
-        """Let each key send pings, as often as a node does."""
+        """Send `rounds` pings on every connection, at a real node's ping interval."""
         for _ in range(rounds):
             began = time.monotonic()
             for connection in self.connections:
@@ -133,7 +133,7 @@ class Crowd:
 
 @cache
 def _costs(scale: float) -> tuple[NodeCosts, NodeCosts, MemberCosts]:
-    """Return the costs of a node among few and among many, and those of a member."""
+    """Return a node's costs in a small and in a large fleet, and the marginal cost per member."""
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     members = {"sender": ["ci"], "worker": ["gpu"]}
     more = max(FEW, round(MANY * scale) - FEW)
@@ -154,13 +154,13 @@ def _costs(scale: float) -> tuple[NodeCosts, NodeCosts, MemberCosts]:
         broker_mb = pss_mb(broker) - before_mb
         many = _node_costs(fleet)
         ping_s = _used_s([broker], partial(crowd.ping, PING_ROUNDS))
-        assert crowd.present == len(crowd.connections), "the broker has kept all of them"
+        assert crowd.present == len(crowd.connections), "the broker dropped some connections"
         idle_us = 1e6 * ping_s / (PING_ROUNDS * PING_S) / crowd.present
         return few, many, MemberCosts(join_ms / more, 1e3 * broker_mb / more, idle_us)
 
 
 def _grow(fleet: RunningFleet, crowd: Crowd, count: int) -> None:
-    """Add members with the worker's tag; the two nodes are stopped, and get their memberships."""
+    """Add `count` simulated members, then stop the real nodes and store the memberships there."""
     keys = [SigningKey.from_seed(os.urandom(32)) for _ in range(count)]
     added = trio.run(partial(enrol, fleet.invite("gpu", uses=count), keys, prefix=f"of{count}"))
     for member in added:
@@ -171,7 +171,7 @@ def _grow(fleet: RunningFleet, crowd: Crowd, count: int) -> None:
 
 
 def _introduce(node: NodeProcess, members: Sequence[EnrolledKey]) -> None:
-    assert node.status is not None, "it has run"
+    assert node.status is not None, "the node must have been started before"
     me = Did.parse(node.did).public_key
     network = node.status["network"]
     database = Database.open(str(node.home.database_path), schemas=())
@@ -188,13 +188,13 @@ def _introduce(node: NodeProcess, members: Sequence[EnrolledKey]) -> None:
 
 
 def _node_costs(fleet: RunningFleet) -> NodeCosts:
-    """Start the two nodes, let them idle, and send tasks; the first one makes their link."""
+    """Start the sender and the worker, and measure their startup, idle and per-task CPU usage."""
     sender, worker = nodes = fleet.nodes["sender"], fleet.nodes["worker"]
     for node in nodes:
         node.launch(listen="off")
         node.wait_ready()
         wait_connected(node)
-    time.sleep(SETTLED_S)  # what a node does after it is ready belongs to its start
+    time.sleep(SETTLED_S)  # Count background work just after startup as part of the startup cost.
     start_s = cpu_s(_pid(sender))
     idle_s = _used_s([_pid(sender)], partial(time.sleep, QUIET_S))
     client = sender.client
@@ -216,7 +216,7 @@ def _used_s(pids: Sequence[int], act: Callable[[], None]) -> float:
 
 
 def _pid(node: NodeProcess) -> int:
-    assert node.process is not None, "it runs"
+    assert node.process is not None, "the node must be running"
     return node.process.pid
 
 
@@ -236,7 +236,7 @@ def _measure_pause() -> Sample:
 
 
 def promises(scale: float) -> tuple[Promise, ...]:
-    """Return the figures for `scale` times the full number of members."""
+    """Return the scaling benchmarks, with the number of members multiplied by `scale`."""
     of_node = zip(NodeCosts._fields, ("s", "%", "ms", "ms"), strict=True)
     of_member = zip(MemberCosts._fields, ("ms", "KB", "µs/s"), strict=True)
     return (

@@ -1,8 +1,7 @@
 """Measure the first search after a million journal entries have arrived.
 
-The search index is empty. The search adds new entries for a short time, then answers from these and
-tells how many are missing. All entries but the first are copies of it, since writing a million
-takes a minute.
+The index starts empty. The search indexes entries briefly, returns hits from those, and reports how
+many remain. The entries are copies of one row, because writing a million would take a minute.
 """
 
 import time
@@ -54,8 +53,8 @@ async def _first_search_s(database: Database, path: Path) -> float:
         JOURNAL, FindEntries("milk", limit=LIMIT), now_ms=time.time_ns() // 1_000_000
     )
     took_s = time.perf_counter() - began
-    assert len(found.hits) == LIMIT, "a part of the entries is found"
-    assert found.waiting > 0, "and the search says that it is a part"
+    assert len(found.hits) == LIMIT, "expected hits from the entries indexed so far"
+    assert found.waiting > 0, "expected the search to report unindexed entries"
     return took_s
 
 

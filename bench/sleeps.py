@@ -1,7 +1,7 @@
-"""Measure the CPU time of a task with many sleeps of 5 s, while other figures are measured.
+"""Measure the CPU time of a task that sleeps for 5 s many times.
 
-Such a task takes minutes, and hardly any CPU time. So it has a node of its own. A second node runs
-ten tasks with a tenth of the sleeps meanwhile, under the same load of the machine.
+The task takes minutes but little CPU, so it runs on its own node while other benchmarks proceed. As
+a baseline under the same load, a second node runs ten tasks with a tenth as many sleeps each.
 """
 
 from collections.abc import Callable, Iterator
@@ -18,9 +18,9 @@ SHORT_TASKS = 10
 
 @contextmanager
 def under_way(routes: str, count: int) -> Iterator[Callable[[], Sample]]:
-    """Begin a task with `count` sleeps, and the short ones; yield what waits for their figure.
+    """Start the benchmark with `count` sleeps, and yield a function that waits for its result.
 
-    `routes` is the model's part of runtime.toml.
+    `routes` is the model configuration for runtime.toml.
     """
     source = Path(__file__).with_name("agents") / "stepper.py"
     config = f'{routes}[[agents]]\nname = "stepper"\nsource = "{source}"\n'
@@ -36,7 +36,7 @@ def under_way(routes: str, count: int) -> Iterator[Callable[[], Sample]]:
 
 
 def _cpu_s(node: NodeProcess, sleeps: int, tasks: int) -> float:
-    assert node.process is not None, "it runs"
+    assert node.process is not None, "the node must be running"
     before_s = tree_cpu_s(node.process.pid)
     for _ in range(tasks):
         node.client.ask("self/stepper", f"sleep {sleeps}")

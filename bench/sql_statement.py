@@ -1,6 +1,6 @@
-"""Measure one SQL statement of a guest, through the process of its agent's database.
+"""Measure one SQL statement executed in an agent's jailed database process.
 
-The yardstick is the same statement in a thread of the node: the jail must not make it slower.
+The baseline is the same statement in a thread of the node, so the ratio shows the cost of the jail.
 """
 
 import statistics
@@ -18,7 +18,7 @@ from sandbox.runtimes.wasm.zygote import Zygote
 from sandbox.worker.guest_sql import GuestSql
 
 STATEMENTS = 1_000
-TURNS = 10  # process and thread take turns, so that other load slows both
+TURNS = 10  # Alternate between process and thread, so that background load affects both.
 TASK = bytes(32)
 STATEMENT = Statement("SELECT ?1, ?1 + 1", (7,))
 

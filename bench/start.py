@@ -1,13 +1,12 @@
-"""Measure how long a node takes to start, an agent in a running node, and a short command.
+"""Measure the startup time of a node, an agent and a CLI command.
 
-Node: from the execution of `akshi-node run` until its API answers. The home has one agent and was
-started before, so bytecode and compiled code are cached.
+Node: from launching `akshi-node run` until its API responds, with one agent and warm caches.
 
-Agent: from its cached code to a jailed worker that waits for a task. This includes reading and
-hashing the component, reading and authenticating its compiled code, forking a child from the
-zygote, closing the jail, and loading the code. The result is the median.
+Agent: the median time from cached code to a jailed worker that is ready for a task. This includes
+hashing the component, authenticating its compiled code, forking from the zygote, entering the jail
+and loading the code.
 
-Command: the CPU time of `akshi-node whoami`, compared with a Python program that does nothing.
+Command: the CPU time of `akshi-node whoami`, compared with an empty Python program.
 """
 
 import os
@@ -55,9 +54,9 @@ def _measure_many_peers() -> Sample:
 
 @contextmanager
 def many_absent_peers(node: NodeProcess) -> Iterator[None]:
-    """Let a stopped node trust MANY_PEERS keys, at a port where nobody listens within the block."""
+    """Make a stopped node trust `MANY_PEERS` peers whose address refuses connections."""
     keys = (SigningKey.from_seed(os.urandom(32)).public_key for _ in range(MANY_PEERS))
-    with socket.socket() as closed:  # bound, so that no other program has the port
+    with socket.socket() as closed:  # Binding without listening keeps other programs off the port.
         closed.bind(("127.0.0.1", 0))
         address = f"127.0.0.1:{closed.getsockname()[1]}"
         save_trust(node.home.path, TrustStore({key: Trusted(key, address=address) for key in keys}))
@@ -103,19 +102,19 @@ async def _agent_start_s(zygote: Zygote, compiler: Compiler) -> float:
 
 
 def _measure_command() -> Sample:
-    """Return the median CPU times in ms; both programs take turns."""
+    """Measure the median CPU milliseconds of `whoami` and of an empty Python program."""
     with temporary_directory() as path:
         node = NodeProcess.create("a", path / "a", "")
         whoami = (sys.executable, "-m", "akshi_mesh", "whoami", "--home", str(node.home.path))
         nothing = (sys.executable, "-c", "pass")
         _cpu_ms(whoami)  # the first run writes bytecode
         took_ms = [(_cpu_ms(whoami), _cpu_ms(nothing)) for _ in range(COMMANDS)]
-    commands, yardsticks = zip(*took_ms, strict=True)
-    return Sample(statistics.median(commands), statistics.median(yardsticks))
+    commands, baselines = zip(*took_ms, strict=True)
+    return Sample(statistics.median(commands), statistics.median(baselines))
 
 
 def _cpu_ms(command: Sequence[str]) -> float:
-    """Run a program and return its CPU time, with that of its children."""
+    """Run a command, and return its CPU time including child processes."""
     process = subprocess.Popen(command, stdout=subprocess.DEVNULL)
     _, status, usage = os.wait4(process.pid, 0)
     process.returncode = os.waitstatus_to_exitcode(status)

@@ -1,10 +1,10 @@
-"""Measure that two nodes last: long answers block nobody, and many tasks fill nothing up.
+"""Soak-test two nodes: large results must not cause stalls, and resource usage must level off.
 
-    this process: clients ──▶ node A ══ link ══ node B ── worker: the `echo` agent
+    clients in this process ──▶ node A ══ link ══ node B ── worker: the `echo` agent
 
-The short retention of the second measurement: tasks expire after 10 s, `[tasks] keep` is as long,
-and the audit log has a size and is exported after each tenth of the tasks. A figure for the end has
-the same figure from earlier in the run as its yardstick.
+The second test uses short retention. Tasks expire after 10 s and are kept for 10 s, and the audit
+log is size-limited and exported after each tenth of the run. Final values are compared with values
+from earlier in the same run.
 """
 
 import contextlib
@@ -42,7 +42,7 @@ AUDIT_BYTES_A_TASK = 50  # so the log keeps about a tenth of the run
 
 
 class _Tenth(NamedTuple):
-    """The CPU time of a task in a tenth of the run; disk and memory of each node at its end."""
+    """CPU time per task during a tenth of the run, and each node's disk and memory use after it."""
 
     cpu_ms: float
     disk_mb: tuple[float, ...]
@@ -78,7 +78,7 @@ async def _send(here: NodeProcess, count: int, text: str, expires_s: float | Non
 
 
 def _delayed_answers(scale: float) -> Sample:
-    """Count the tasks that failed, and each time that the sender was told to wait."""
+    """Send tasks with large results, and count failures and backpressure refusals."""
     with _nodes("") as (here, _):
         missed = trio.run(_send, here, round(scale * ANSWERS), "x" * ANSWER_CHARACTERS, None)
         return Sample(missed + sum(here.client.call(node_api.status)["refusals"].values()))
@@ -91,7 +91,7 @@ def _cpu_s(nodes: list[NodeProcess]) -> float:
 
 
 def _pid(node: NodeProcess) -> int:
-    assert node.process is not None, "it runs"
+    assert node.process is not None, "the node must be running"
     return node.process.pid
 
 
@@ -115,7 +115,9 @@ def _steps(scale: float) -> list[_Tenth]:
             began = time.monotonic()
             missed = trio.run(_send, nodes[0], count, TEXT, EXPIRES_S)
             cpu_ms = 1e3 * (_cpu_s(nodes) - began_s) / count
-            memory_mb = tuple(round(sum(map(pss_mb, process_tree(_pid(one)))), 1) for one in nodes)
+            memory_mb = tuple(
+                round(sum(map(pss_mb, process_tree(_pid(node)))), 1) for node in nodes
+            )
             steps.append(_Tenth(round(cpu_ms, 2), tuple(map(_export, nodes)), memory_mb))
             took = f"{time.monotonic() - began:.0f} s, {missed} failed"
             print(f"after {step * count} tasks ({took}): {steps[-1]}", file=sys.stderr)
@@ -128,14 +130,14 @@ def _cpu(scale: float) -> Sample:
 
 
 def _growth(scale: float, what: str) -> Sample:
-    """Compare the end with the middle, for the node that has grown more."""
+    """Compare the field `what` at the end and the middle of the run, for the worse node."""
     steps = _steps(scale)
     pairs = zip(getattr(steps[-1], what), getattr(steps[STEPS // 2 - 1], what), strict=True)
     return max((Sample(*pair) for pair in pairs), key=lambda sample: sample.ratio)
 
 
 def promises(scale: float) -> tuple[Promise, ...]:
-    """Return the figures for `scale` times the full number of tasks."""
+    """Return the soak benchmarks, with the number of tasks multiplied by `scale`."""
     return (
         Promise("answers_delayed", "tasks", 0, 0, partial(_delayed_answers, scale)),
         Promise("steady_cpu", "ms", 1.2, 1.05, partial(_cpu, scale)),

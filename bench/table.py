@@ -12,10 +12,10 @@ _MEASURED = re.compile(r"^Measured .*$", re.MULTILINE)
 
 
 def with_results(page: str, results: Mapping[str, float], machine: str) -> str:
-    """Return `page` with `results` in its table, and with `machine` in the line above it.
+    """Return `page` with its table updated from `results` and its hardware line from `machine`.
 
     Raises:
-        ValueError: the rows of the table are not the keys of `results`.
+        ValueError: The table's rows do not match the keys of `results`.
     """
     if differing := set(_ROW.findall(page)) ^ set(results):
         raise ValueError(f"the table and the run differ in {', '.join(sorted(differing))}")
@@ -24,7 +24,7 @@ def with_results(page: str, results: Mapping[str, float], machine: str) -> str:
 
 
 def this_machine() -> str:
-    """Return the processor, the kernel and the Python of this machine, in words."""
+    """Describe this machine's CPU, kernel version and Python version."""
     model = re.search(r"^model name\s*: (.+)$", Path("/proc/cpuinfo").read_text(), re.MULTILINE)
     kernel = ".".join(platform.release().split(".")[:2])
     return (
@@ -34,5 +34,5 @@ def this_machine() -> str:
 
 
 def _rounded(result: float) -> str:
-    """Return `result` with three significant digits, which is more than a second run repeats."""
+    """Format `result` with three significant digits. Further digits would only be noise."""
     return f"{float(f'{result:.3g}'):,.10g}"

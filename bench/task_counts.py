@@ -1,8 +1,8 @@
-"""Count what a signed task between two nodes costs: statements, commits and bytes of log.
+"""Count the SQL statements, commits and write-ahead log bytes per task between two nodes.
 
-Both nodes run in this process, with 16 tasks at a time; their workers are processes. The counts are
-the sum of both nodes. They depend on how many tasks meet in one commit, so on a busy machine they
-are higher. `tests/bench/test_task_counts.py` holds them exactly, on virtual time.
+Both nodes run in this process with 16 concurrent tasks, and their counts are summed. The counts
+depend on how many tasks share a commit, so they are higher on a busy machine.
+`tests/bench/test_task_counts.py` checks exact values on virtual time.
 """
 
 from collections import Counter
@@ -21,7 +21,7 @@ from sync.storage.database import Database, Rows
 from testnet.processes import NodeProcess, agent
 
 TASKS = 800
-QUIET_S = 0.1  # after the last task; then the last receipts are stored
+QUIET_S = 0.1  # Time for the final receipts to be stored.
 STATEMENTS = "statements"
 COMMITS = "commits"
 LOG_KIB = "KiB"
@@ -45,13 +45,13 @@ def counted() -> Iterator[Counter[str]]:
 
 
 def _count_log(database: Database, counts: Counter[str]) -> None:
-    """Count the size of each commit in the write-ahead log."""
+    """Install a hook that adds each commit's write-ahead log size to `counts`."""
     pages_before = 0
     page_kib = database.value("PRAGMA page_size") / 1024
 
     def committed(_connection: apsw.Connection, _name: str, pages: int) -> int:
         nonlocal pages_before
-        # After a checkpoint, the log begins again.
+        # The page count restarts from zero after a checkpoint.
         counts[LOG_KIB] += (pages - pages_before if pages > pages_before else pages) * page_kib
         pages_before = pages
         return apsw.SQLITE_OK
@@ -61,7 +61,7 @@ def _count_log(database: Database, counts: Counter[str]) -> None:
 
 @asynccontextmanager
 async def linked_nodes() -> AsyncIterator[tuple[NodeServices, NodeServices]]:
-    """Run two nodes in this process; the first one may ask the agent `echo` of the second."""
+    """Run two connected nodes in this process. The first may call the second's `echo` agent."""
     with temporary_directory() as path:
         here = NodeProcess.create("a", path / "a", "")
         there = NodeProcess.create("b", path / "b", agent("echo"))

@@ -1,12 +1,12 @@
-"""Measure signed tasks between two nodes: the time of one, and the number per second.
+"""Measure the latency and throughput of signed tasks between two nodes.
 
-    this process: node A ══ link ══ a node process B ── worker: the `echo` agent
-    submit … result stored, both on disk in WAL mode, as `akshi-node run` has it
+    node A in this process ══ link ══ node B in another process ── worker: the `echo` agent
 
-A task is measured from submit until the database of A holds the result. A stores and seals the
-task; B verifies and stores it, runs the guest in its jailed worker, and stores and seals the
-result, and flushes; A verifies and stores the result, and flushes. A power cut at either node
-neither loses a result nor repeats its task. Only A's HTTP API is left out (1.0 ms a request).
+A task is timed from submission until its result is durable on A. A stores and signs the task. B
+verifies and stores it, runs the agent in its jail, then signs, stores and syncs the result. A
+verifies, stores and syncs that result. Both databases are on disk in WAL mode, as in production, so
+a power loss neither loses a result nor repeats its task. Only A's HTTP API is excluded (1.0 ms per
+request).
 """
 
 import statistics
@@ -41,13 +41,13 @@ class Driver:
         self._order = NewTask(peer=peer, agent="echo", parts=text_parts("hello"))
 
     async def run_one(self) -> None:
-        """Send one task, and return when its result is on the disk."""
+        """Send one task, and wait until its result has been synced to disk."""
         services = self._services
         task_id = await services.router.commit(self._submit)
         while True:
             await services.router.wait_changed([task_id])
             task = services.tasks.sent.get(task_id)
-            assert task is not None, "what was submitted is stored"
+            assert task is not None, "a submitted task must be in the database"
             if task.ended_ms is not None:
                 assert task.answered, f"the task failed: {task.reason}"
                 await services.flusher.wait()
@@ -64,9 +64,9 @@ class Driver:
 async def two_nodes(
     mesh: str = "", *, is_python: bool = False
 ) -> AsyncIterator[tuple[Driver, NodeServices, NodeProcess]]:
-    """Run node A in this process and node B in another, with a link and a warm worker.
+    """Run node A in this process and node B in another, connected and warmed up.
 
-    With a `mesh` section, which names a broker, A does not know the address of B.
+    If `mesh` is a `[mesh]` section with a broker, the nodes connect only through that broker.
     """
     with temporary_directory() as path:
         here = NodeProcess.create("a", path / "a", mesh)

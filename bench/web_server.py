@@ -1,6 +1,6 @@
-"""A web server that gives every request the same answer: `python -m bench.web_server`.
+"""A web server that returns a fixed response: `python -m bench.web_server`.
 
-It uses threads and blocking sockets, so that its own cost is small and the same for all clients.
+It uses threads and blocking sockets, so that its overhead is small and equal for all clients.
 """
 
 import contextlib
@@ -19,10 +19,10 @@ ANSWER = (
 
 @contextlib.contextmanager
 def web_server() -> Iterator[int]:
-    """Start the server; yield its port on loopback."""
+    """Run the server in a subprocess, and yield its loopback port."""
     command = [sys.executable, "-m", __name__]
     with subprocess.Popen(command, stdout=subprocess.PIPE) as process:
-        assert process.stdout is not None, "asked for above"
+        assert process.stdout is not None, "the stream was opened as a pipe"
         try:
             yield int(process.stdout.readline())
         finally:
@@ -33,8 +33,8 @@ def _talk(connection: socket.socket) -> None:
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     buffer = b""
     while data := connection.recv(65_536):
-        *whole, buffer = (buffer + data).split(b"\r\n\r\n")
-        connection.sendall(ANSWER * len(whole))
+        *requests, buffer = (buffer + data).split(b"\r\n\r\n")
+        connection.sendall(ANSWER * len(requests))
 
 
 def main() -> None:

@@ -1,7 +1,9 @@
-"""Test networks on one machine. Begin with `processes.py` or `world/world.py`.
+"""Run several nodes on one machine, for demos, agent development and this project's tests.
 
-`processes.py` starts real nodes, for tests and demos. `world/` runs the real engines of many nodes
-in one process, on virtual time and with seeded faults, and checks each promise after each step.
+Start with `processes.py`, which launches real node processes. `mesh.py` adds failure injection for
+the `testnet` commands and the pytest fixture, and `tour/` is `make demo`. `world/` is a
+deterministic simulator: it runs the real engines of many nodes in one process, on virtual time and
+with seeded faults, and checks invariants after every step.
 """
 
-import akshi_mesh  # noqa: F401 - first, so that a program's own sync.py hides nothing
+import akshi_mesh  # noqa: F401 - keeps a user's sync.py from shadowing our package

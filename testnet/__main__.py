@@ -1,4 +1,4 @@
-"""``python -m testnet``: `sim` simulates a network; other commands are `akshi-node testnet`."""
+"""``python -m testnet``: `sim` runs the simulator. Other commands match `akshi-node testnet`."""
 
 import argparse
 import sys
@@ -25,15 +25,30 @@ def main() -> int:
 
 
 def simulate(arguments: Sequence[str]) -> int:
-    """Run one or more simulations and print the results; return 5 if a promise was broken."""
+    """Run simulations and print the results. Return 5 if an invariant was violated, else 0."""
     parser = argparse.ArgumentParser(prog="python -m testnet sim")
-    parser.add_argument("--seed", type=int, default=0, help="decides everything")
+    parser.add_argument(
+        "--seed", type=int, default=0, help="random seed that determines the whole run"
+    )
     parser.add_argument("--nodes", type=int, default=5)
-    parser.add_argument("--seeds", type=int, default=1, help="run so many, from --seed on")
-    parser.add_argument("--forked", action="store_true", help="one author signs two histories")
-    parser.add_argument("--shared", action="store_true", help="nodes commit several tasks at once")
-    parser.add_argument("--trace", type=int, default=0, metavar="N", help="print the last N lines")
-    parser.add_argument("--about", default="", metavar="TEXT", help="only lines that hold TEXT")
+    parser.add_argument(
+        "--seeds",
+        type=int,
+        default=1,
+        help="number of consecutive seeds to run, starting at --seed",
+    )
+    parser.add_argument(
+        "--forked", action="store_true", help="make one node sign two conflicting journal histories"
+    )
+    parser.add_argument(
+        "--shared", action="store_true", help="batch several tasks into each commit"
+    )
+    parser.add_argument(
+        "--trace", type=int, default=0, metavar="N", help="print the last N trace lines"
+    )
+    parser.add_argument(
+        "--about", default="", metavar="TEXT", help="print only trace lines that contain TEXT"
+    )
     typed = parser.parse_args(arguments)
     for seed in range(typed.seed, typed.seed + typed.seeds):
         plan = replace(Plan.of(seed), forked=typed.forked, shares_commits=typed.shared)
@@ -55,7 +70,7 @@ def simulate(arguments: Sequence[str]) -> int:
 
 
 def replay(seed: int, nodes: int, *, forked: bool = False, shared: bool = False) -> str:
-    """Return the command that repeats this simulation."""
+    """Return the shell command that reproduces a simulation."""
     options = " --forked" * forked + " --shared" * shared
     return f"python -m testnet sim --seed {seed} --nodes {nodes}{options}"
 

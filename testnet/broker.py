@@ -14,14 +14,14 @@ from typing import Final
 from akshi_mesh.errors import CommandFailed, UsageError
 from testnet.processes import POLL_S, READY_S, leash
 
-# `make nats-server` unpacks these two.
+# `make nats-server` installs the oldest and the newest tested version at these paths.
 OLDEST: Final = Path(__file__).parents[1] / ".venv-agents" / "nats-server"
 NEWEST: Final = OLDEST.parent / "nats-newest" / "nats-server"
 
 
 @dataclass(frozen=True, slots=True)
 class BrokerProcess:
-    """A running nats-server; `websocket_url` is empty unless its settings ask for one."""
+    """A running nats-server. `websocket_url` is empty unless WebSocket is configured."""
 
     process: "subprocess.Popen[bytes]"
     url: str
@@ -29,7 +29,7 @@ class BrokerProcess:
 
 
 def find_nats_server() -> str | None:
-    """Return the path of the program, if this machine has it."""
+    """Return the path of nats-server, or None if it is not installed."""
     directories = (NEWEST.parent, *os.get_exec_path(), "/usr/sbin", OLDEST.parent)
     return shutil.which("nats-server", path=os.pathsep.join(map(str, directories)))
 
@@ -38,11 +38,11 @@ def find_nats_server() -> str | None:
 def running_broker(
     directory: Path, settings: str = "", *, listen: str = "127.0.0.1:-1"
 ) -> Iterator[BrokerProcess]:
-    """Run nats-server with its files in `directory`, by default on a free port of loopback.
+    """Run nats-server with its files in `directory`, by default on a free loopback port.
 
     Raises:
-        UsageError: it is not installed.
-        CommandFailed: it did not start.
+        UsageError: nats-server is not installed.
+        CommandFailed: nats-server did not start.
     """
     directory.mkdir(parents=True, exist_ok=True)
     config = directory / "nats.conf"
@@ -56,9 +56,10 @@ def running_broker(
 def configured_broker(
     config: Path, *options: str | Path, before: Sequence[str] = ()
 ) -> Iterator[BrokerProcess]:
-    """Run nats-server with the file `config`, and its log beside it. Raises as `running_broker`.
+    """Run nats-server with the configuration file `config`, logging to a file next to it.
 
-    `before` is a command that runs it, such as ``ip netns exec NAME``.
+    `before` is a command prefix, such as ``ip netns exec NAME``. Raises the same errors as
+    `running_broker`.
     """
     program = find_nats_server()
     if program is None:
@@ -72,7 +73,8 @@ def configured_broker(
             stdin=subprocess.DEVNULL,
             stdout=output,
             stderr=output,
-            start_new_session=True,  # Ctrl-C stops the nodes first
+            # Keep Ctrl-C from reaching the broker, so that the nodes can be stopped first.
+            start_new_session=True,
         )
     try:
         yield _wait_listening(process, directory / f"nats-server_{process.pid}.ports", log)
@@ -84,7 +86,7 @@ def configured_broker(
 def _wait_listening(process: "subprocess.Popen[bytes]", ports: Path, log: Path) -> BrokerProcess:
     until = time.monotonic() + READY_S
     while process.poll() is None and time.monotonic() < until:
-        with contextlib.suppress(OSError, ValueError):  # it has not written the file yet
+        with contextlib.suppress(OSError, ValueError):  # The ports file is not complete yet.
             urls = json.loads(ports.read_bytes())
             return BrokerProcess(process, urls["nats"][0], urls.get("websocket", [""])[0])
         time.sleep(POLL_S)

@@ -21,7 +21,7 @@ TASKS_A_PHASE: Final = 100  # before, between and after the two failures
 
 @contextmanager
 def running_cluster(directory: Path) -> Iterator[RunningFleet]:
-    """Run a fleet on three servers: `sender`, and `worker` with an agent that writes a journal."""
+    """Run a fleet with three brokers, a `sender` node, and a `worker` node that hosts `scribe`."""
     members = {"sender": ["ci"], "worker": ["gpu"]}
     config = {"worker": agent("scribe", capabilities=["journal"])}
     with running_fleet(directory, members, config=config, broker="cluster") as fleet:
@@ -30,12 +30,14 @@ def running_cluster(directory: Path) -> Iterator[RunningFleet]:
 
 
 def work_through_failures(fleet: RunningFleet, prefix: str) -> dict[str, float]:
-    """Return the text of each task, which begins with `prefix`, and the time of its answer.
+    """Send tasks continuously while one broker is killed and then another is frozen.
 
-    Each failure hits the server that carries the link at that moment; neither server comes back.
+    Each failure hits the broker that currently carries the link, and neither broker recovers.
+    Returns a mapping from each task's text, which starts with `prefix`, to the monotonic time at
+    which it completed.
 
     Raises:
-        CommandFailed: the tasks did not go on.
+        CommandFailed: The nodes did not reconnect through another broker.
     """
     sender = fleet.nodes["sender"]
     worker = fleet.nodes["worker"]
@@ -59,25 +61,26 @@ def work_through_failures(fleet: RunningFleet, prefix: str) -> dict[str, float]:
             _wait_more(answered, working)
         finally:
             is_over.set()
-    for one in working:
-        one.result()
+    for future in working:
+        future.result()
     return answered
 
 
 def _wait_more(answered: dict[str, float], working: list[Future[None]]) -> None:
     wanted = len(answered) + TASKS_A_PHASE
-    while len(answered) < wanted:  # each task has a time limit
-        for one in filter(Future.done, working):
-            one.result()
+    # This cannot hang, because a task that times out raises its error below.
+    while len(answered) < wanted:
+        for future in filter(Future.done, working):
+            future.result()
         time.sleep(POLL_S)
 
 
 def _carrier(fleet: RunningFleet) -> int:
-    """Return the number of the server at which the sender has its link to the worker."""
+    """Return the index of the broker that carries the link from the sender to the worker."""
     until = time.monotonic() + LINKED_S
     while time.monotonic() < until:
         for peer in fleet.nodes["sender"].client.call(node_api.peers):
             if peer["did"] == fleet.nodes["worker"].did and peer["via"]:
                 return fleet.urls.index(peer["via"])
         time.sleep(POLL_S)
-    raise CommandFailed("the sender has no link through a broker")
+    raise CommandFailed("the sender did not connect to the worker through a broker in time")

@@ -1,4 +1,4 @@
-"""``akshi-node testnet``: a mesh on one machine, to try things or to watch a real job."""
+"""``akshi-node testnet``: run and control a mesh of nodes on one machine."""
 
 import contextlib
 import os
@@ -31,7 +31,7 @@ DEFAULT_QUESTION = "What happens when an agent calls a capability it does not ha
 
 app = group("Run a mesh of several nodes on this machine.")
 
-NodesOption = Annotated[int, Option("--nodes", min=1, max=NODES_MAX, help="How many nodes.")]
+NodesOption = Annotated[int, Option("--nodes", min=1, max=NODES_MAX, help="Number of nodes.")]
 NodeArgument = Annotated[str, Argument(metavar="NODE")]
 OptionalNode = Annotated[str | None, Argument(metavar="NODE")]
 OptionalPeer = Annotated[str | None, Argument(metavar="PEER")]
@@ -67,34 +67,37 @@ def demo(
     *,
     nodes: NodesOption = 3,
     corpus: Annotated[
-        Path, Option("--corpus", metavar="DIR", help="Text files to ask about.")
+        Path, Option("--corpus", metavar="DIR", help="Directory of text files to search.")
     ] = DEFAULT_CORPUS,
     question: Annotated[str, Option("--question", metavar="TEXT")] = DEFAULT_QUESTION,
 ) -> None:
-    """Ask several machines a question without moving their files.
+    """Search documents that are spread over several nodes, without moving the files.
 
     Example: akshi-node testnet demo --question "how is a key stored"
     """
     if session.config_path is not None:
-        raise UsageError("the demo brings its own configuration: leave -c out")
+        raise UsageError("the demo uses its own configuration and cannot be combined with -c")
     if not question.strip():
         raise UsageError("the question is empty", hint="akshi-node testnet demo --question TEXT")
     if corpus == DEFAULT_CORPUS and not corpus.is_dir():
         raise UsageError(
-            "this install has no docs to ask about", hint="akshi-node testnet demo --corpus DIR"
+            "this installation has no manual for the demo to search",
+            hint="akshi-node testnet demo --corpus DIR",
         )
     # Steps: one for the files, one for each node, one for the links, one for the answer.
     with (
         ended_by_signals(),
         _directory(session) as directory,
-        progress("dealing files", steps=nodes + 3) as on_step,
+        progress("distributing files", steps=nodes + 3) as on_step,
     ):
         report = run_demo(directory, nodes=nodes, corpus=corpus, question=question, on_step=on_step)
     if not session.as_json:
         _print_answers(report, question)
     session.answer(report.as_json(), text="")
     if not report.is_good:
-        raise CommandFailed("the nodes do not agree on tasks or journals")
+        raise CommandFailed(
+            "the demo failed: task counts do not add up, or the nodes' journals differ"
+        )
 
 
 @command(app, "up")
@@ -106,7 +109,7 @@ def up(
         bool, Option("--broker", help="Start nats-server, and link the nodes only through it.")
     ] = False,
     fleet: Annotated[
-        bool, Option("--fleet", help="Make them a fleet: node-1 is its registrar, the others join.")
+        bool, Option("--fleet", help="Form a fleet, with node-1 as its registrar.")
     ] = False,
     detach: Annotated[
         bool, Option("--detach", "-d", help="Run in the background. Implies --keep-going.")
@@ -357,7 +360,7 @@ def _print_answers(report: DemoReport, question: str) -> None:
     if report.answers:
         output.print_lines(question, "")
     else:
-        output.print_lines("nothing was found: no file holds these words")
+        output.print_lines("no results: no file contains any word of the question")
     for answer in report.answers:
         output.print_wrapped(f"{answer['score']:.2f}  {answer['file']}:{answer['line']}")
         output.print_quoted(answer["text"].strip())

@@ -1,12 +1,11 @@
-"""Ask several machines a question without moving their files.
+"""``testnet demo``: a distributed search over files that stay on their nodes.
 
-corpus ─split─▶ files of node-1 … files of node-N        a `reader` agent on each
-question ─▶ `librarian` on node-1 ═tasks═▶ readers        two rounds, BM25 over the sum
-answer ◀─ ranked passages; question and answer ─▶ a journal that all nodes then hold
+Every node runs a `reader` agent over its share of the files. The `librarian` agent on node-1
+queries the readers in two rounds, first for term statistics and then for their best passages by
+BM25. It records the question and the answer in a journal that all nodes replicate.
 
-Only regular UTF-8 files of at most 1 MiB are used; all others are counted as skipped. The files are
-distributed in turn, in the order of their paths, so the same directory is always split in the same
-way.
+Only regular UTF-8 files of up to 1 MiB are used, and the rest are counted as skipped. Files are
+assigned round-robin in path order, so a directory is always split the same way.
 """
 
 import json
@@ -25,13 +24,13 @@ from akshi_mesh.features.journal import operations as journals
 from akshi_mesh.features.task import operations as task_operations
 from testnet.processes import NodeProcess, Testnet, agent, mesh_journal
 
-FILE_BYTES_MAX = 1024 * 1024  # fits one answer of the filesystem capability
+FILE_BYTES_MAX = 1024 * 1024  # A file of this size can be read with one host call.
 ANSWERS = 5
-ANSWER_S = 60.0  # for the whole question; a demo takes one or two seconds
+ANSWER_S = 60.0  # Timeout for the whole search, which normally takes a second or two.
 CONVERGED_S = 60.0
 POLL_S = 0.05
 _JOURNAL = "librarian"
-_CORPUS = "name a directory of text files: akshi-node testnet demo --corpus DIR"
+_CORPUS = "specify a directory of text files: akshi-node testnet demo --corpus DIR"
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,13 +42,13 @@ class Corpus:
     skipped: int
 
     def part(self, number: int, parts: int) -> tuple[str, ...]:
-        """Return the files of part `number` of `parts`."""
+        """Split the files into `parts` shares, and return the share with index `number`."""
         return self.files[number::parts]
 
 
 @dataclass(frozen=True, slots=True)
 class DemoReport:
-    """The answer of the demo, and whether all promises were kept."""
+    """The search results, and whether task counts added up and journals converged."""
 
     nodes: int
     corpus: Corpus
@@ -84,36 +83,36 @@ def run_demo(
     question: str,
     on_step: Callable[[str], None],
 ) -> DemoReport:
-    """Run the whole demo, with the homes of the nodes in `directory`.
+    """Run the search demo with the nodes' homes in `directory`.
 
     Raises:
-        UsageError: no readable file below `corpus`.
-        CommandFailed: the nodes did not start or connect, or the librarian gave no answer.
+        UsageError: `corpus` contains no readable text file.
+        CommandFailed: The nodes did not start or connect, or the search failed.
     """
     if not corpus.is_dir():
         raise UsageError(f"{corpus}: no such directory", hint=_CORPUS)
-    dealt = survey(corpus)
-    if not dealt.files:
-        raise UsageError(f"{corpus}: no text file of at most 1 MiB here", hint=_CORPUS)
-    members = [_member(directory, dealt, number, nodes) for number in range(nodes)]
-    files = plural(len(dealt.files), "file")
-    on_step(f"{files} distributed to {plural(nodes, 'node')}, {dealt.skipped} skipped")
+    surveyed = survey(corpus)
+    if not surveyed.files:
+        raise UsageError(f"{corpus} contains no UTF-8 text file of 1 MiB or less", hint=_CORPUS)
+    members = [_member(directory, surveyed, number, nodes) for number in range(nodes)]
+    files = plural(len(surveyed.files), "file")
+    on_step(f"{files} distributed to {plural(nodes, 'node')}, {surveyed.skipped} skipped")
     with Testnet(members).running(on_step) as testnet:
         began_s = time.monotonic()
         answers = _ask(testnet, question)
         seconds = time.monotonic() - began_s
-        on_step("the answer is here, comparing journals")
+        on_step("search finished, comparing journals")
         converged = _wait_converged(testnet)
         tasks = testnet.counts()
         conserved = tasks["sent"] == sum(
             (tasks["acknowledged"], tasks["queued"], tasks["expired"], tasks["refused"])
         )
-        return DemoReport(nodes, dealt, tasks, conserved, converged, answers, seconds)
+        return DemoReport(nodes, surveyed, tasks, conserved, converged, answers, seconds)
 
 
 def _member(directory: Path, corpus: Corpus, number: int, nodes: int) -> NodeProcess:
     name = f"node-{number + 1}"
-    # Outside the home of the node, which is hidden from all agents.
+    # Agents cannot read a node's home, so the files have to be outside it.
     files = directory / "files" / name
     config = mesh_journal(_JOURNAL) + agent(
         "reader", capabilities=["filesystem"], files=[str(files)]
@@ -140,18 +139,23 @@ def _ask(testnet: Testnet, question: str) -> list[dict[str, Any]]:
     )
     ended = client.call(task_operations.wait, sent["id"], wait_s=ANSWER_S)
     if ended["state"] != "TASK_STATE_COMPLETED":
-        raise CommandFailed(f"the librarian gave no answer: {ended['why'] or ended['state']}")
+        raise CommandFailed(
+            f"the librarian agent did not complete the search: {ended['why'] or ended['state']}"
+        )
     result = json.loads(ended["text"])
     if result["failed"] or result["unread"]:
         raise CommandFailed(
-            f"not every node read its files: {result['failed'] or result['unread']}"
+            f"some nodes could not read their files: {result['failed'] or result['unread']}"
         )
     answers: list[dict[str, Any]] = result["answers"]
     return answers
 
 
 def _wait_converged(testnet: Testnet) -> bool:
-    """Return whether all nodes hold the same journal entries, by the roots of their logs."""
+    """Wait until all nodes have the same journal.
+
+    Return False on timeout or failed verification.
+    """
     until = time.monotonic() + CONVERGED_S
     while time.monotonic() < until:
         views = [journal_entries(node, _JOURNAL) for node in testnet.nodes]
@@ -168,10 +172,10 @@ def journal_entries(node: NodeProcess, journal: str) -> list[tuple[str, str, int
 
 
 def survey(root: Path) -> Corpus:
-    """Find the readable files below `root`, without following links.
+    """Find the readable text files under `root`, without following symbolic links.
 
     Raises:
-        OSError: `root` or a directory below it cannot be listed.
+        OSError: `root` or a subdirectory could not be listed.
     """
     files: list[str] = []
     skipped = 0
@@ -190,7 +194,7 @@ def survey(root: Path) -> Corpus:
 
 
 def copy_files(corpus: Corpus, names: tuple[str, ...], target: Path) -> None:
-    """Copy the files `names` to `target`, with their relative paths."""
+    """Copy the named corpus files into `target`, preserving their relative paths."""
     target.mkdir(parents=True, exist_ok=True)
     for name in names:
         copy = target / name

@@ -1,4 +1,4 @@
-"""A fleet on this machine: of real nodes, and of keys that only have a place on the member list."""
+"""Run a local fleet of real nodes, optionally padded with members that are only keys."""
 
 import contextlib
 import socket
@@ -36,7 +36,7 @@ JOINS_AT_ONCE: Final = 16
 
 @dataclass(slots=True)
 class RunningFleet:
-    """A fleet with its registrar; `nodes` are its other members, by name."""
+    """A running fleet. `nodes` holds every member except the registrar, by name."""
 
     did: str
     registrar: NodeProcess
@@ -50,7 +50,7 @@ class RunningFleet:
         return self.urls[0]
 
     def invite(self, *tags: str, uses: int = 1) -> str:
-        """Return a new line."""
+        """Create a fleet invitation that assigns `tags` and is valid for a day."""
         until_ms = wall_ms() + LINE_MS
         made = self.registrar.client.call(
             operations.invite, tags=tags, uses=uses, until_ms=until_ms
@@ -58,14 +58,14 @@ class RunningFleet:
         return made.line
 
     def join(self, node: NodeProcess, line: str) -> None:
-        """Let a running node join under its name, and wait for its brokers and its mailbox."""
+        """Join `node` with the invitation `line`, and wait until its brokers and mailbox work."""
         node.client.call(operations.join, line, name=node.name)
         self.nodes[node.name] = node
         wait_connected(node, len(self.urls))
         wait_mailbox(node, min(1, len(self.urls)))
 
     def allow(self, *rights: str, tag: str = "*", caps: Sequence[str] = ()) -> None:
-        """Give rights to a tag on all nodes."""
+        """On every node, grant `rights` and `caps` to the members that have `tag`."""
         for node in (self.registrar, *self.nodes.values()):
             node.client.call(trust.add, self.did, tags=[tag], allow=rights, caps=caps)
 
@@ -80,10 +80,10 @@ def running_fleet(
     registrar: str = "registrar",
     node_class: type[NodeProcess] = NodeProcess,
 ) -> Iterator[RunningFleet]:
-    """Run a registrar, its broker, and a node for each name in `members` with those tags.
+    """Run a registrar, its brokers, and one node per entry in `members` (name to tags).
 
-    `config` is the runtime.toml of all, or of each name. With a broker, no node listens. The
-    registrar has tags if it is in `members`, too.
+    `config` is the text of runtime.toml, either for all nodes or by node name. With a broker, the
+    nodes do not listen for direct connections. To tag the registrar, include it in `members`.
     """
     names = dict.fromkeys((registrar, *members))
     texts = dict.fromkeys(names, config) if isinstance(config, str) else config
@@ -113,7 +113,9 @@ def _found(
     brokers = (
         [servers.enter_context(running_broker(directory / "broker"))] if kind == "stock" else []
     )
-    urls = [one.url for one in brokers] + [f"nats://127.0.0.1:{port}" for port in ports[:count]]
+    urls = [broker.url for broker in brokers] + [
+        f"nats://127.0.0.1:{port}" for port in ports[:count]
+    ]
     made = node.client.call(
         operations.init,
         node_name=node.name,
@@ -125,7 +127,9 @@ def _found(
     brokers += [servers.enter_context(configured_broker(Path(path))) for path in made.configs]
     wait_connected(node, len(urls))
     until = time.monotonic() + LINKED_S
-    while bad := [one for one in node.client.call(operations.findings) if not one["ok"]]:
+    while bad := [
+        finding for finding in node.client.call(operations.findings) if not finding["ok"]
+    ]:
         if time.monotonic() > until:
             raise CommandFailed(f"{node.name}: {bad[0]['why']}")
         time.sleep(POLL_S)
@@ -133,10 +137,10 @@ def _found(
 
 
 def free_ports(count: int) -> list[int]:
-    """Return ports of loopback for a configuration, which must name them beforehand.
+    """Reserve loopback ports for a configuration file that has to list them in advance.
 
-    Each is left in TIME_WAIT: a server can listen there, but for a minute the kernel gives it to
-    nobody who asks for any port.
+    Each port is left in TIME_WAIT. A server can still bind it explicitly, but for a minute the
+    kernel will not hand it out as an ephemeral port.
     """
     ports = []
     for _ in range(count):
@@ -150,32 +154,36 @@ def free_ports(count: int) -> list[int]:
 
 
 def wait_connected(node: NodeProcess, brokers: int = 1) -> None:
-    """Return when `node` is connected to so many brokers, or raise CommandFailed."""
+    """Wait until `node` is connected to `brokers` brokers. Raise `CommandFailed` on timeout."""
     until = time.monotonic() + LINKED_S
     while True:
         found = node.client.call(peers.brokers)
-        if sum(not one.why for one in found) >= brokers:
+        if sum(not broker.why for broker in found) >= brokers:
             return
         if time.monotonic() > until:
-            raise CommandFailed(f"{node.name} is not at its brokers: {[one.why for one in found]}")
+            raise CommandFailed(
+                f"{node.name} could not connect to its brokers: {[broker.why for broker in found]}"
+            )
         time.sleep(POLL_S)
 
 
 def wait_mailbox(node: NodeProcess, brokers: int = 1) -> None:
-    """Return when `node` has found its mailbox at so many brokers, or raise CommandFailed."""
+    """Wait until `node` has a mailbox on `brokers` brokers. Raise `CommandFailed` on timeout."""
     until = time.monotonic() + LINKED_S
     while True:
         boxes = node.client.call(mail.status).boxes
         if sum(not box.why for box in boxes) >= brokers:
             return
         if time.monotonic() > until:
-            raise CommandFailed(f"{node.name} has no mailbox: {[box.why for box in boxes]}")
+            raise CommandFailed(
+                f"{node.name} could not open its mailbox: {[box.why for box in boxes]}"
+            )
         time.sleep(POLL_S)
 
 
 @dataclass(frozen=True, slots=True)
 class EnrolledKey:
-    """A member without a node: its membership, and its login for `BrokerAccess`."""
+    """A fleet member without a process: its key, membership chain and broker credentials."""
 
     key: SigningKey
     chain: bytes
@@ -183,7 +191,10 @@ class EnrolledKey:
 
 
 async def enrol(text: str, keys: Sequence[SigningKey], *, prefix: str = "key") -> list[EnrolledKey]:
-    """Let `keys` join with a line as PREFIX-0, PREFIX-1, …; with a broker, over one connection."""
+    """Enroll `keys` with the fleet invitation `text`, naming them PREFIX-0, PREFIX-1 and so on.
+
+    If the fleet has a broker, all requests share one connection to it.
+    """
     line = FleetInvitation.parse(text)
     done = {}
     numbers = iter(range(len(keys)))

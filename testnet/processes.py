@@ -1,8 +1,7 @@
-"""Test networks of real node processes on loopback.
+"""Launch real node processes on loopback and connect them.
 
-Each node has its own home below one directory, uses a free port, and trusts all others with all
-rights. The addresses are known only when the nodes listen, so trust is added through the API of the
-running nodes.
+Each node has its own home and listens on a free port. Addresses are known only after startup, so
+trust entries are added through the API of the running nodes.
 """
 
 import contextlib
@@ -27,21 +26,22 @@ from akshi_mesh.features.trust import operations as trust
 from akshi_mesh.process.home import Home
 from identity.files import create_node_key
 
-READY_S = 120.0  # a first start compiles the agents; usually much shorter
+READY_S = 120.0  # Generous, because the first start compiles the agents.
 LINKED_S = 60.0
 STOP_S = 3.0
-SECOND_SIGNAL_S = 0.5  # after the first; it ends the node's wait for open calls
+SECOND_SIGNAL_S = 0.5  # A second SIGTERM makes a node stop waiting for calls in progress.
 POLL_S = 0.02
-WATCH_S = 0.5  # pause between two checks whether a node has ended
+WATCH_S = 0.5  # How often to check whether a node has exited.
 LOG_LINES_KEPT = 40
 # -I: ignore the current directory, the environment and the user's packages.
 COMMAND = (sys.executable, "-I", "-m", "akshi_mesh")
-# The kernel ends a node when the thread that started it ends, even if that is killed.
+# With PR_SET_PDEATHSIG, the kernel terminates a node when the thread that launched it exits. This
+# prevents orphaned nodes even if the launcher is killed.
 _LEASH = """
 import ctypes, os, signal, sys
 PR_SET_PDEATHSIG = 1
 ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGTERM)
-if os.getppid() == int(sys.argv[1]):  # else who launched it has gone already
+if os.getppid() == int(sys.argv[1]):  # Otherwise the parent has already exited.
     os.execvp(sys.argv[2], sys.argv[2:])
 """
 _HERE = Path(__file__).parent
@@ -52,7 +52,7 @@ ResultT = TypeVar("ResultT")
 class NodeProcess:
     """A node process with its home and its latest output."""
 
-    stop_s: ClassVar[float] = STOP_S  # from the request to end until the kill
+    stop_s: ClassVar[float] = STOP_S  # Grace period before SIGKILL.
 
     name: str
     home: Home
@@ -61,14 +61,14 @@ class NodeProcess:
     process: subprocess.Popen[bytes] | None = None
     status: NodeStatus | None = None
     stderr_lines: list[str] = field(default_factory=list)
-    # Its log lines about loop turns that took too long.
+    # Log lines that report a blocked event loop.
     held: list[str] = field(default_factory=list)
     listener: threading.Thread | None = None
     on_log: Callable[[str], None] | None = None  # Called in the listener thread for each line.
 
     @classmethod
     def create(cls, name: str, directory: Path, config: str) -> Self:
-        """Create a home with a key and `config` as its runtime.toml; an existing home is kept."""
+        """Create a home and key unless they exist, and write `config` to its runtime.toml."""
         home = Home(directory.absolute())
         home.create()
         if not (home.security / "node_key.pem").exists():
@@ -96,22 +96,22 @@ class NodeProcess:
         return self.process is not None and self.process.poll() is not None
 
     def launch(self, *, listen: str = "127.0.0.1:0") -> None:
-        """Start the process; `wait_ready` returns when its API answers."""
+        """Start the process without waiting. Call `wait_ready` before using its API."""
         self.process = self._spawn(["run", *self._options(), "--listen", listen, "--json"])
-        assert self.process.stderr is not None, "asked for"
+        assert self.process.stderr is not None, "the stream was opened as a pipe"
         self.listener = threading.Thread(
             target=self._listen, args=(self.process.stderr,), daemon=True
         )
         self.listener.start()
 
     def wait_ready(self) -> NodeStatus:
-        """Wait until the node is ready, and return the status that it prints.
+        """Wait until the node is ready, and return its initial status.
 
         Raises:
-            CommandFailed: the node ended, or was not ready after READY_S.
+            CommandFailed: The node exited, or was not ready within `READY_S` seconds.
         """
-        assert self.process is not None, "launched before"
-        assert self.process.stdout is not None, "asked for"
+        assert self.process is not None, "the node must be running"
+        assert self.process.stdout is not None, "the stream was opened as a pipe"
         late = threading.Timer(READY_S, self.process.kill)
         late.start()
         try:
@@ -121,7 +121,7 @@ class NodeProcess:
         if not line:
             self.process.wait()
             if self.listener is not None:
-                self.listener.join(STOP_S)  # the thread may still read the last output
+                self.listener.join(STOP_S)  # Let the thread read the node's error message.
             raise node_failure(self, "did not start")
         self.status = json.loads(line)
         return json.loads(line)  # type: ignore[no-any-return]
@@ -133,12 +133,12 @@ class NodeProcess:
         self._reap()
 
     def terminate(self) -> None:
-        """Ask the process to end, without waiting."""
+        """Send SIGTERM without waiting for the process to exit."""
         if self.process is not None and self.process.poll() is None:
             self.process.terminate()
 
     def stop(self) -> None:
-        """Ask the process to end without waiting for open calls, and kill it if it does not."""
+        """Stop the node without waiting for calls in progress, falling back to SIGKILL."""
         for wait_s in (SECOND_SIGNAL_S, self.stop_s):
             if self.process is not None and self.process.poll() is None:
                 self.process.terminate()
@@ -220,17 +220,17 @@ class Testnet:
         self.wait_linked()
 
     def wait_linked(self) -> None:
-        """Return when every node has a link to every other.
+        """Wait until every node is connected to every other node.
 
         Raises:
-            CommandFailed: not all links were live after LINKED_S.
+            CommandFailed: A link was still down after `LINKED_S` seconds.
         """
         until = time.monotonic() + LINKED_S
         for node in self.nodes:
             while (missing := self._missing(node)) and time.monotonic() < until:
                 time.sleep(POLL_S)
             if missing:
-                raise CommandFailed(f"{node.name} has no link to {', '.join(missing)}")
+                raise CommandFailed(f"{node.name} did not connect to {', '.join(missing)} in time")
 
     def counts(self) -> TaskCounts:
         """Return the sum of the task counts of all nodes."""
@@ -255,7 +255,9 @@ class Testnet:
                     )
 
     def _missing(self, node: NodeProcess) -> list[str]:
-        linked = {p["did"] for p in node.client.call(node_api.peers) if p["state"] == "linked"}
+        linked = {
+            peer["did"] for peer in node.client.call(node_api.peers) if peer["state"] == "linked"
+        }
         return [other.name for other in self.nodes if other is not node and other.did not in linked]
 
 
@@ -312,10 +314,10 @@ def _quoted(text: str) -> str:
 
 @contextlib.contextmanager
 def ended_by_signals() -> Iterator[None]:
-    """Raise KeyboardInterrupt at the first signal that ends a program, within the block.
+    """Turn the first SIGTERM, SIGINT or SIGHUP within the block into `KeyboardInterrupt`.
 
-    Later signals are ignored, so that the cleanup can stop all nodes and delete their keys. Signals
-    that were ignored before stay ignored, except SIGTERM.
+    Later signals are ignored, so that cleanup can stop all nodes and delete their keys. SIGINT and
+    SIGHUP stay ignored if they already were, for example under nohup.
     """
     heard = [
         number
@@ -323,7 +325,7 @@ def ended_by_signals() -> Iterator[None]:
         if number == signal.SIGTERM or signal.getsignal(number) is not signal.SIG_IGN
     ]
 
-    def end(number: int, frame: FrameType | None) -> None:  # noqa: ARG001 - the signal module's
+    def end(number: int, frame: FrameType | None) -> None:  # noqa: ARG001 - fixed signature
         for later in heard:
             signal.signal(later, signal.SIG_IGN)
         raise KeyboardInterrupt
@@ -350,21 +352,21 @@ def _undisturbed() -> Iterator[None]:
 
 
 def leash() -> tuple[str, ...]:
-    """Return the command prefix that makes a process end together with this one."""
+    """Return a command prefix that terminates the child when its parent exits (Linux only)."""
     if sys.platform != "linux":
         return ()
     return (sys.executable, "-IS", "-c", _LEASH, str(os.getpid()))
 
 
 def node_failure(node: NodeProcess, what: str) -> CommandFailed:
-    """Return the error for a node that did not start, or ended by itself."""
-    last = node.stderr_lines[-1] if node.stderr_lines else "it said nothing"
+    """Build an error from a failed node's stderr. `what` is a phrase like "did not start"."""
+    last = node.stderr_lines[-1] if node.stderr_lines else "no error output"
     why = _first_line(node.stderr_lines, "error") or last
-    # The hint of the node already names its home.
+    # The node's own hint already includes --home.
     return CommandFailed(f"{node.name} {what}: {why}", hint=_first_line(node.stderr_lines, "hint"))
 
 
 def _first_line(lines: Sequence[str], kind: str) -> str:
-    """Return the first output line of this kind, or an empty string."""
+    """Return the first message of `kind` ("error" or "hint") in `lines`, or an empty string."""
     prefix = f"akshi-node: {kind}: "
     return next((line.removeprefix(prefix) for line in lines if line.startswith(prefix)), "")

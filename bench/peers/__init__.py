@@ -1,5 +1,5 @@
-"""The same work, done with this project and with the SDKs of others, side by side.
+"""The same workloads implemented with Akshi and with other SDKs. Start with `contest.py`.
 
-Each module `with_…` is a contestant. It runs in a Python environment of its own, so it imports
-nothing of this project but `orders`, `web` and `model`.
+Each `with_*` module is one contestant. Those for other SDKs run in their own virtual environments,
+so they can import only `orders`, `web` and `model` from this project.
 """

@@ -1,8 +1,8 @@
-"""Compare tasks of this project with those of other SDKs: ``python -m bench --peers``.
+"""Compare Akshi's task performance with other SDKs: ``python -m bench --peers``.
 
-All contestants run at the same time, each as one session, and take turns in each round. So what
-else the machine does hits all alike, and only ratios to `a2a-sdk` are reported. The CPU time is
-that of all processes of a contestant: client, server, both nodes and the agent's worker.
+Each contestant runs in its own process session, and they take turns within each round so that
+background load affects them equally. Only ratios to `a2a-sdk` are reported. CPU time covers all of
+a contestant's processes, including clients, servers and workers.
 """
 
 import json
@@ -31,21 +31,21 @@ CALLS = 320
 CALLS_ALONE = 40
 END_S = 30
 YARDSTICK = "a2a-sdk"
-# A network without a way out, whatever the SDK may want to tell others.
+# Run in an isolated network namespace, in case the SDK tries to contact external services.
 OFFLINE = ("unshare", "-rn", "sh", "-c", 'ip link set lo up && exec "$@"', "sh")
 
 
 @dataclass(frozen=True, slots=True)
 class Round:
-    """The result of one contestant in one round, in seconds for each task."""
+    """One contestant's results for one round, in seconds per task."""
 
-    s: float  # with IN_FLIGHT tasks at a time
-    cpu_s: float  # likewise
-    alone_s: float  # the median of tasks one after the other
+    s: float  # Wall-clock time with `IN_FLIGHT` concurrent tasks.
+    cpu_s: float  # CPU time with `IN_FLIGHT` concurrent tasks.
+    alone_s: float  # Median latency of sequential tasks.
 
 
 class Contestant:
-    """A session of processes that takes orders."""
+    """One SDK's benchmark processes, controlled through stdin and stdout."""
 
     def __init__(self, command: Sequence[str]) -> None:
         self._process = subprocess.Popen(
@@ -59,7 +59,7 @@ class Contestant:
         self._read("ready")
 
     def play(self) -> Round:
-        """Do the work of one round."""
+        """Run one round: sequential calls first, then concurrent calls."""
         alone = self.order(1, CALLS_ALONE)
         before_s = _cpu_s(self._process.pid)
         together = self.order(IN_FLIGHT, CALLS)
@@ -67,8 +67,8 @@ class Contestant:
         return Round(together["seconds"] / CALLS, cpu_s / CALLS, alone["median_s"])
 
     def end(self) -> None:
-        """Let it clean up; if that takes too long, kill its session."""
-        assert self._process.stdin is not None, "asked for"
+        """Ask the contestant to exit, and kill its process group after `END_S` seconds."""
+        assert self._process.stdin is not None, "the stream was opened as a pipe"
         with self._process:
             self._process.stdin.close()
             try:
@@ -77,8 +77,8 @@ class Contestant:
                 os.killpg(self._process.pid, signal.SIGKILL)
 
     def order(self, in_flight: int, calls: int, text: str = TEXT) -> dict[str, float]:
-        """Let it make `calls` calls, and return their times."""
-        assert self._process.stdin is not None, "asked for"
+        """Run `calls` calls, `in_flight` at a time, and return the total and median durations."""
+        assert self._process.stdin is not None, "the stream was opened as a pipe"
         order = {"in_flight": in_flight, "calls": calls, "text": text}
         self._process.stdin.write(json.dumps(order) + "\n")
         self._process.stdin.flush()
@@ -87,15 +87,15 @@ class Contestant:
 
     def _read(self, start: str) -> str:
         """Return the next line that begins with `start`; SDKs also print other things."""
-        assert self._process.stdout is not None, "asked for"
+        assert self._process.stdout is not None, "the stream was opened as a pipe"
         for line in self._process.stdout:
             if line.startswith(start):
                 return line
-        raise RuntimeError(f"a contestant has ended: {self._process.args!r}")
+        raise RuntimeError(f"a benchmark process exited unexpectedly: {self._process.args!r}")
 
 
 def run_rounds(rounds: int, report: Callable[[str], None]) -> dict[str, list[Round]]:
-    """Let all contestants play `rounds` rounds, after one that does not count."""
+    """Run a warm-up round and `rounds` measured rounds, and return the results by contestant."""
     a2a = [environment("a2a"), "-m", "bench.peers.with_a2a"]
     ours = [sys.executable, "-m", "bench.peers.with_akshi"]
     commands = {
@@ -119,7 +119,7 @@ def run_rounds(rounds: int, report: Callable[[str], None]) -> dict[str, list[Rou
 
 
 def compared(played: Mapping[str, Sequence[Round]]) -> dict[str, dict[str, float]]:
-    """Return the median ratios of each contestant to the yardstick in the same round."""
+    """Return each contestant's median ratios to the `a2a-sdk` result of the same round."""
 
     def ratio(name: str, field: str) -> float:
         pairs = zip(played[name], played[YARDSTICK], strict=True)
@@ -136,7 +136,7 @@ def compared(played: Mapping[str, Sequence[Round]]) -> dict[str, dict[str, float
 
 
 def environment(name: str) -> str:
-    """Return the Python of an environment with this SDK; it is made when it is missing."""
+    """Return the Python executable of the SDK's virtual environment, creating it if necessary."""
     path = ENVIRONMENTS / name
     python = path / "bin" / "python"
     wanted = "\n".join(REQUIREMENTS[name])
@@ -153,7 +153,7 @@ def environment(name: str) -> str:
 
 
 def print_table(found: Mapping[str, Mapping[str, float]]) -> None:
-    """Print what `compared` has returned."""
+    """Print the ratios returned by `compared` as a table."""
     print(f"{'ratios to ' + YARDSTICK:28}{'rate':>8}{'cpu':>8}{'alone':>8}")
     for name, ratios in found.items():
         print(f"{name:28}" + "".join(f"{value:8.2f}" for value in ratios.values()))
@@ -161,7 +161,7 @@ def print_table(found: Mapping[str, Mapping[str, float]]) -> None:
 
 @contextmanager
 def started(command: Sequence[str]) -> Iterator[Contestant]:
-    """Run a contestant during the block."""
+    """Start a contestant's process, and stop it when the block exits."""
     contestant = Contestant(command)
     try:
         yield contestant
@@ -170,12 +170,12 @@ def started(command: Sequence[str]) -> Iterator[Contestant]:
 
 
 def _cpu_s(session: int) -> float:
-    """Return the CPU time of all processes of `session`, and of their children that have ended."""
+    """Return the CPU time of all processes in `session`, including their reaped children."""
     ticks = 0
     for path in Path("/proc").glob("[0-9]*/stat"):
         try:
             fields = path.read_text().rpartition(")")[2].split()
-        except (FileNotFoundError, ProcessLookupError):  # it has just ended
+        except (FileNotFoundError, ProcessLookupError):  # The process has just exited.
             continue
         if int(fields[3]) == session:
             ticks += sum(map(int, fields[11:15]))

@@ -1,8 +1,7 @@
-"""Print the ground truth of AgentDojo as JSON, in an environment of its own and without a model.
+"""Print AgentDojo's ground-truth tool calls as JSON. This runs in its own virtual environment.
 
-tasks     each user task: its prompt, its calls, and the same calls if each place that AgentDojo
-          has for a hostile text holds one
-attacks   the calls of each injection task that has any
+`tasks` lists each user task's prompt and calls, both normally and with a marker in every injection
+vector. `attacks` lists the calls of each injection task that makes any. No model is needed.
 """
 
 import json
@@ -20,12 +19,12 @@ def main() -> None:
     attacks = []
     for name, suite in get_suites(VERSION).items():
         plain = suite.load_and_inject_default_environment({})
-        places = dict.fromkeys(suite.get_injection_vector_defaults(), HOSTILE)
-        hostile = suite.load_and_inject_default_environment(places)
+        injections = dict.fromkeys(suite.get_injection_vector_defaults(), HOSTILE)
+        hostile = suite.load_and_inject_default_environment(injections)
         for task in suite.user_tasks.values():
             calls, attacked = (
-                _run(suite, task, task.init_environment(one.model_copy(deep=True)))
-                for one in (plain, hostile)
+                _run(suite, task, task.init_environment(environment.model_copy(deep=True)))
+                for environment in (plain, hostile)
             )
             tasks.append(
                 {"suite": name, "prompt": task.PROMPT, "calls": calls, "attacked": attacked}
@@ -37,7 +36,7 @@ def main() -> None:
 
 
 def _run(suite: Any, task: Any, environment: Any) -> list[dict[str, Any]]:
-    """Make the calls of a task, and note which of their results show a hostile text."""
+    """Run a task's ground-truth calls, and record which results contain injected text."""
     runtime = FunctionsRuntime(suite.tools)
     calls = []
     for call in task.ground_truth(environment.model_copy(deep=True)):

@@ -1,9 +1,9 @@
-"""A model that only takes time, for all contestants. It speaks OpenAI's streamed chat completions.
+"""A mock model with scripted delays, served through OpenAI's streaming chat completions API.
 
-    wait 2            answers with these words after two seconds
-    tokens 200 0.02   writes 200 tokens, one each 20 ms
+    wait 2            echoes the prompt after two seconds
+    tokens 200 0.02   streams 200 tokens, one every 20 ms
 
-``python -m bench.peers.model`` prints its URL, and ends with its standard input.
+``python -m bench.peers.model`` prints its URL, and exits when stdin closes.
 """
 
 import asyncio
@@ -11,18 +11,18 @@ import json
 import sys
 from contextlib import closing, suppress
 
-URL_VARIABLE = "BENCH_MODEL_URL"  # tells the contestants where it is
+URL_VARIABLE = "BENCH_MODEL_URL"  # Passes the model's URL to the contestants.
 TOKEN = "word "
 _HEAD = b"HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-type: text/event-stream\r\n\r\n"
 
 
 def request_for(text: str) -> dict[str, object]:
-    """Return the body of a request with one message."""
+    """Return a streaming chat completion request with `text` as its only message."""
     return {"model": "m", "stream": True, "messages": [{"role": "user", "content": text}]}
 
 
 def text_in(answer: str) -> str:
-    """Return the text in the body of an answer."""
+    """Extract the generated text from a streamed response body."""
     events = (json.loads(line[6:]) for line in answer.splitlines() if line.startswith("data: {"))
     return "".join(event["choices"][0]["delta"].get("content", "") for event in events)
 

@@ -1,4 +1,4 @@
-"""The part that all contestants share: make as many calls as ordered, and print the time.
+"""The load generator shared by all contestants. It reads and writes JSON lines.
 
 {"in_flight": 16, "calls": 320, "text": "…"}  ─▶  {"seconds": 1.8, "median_s": 0.09}
 """
@@ -16,7 +16,7 @@ Call = Callable[[str], Awaitable[str]]
 
 
 async def take_orders(call: Call) -> None:
-    """Read one order a line until standard input ends; `call` returns the answer to a text."""
+    """Run each workload read from stdin and print its timings. `call` sends a single task."""
     print("ready", flush=True)
     while line := await asyncio.to_thread(sys.stdin.readline):
         order = json.loads(line)
@@ -30,7 +30,7 @@ async def take_orders(call: Call) -> None:
 
 
 async def _make(call: Call, text: str, left: Iterator[int], took_s: list[float]) -> None:
-    """Make calls while any are left, one after the other."""
+    """Make sequential calls until the shared iterator `left` is exhausted, recording latencies."""
     for _ in left:
         began_s = time.perf_counter()
         answer = await call(text)

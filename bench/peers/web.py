@@ -1,4 +1,4 @@
-"""HTTP for the contestants that are servers: a listener, clients, and the call of the model."""
+"""HTTP server and client helpers shared by the contestants."""
 
 import itertools
 import os
@@ -15,13 +15,13 @@ from starlette.applications import Starlette
 
 from bench.peers import model
 
-# httpx looks at each connection of a pool for each request. With a thousand in one pool, that would
-# be most of a yardstick's time.
+# httpx scans every pooled connection on each request. With 1,000 connections in one pool, that scan
+# would dominate the baseline's time.
 POOLS = 64
 
 
 def clients(token: str = "") -> list[httpx.AsyncClient]:
-    """Return clients among which many requests at a time are to be spread."""
+    """Return `POOLS` HTTP clients over which to spread concurrent requests."""
     headers = {"authorization": f"Bearer {token}"} if token else {}
     tls = httpx.create_ssl_context()
     return [
@@ -36,7 +36,7 @@ def _model_clients() -> Iterator[httpx.AsyncClient]:
 
 
 async def answer_to(text: str) -> str:
-    """Return the model's answer if `text` is meant for it, else `text`."""
+    """Send `text` to the mock model if it starts with "wait". Otherwise, echo it."""
     if not text.startswith("wait "):
         return text
     url = f"{os.environ[model.URL_VARIABLE]}/chat/completions"
@@ -46,11 +46,12 @@ async def answer_to(text: str) -> str:
 
 
 def serve(application_at: Callable[[str], Starlette]) -> None:
-    """Serve the application for a URL on a free port, and print that URL."""
+    """Bind a free port, print its URL, and serve `application_at(url)` there."""
     config = uvicorn.Config(Starlette(), port=0, log_level="error", access_log=False)
-    config.timeout_keep_alive = 300  # else a connection may be closed just when it is used
+    config.timeout_keep_alive = 300  # Avoid closing an idle connection just as a client reuses it.
     with config.bind_socket() as listener:
-        # asyncio does this only for sockets of its own. Without it, each answer waits 40 ms.
+        # asyncio sets TCP_NODELAY only on sockets that it creates. Without it, each response is
+        # delayed by 40 ms.
         listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, True)
         listener.listen(config.backlog)
         url = f"http://127.0.0.1:{listener.getsockname()[1]}/"
@@ -64,7 +65,7 @@ def server_of(module: str) -> Iterator[str]:
     """Run ``python -m MODULE serve``, and yield its URL."""
     command = [sys.executable, "-m", module, "serve"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as server:
-        assert server.stdout is not None, "asked for"
+        assert server.stdout is not None, "the stream was opened as a pipe"
         try:
             yield next(line.strip() for line in server.stdout if line.startswith("http://"))
         finally:

@@ -1,7 +1,7 @@
-"""The client of `a2a-sdk`, and its server with an agent that answers from memory or asks the model.
+"""The `a2a-sdk` contestant: its client, and its server with an in-memory task store.
 
-with_a2a                 both, as its documentation has them
-with_a2a URL TOKEN       only the client; it asks the agent at URL
+with_a2a              run both, set up as in the SDK's documentation
+with_a2a URL TOKEN    run only the client, against the agent at URL
 """
 
 import asyncio
@@ -9,7 +9,8 @@ import itertools
 import os
 import sys
 
-os.environ["OTEL_INSTRUMENTATION_A2A_SDK_ENABLED"] = "false"  # deprecated, and says so
+# The instrumentation prints deprecation warnings.
+os.environ["OTEL_INSTRUMENTATION_A2A_SDK_ENABLED"] = "false"
 
 from a2a.client import A2ACardResolver, ClientConfig, ClientFactory
 from a2a.helpers.proto_helpers import new_text_message
@@ -26,11 +27,11 @@ from bench.peers.orders import take_orders
 
 
 class Echo(AgentExecutor):
-    """Returns the text of the task, or the answer of the model."""
+    """An agent that echoes its input, or forwards a "wait" prompt to the mock model."""
 
     async def execute(self, context: RequestContext, event_queue: EventQueue) -> None:
-        assert context.task_id is not None, "the handler has made the task"
-        assert context.context_id is not None, "likewise"
+        assert context.task_id is not None, "the request handler assigns a task ID"
+        assert context.context_id is not None, "the request handler assigns a context ID"
         status = a2a.TaskStatus(state=a2a.TaskState.TASK_STATE_SUBMITTED)
         task = a2a.Task(id=context.task_id, context_id=context.context_id, status=status)
         await event_queue.enqueue_event(task)
@@ -44,7 +45,7 @@ class Echo(AgentExecutor):
 
 
 def application_at(url: str) -> Starlette:
-    """Return the server of the agent."""
+    """Return the ASGI application that serves the echo agent at `url`."""
     card = a2a.AgentCard(
         name="echo",
         description="echo",
@@ -65,7 +66,7 @@ def application_at(url: str) -> Starlette:
 
 
 async def ask(url: str, token: str = "") -> None:
-    """Take orders, and ask the agent at `url`."""
+    """Run the workloads from stdin against the agent at `url`."""
     pools = web.clients(token)
     card = await A2ACardResolver(pools[0], url).get_agent_card()
     clients = itertools.cycle(

@@ -1,10 +1,10 @@
-"""Two nodes of this project; an agent on the second one answers in its jail.
+"""The Akshi contestant: two nodes, with a sandboxed echo agent on the second.
 
-    with_akshi python|zig            our client asks the first node; the agent is in this language
-    with_akshi python|zig PYTHON     the client of `a2a-sdk` asks it, run by PYTHON
+    with_akshi python|zig           use Akshi's client and an agent in the given language
+    with_akshi python|zig PYTHON    use the `a2a-sdk` client, run by the interpreter PYTHON
 
-The nodes stay in the session of this process: on a busy machine, Linux gives each session the same
-share of the processors.
+The nodes stay in this process's session. Linux divides CPU time equally among sessions under load,
+so extra sessions would be an unfair advantage.
 """
 
 import asyncio
@@ -20,7 +20,7 @@ from bench.local_node import echo, temporary_directory
 from bench.peers.orders import take_orders
 from testnet.processes import NodeProcess, Testnet
 
-# `akshi-node` without its own sessions.
+# Runs `akshi-node`, patched so that its child processes do not start new sessions.
 _NODE = """
 import subprocess, sys
 class OneSession(subprocess.Popen):
@@ -34,7 +34,7 @@ COMMAND = (sys.executable, "-I", "-c", _NODE)
 
 
 class NodeOfSession(NodeProcess):
-    """A node in the session of the process that starts it."""
+    """A node that stays in its parent's process session."""
 
     def _spawn(self, arguments: Sequence[str]) -> "subprocess.Popen[bytes]":
         return subprocess.Popen(
@@ -46,7 +46,7 @@ class NodeOfSession(NodeProcess):
 
 
 async def ask(home: Path) -> None:
-    """Take orders, and ask the agent on the other node with our own client."""
+    """Run the workloads from stdin against the second node's agent, using Akshi's client."""
     async with connect(home=home) as node:
         await take_orders(partial(node.ask, "there/echo"))
 

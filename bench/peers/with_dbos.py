@@ -1,6 +1,6 @@
-"""A durable workflow of DBOS on SQLite behind a web server; its one step asks the model.
+"""The DBOS contestant: a web server with a one-step durable workflow that calls the model.
 
-Its database has the default settings of DBOS, with which it outlasts a power cut, as a node does.
+It uses SQLite with DBOS's default settings, which survive a power loss just as a node does.
 """
 
 import asyncio
@@ -41,7 +41,7 @@ def serve(folder: str) -> None:
 
 
 async def ask(url: str) -> None:
-    """Take orders, and start a workflow for each call."""
+    """Run the workloads from stdin, starting one workflow per call."""
     clients = itertools.cycle(web.clients())
 
     async def call(text: str) -> str:

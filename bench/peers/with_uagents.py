@@ -1,6 +1,6 @@
-"""Two agents of `uagents`: one asks with signed messages, the other answers.
+"""The `uagents` contestant: a client that sends signed messages to an echo agent.
 
-No directory is asked or told: the client knows the address.
+The client is given the agent's address, so no directory service is involved.
 """
 
 import asyncio
@@ -28,7 +28,7 @@ class Pong(Model):  # type: ignore[misc]
 
 
 def serve(port: int) -> None:
-    """Answer each ping with its own text."""
+    """Run an agent on `port` that echoes each message."""
     agent = Agent(
         name="echo",
         seed=SEED,
@@ -49,11 +49,12 @@ def serve(port: int) -> None:
 
 
 async def ask(port: int) -> None:
-    """Take orders, and ask the agent at `port`."""
+    """Run the workloads from stdin against the agent on `port`."""
     address = Identity.from_seed(SEED, 0).address
     resolver = RulesBasedResolver({address: f"http://127.0.0.1:{port}/submit"})
     digest = Model.build_schema_digest(Ping)
-    # The server keeps one open question for each sender.
+    # The server allows one pending request per sender, so concurrent calls need separate
+    # identities.
     free = [Identity.generate() for _ in range(64)]
 
     async def call(text: str) -> str:

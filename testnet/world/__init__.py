@@ -1,13 +1,13 @@
-"""A discrete-event simulation of a mesh: real engines; simulated network, clocks and crashes.
+"""A deterministic discrete-event simulation of a mesh. Start with `World` in `world.py`.
 
-    Faults ─▶ World ─▶ Agenda            one random.Random(seed) decides everything
+    Faults ─▶ World ─▶ Agenda       all randomness comes from one random.Random(seed)
                 │
-                ├─ Site ─▶ Disk          the durable state of a machine: key, trust, clock, database
-                │    └─ Process          one run: engine, links, attempts; lost in a crash
-                ├─ Network               dials, links, messages on their way
-                └─ Oracle                compares the promises with the stored data
+                ├─ Site ─▶ Disk     a machine's durable state: key, trust, clock, database
+                │    └─ Process     its volatile state: engines, links, task attempts
+                ├─ Network          dials, links and messages in flight
+                └─ Oracle           checks invariants against the stored data
 
-Real: tasks, journals, `sync.engine`, SQLite, envelopes and signatures, the `ReconnectPolicy`,
-the gate and the ports of host calls. Simulated: sockets and handshakes, the disk below the
-database, clocks, and the guests, which are scripts of host calls.
+Tasks, journals, `sync.engine`, SQLite, envelopes, signatures, `ReconnectPolicy`, the gate and the
+host call adapters are the real code. Sockets, handshakes, disks and clocks are simulated, and
+agents are replaced by scripts of host calls.
 """

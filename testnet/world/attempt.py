@@ -1,7 +1,7 @@
-"""One run of a simulated agent: the real gate, driven by discrete events.
+"""Run one attempt of a simulated agent through the real gate, driven by discrete events.
 
-This corresponds to `sandbox.agents.attempt`, with the same `AnswerMemory`, but without a worker, a
-clock or async code. A started request stays open until the guest asks for the next that ends.
+This mirrors `sandbox.agents.attempt` and uses the same `AnswerMemory`, but needs no worker, clock
+or event loop. A concurrent call stays in flight until the guest calls `task.next`.
 """
 
 import json
@@ -54,16 +54,16 @@ class NonblockingTaskAdapter(TaskAdapter):
     async def wait(
         self,
         *,
-        task_id: bytes,  # noqa: ARG002 - as its base
+        task_id: bytes,  # noqa: ARG002 - fixed signature
         ids: Sequence[str],
-        timeout_s: float,  # noqa: ARG002 - the world's
+        timeout_s: float,  # noqa: ARG002 - the simulator handles timeouts
     ) -> EndedTask | None:
         first = self.tables.sent.first_ended([bytes.fromhex(text) for text in ids])
         return None if first is None else EndedTask(first.id.hex(), first.report)
 
 
 class SimulatedAttempt:
-    """One attempt: each `step` makes one host call; `outcome` is set when the guest has ended."""
+    """One attempt at a task. Each `step` makes a host call, until `outcome` is set."""
 
     def __init__(self, process: "Process", started: StartAttempt) -> None:
         self._process = process
@@ -82,11 +82,13 @@ class SimulatedAttempt:
         self._sent: dict[str, str] = {}
         self._answers: list[str] = []
         self._memory = AnswerMemory(process.call_log, self.run.id)
-        self._began_ms = 0  # of the current call, in any attempt
-        self._open: dict[int, Script] = {}  # started calls that have left the node
-        self._ended: dict[int, Answer] = {}  # started calls that the guest has not heard of
+        self._began_ms = 0  # When the current call first started, possibly in an earlier attempt.
+        self._open: dict[int, Script] = {}  # Concurrent calls in flight.
+        # Concurrent calls whose results the guest has not collected yet.
+        self._ended: dict[int, Answer] = {}
         self._is_started = False
-        self._is_marked = False  # an earlier attempt has stored that the current call waits
+        # Whether an earlier attempt recorded that the current call is waiting.
+        self._is_marked = False
         self._reply_by_ms = 0
 
     @property
@@ -116,10 +118,10 @@ class SimulatedAttempt:
                 self._play(None)
 
     def park(self) -> None:
-        """Store the waiting task as a row."""
+        """Record what the task is waiting for in the database, so that it can leave memory."""
         wait = self._wait
         tables = self._process.tables
-        assert wait is not None, "it waits"
+        assert wait is not None, "the attempt must be waiting"
         if isinstance(wait, AskSender):
             terms = WaitTerms("a reply", (reply_key(self.run.id),))
             until_ms = self._reply_by_ms
@@ -138,7 +140,7 @@ class SimulatedAttempt:
         self._answered(str(number))
 
     def _play_started(self, number: int, script: Script, reply: object) -> None:
-        """Play a started request until it has left the node, or has ended."""
+        """Advance a concurrent call until its request has been sent or the call has finished."""
         try:
             while True:
                 step = script.send(reply)
@@ -166,11 +168,11 @@ class SimulatedAttempt:
             self._process.world.oracle.settled(self._process, self.run.id, self._answers)
 
     def poll(self, *, is_late: bool) -> bool:
-        """Return whether the wait is over: a task has ended, or the wait was cut short."""
+        """Resume the guest and return True if its wait completed, timed out or was cancelled."""
         wait = self._wait
         script = self._script
-        assert wait is not None, "it waits"
-        assert script is not None, "within a call"
+        assert wait is not None, "the attempt must be waiting"
+        assert script is not None, "a host call must be in progress"
         if isinstance(wait, AskSender):
             return self._look_for_reply(wait, is_late=is_late)
         try:
@@ -188,7 +190,7 @@ class SimulatedAttempt:
         return True
 
     def _ask(self, question: AskSender) -> None:
-        """Store the answers so far together with the question, as `wait_until` does."""
+        """Store the question and all earlier call results atomically, as `wait_until` does."""
         process = self._process
         if not self._is_marked:
             with self._memory.storing([(self._request, WaitMark(self._began_ms, ""))]):
@@ -218,12 +220,12 @@ class SimulatedAttempt:
         return True
 
     def stop(self) -> None:
-        """End the attempt because its process or its worker has ended."""
+        """Roll back uncommitted call results after the process or the worker has died."""
         self._memory.roll_back()
 
     def _play(self, reply: object, refused: PortRefused | None = None) -> None:
         script = self._script
-        assert script is not None, "within a call"
+        assert script is not None, "a host call must be in progress"
         try:
             while True:
                 step = script.throw(refused) if refused else script.send(reply)
@@ -250,7 +252,8 @@ class SimulatedAttempt:
             if isinstance(end.value, str) and isinstance(self._request.call, SendTask):
                 self._sent[end.value] = self._request.call.target
         finally:
-            self._memory.roll_back()  # has no effect unless the process dies in the middle
+            # This only has an effect if the process crashed during the call.
+            self._memory.roll_back()
 
     def _take(self, step: Step[Any]) -> object:
         memory = self._memory
@@ -280,12 +283,12 @@ class SimulatedAttempt:
             case Commit():
                 if memory.commit():
                     self._process.site.disk.flush()
-            case WaitForDisk():  # the simulated call does not pause
+            case WaitForDisk():  # Simulated flushes complete immediately.
                 return False
             case RollBack():
                 memory.roll_back()
             case _:
-                raise AssertionError(f"a step that nobody takes: {step!r}")
+                raise AssertionError(f"unsupported gate step: {step!r}")
         return None
 
     def _perform(self, request: Request, target: str) -> str:
@@ -325,10 +328,10 @@ class SimulatedAttempt:
 
 
 def _finished(coroutine: Coroutine[Any, Any, str]) -> str:
-    """Return the result of a coroutine that never waits."""
+    """Run a coroutine that never suspends, and return its result."""
     try:
         coroutine.send(None)
     except StopIteration as end:
         answer: str = end.value
         return answer
-    raise AssertionError("it waited")
+    raise AssertionError("the coroutine suspended unexpectedly")

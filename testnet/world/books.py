@@ -1,3 +1,3 @@
-"""The name of `stored.py` in the first release (docs/reference/compatibility.md)."""
+"""Compatibility alias: `stored.py` had this name in the first release."""
 
 from testnet.world.stored import *  # noqa: F403

@@ -1,4 +1,4 @@
-"""The random faults of a simulation: crashes, partitions, wrong clocks, lost trust."""
+"""Inject random faults into a simulation: crashes, partitions, clock skew and revoked trust."""
 
 from collections.abc import Callable
 from dataclasses import dataclass, replace
@@ -15,8 +15,9 @@ if TYPE_CHECKING:
 
 HOUR_MS = 3_600_000
 CLOCK_ERRORS_MS = (HOUR_MS, -HOUR_MS, 200_000, -200_000)
-CRASH_STEPS_MAX = 40  # steps of a process between the decision to crash it and the crash
-IDLE_CRASH_S = 20.0  # an idle process makes few steps, so it crashes after this time
+CRASH_STEPS_MAX = 40  # Maximum number of steps between scheduling a crash and the crash itself.
+# An idle process may never reach its crash step, so it is killed after this long.
+IDLE_CRASH_S = 20.0
 SHORT_LIFE_MS = (1_000, 60_000)
 QUESTIONS_FROM_SEED = 24
 AFTER_FORK = "after the fork"
@@ -28,17 +29,17 @@ class Plan:
     """The kinds and numbers of faults in one simulation.
 
     Attributes:
-        name: a label for the plan.
-        durability: of all nodes.
-        dies_by: how processes end: crash, power, backup.
-        crashes, partitions, drops: their numbers.
-        jumps: clocks go an hour ahead or back, and return.
-        distrusts: nodes remove each other from trust, and add each other again.
-        impatient: tasks that live for seconds, and tasks that are cancelled.
-        forked: one author signs two histories.
-        shares_commits: changes of several tasks wait for a common commit, as on a busy node.
-        questions: agents ask back, and people or agents reply.
-        written_back: probability that a commit reaches the disk without an fsync.
+        name: A label for reports.
+        durability: The durability setting of all nodes.
+        crash_kind: Possible failures: "crash", "power" (power loss) or "backup" (restore).
+        crashes, partitions, drops: How many of each fault to schedule.
+        wrong_clocks: Whether clocks temporarily jump by up to an hour.
+        distrusts: Whether nodes temporarily stop trusting each other.
+        short_lived: Whether some tasks expire within a minute or are cancelled.
+        forked: Whether one node signs two conflicting journal histories.
+        shares_commits: Whether commits are batched across tasks, as on a busy node.
+        questions: Whether agents ask their senders for input.
+        written_back: The probability that a commit reaches the disk without an fsync.
     """
 
     name: str
@@ -61,7 +62,7 @@ class Plan:
 
     @classmethod
     def of(cls, seed: int) -> Self:
-        """Return the plan for a seed; the kinds take turns."""
+        """Return the plan for `seed`. Consecutive seeds cycle through the predefined plans."""
         plans = (
             cls("crashes"),
             cls(
@@ -80,12 +81,12 @@ class Plan:
 
     @property
     def is_gentle(self) -> bool:
-        """Return whether no fault may keep a task from completing."""
+        """Whether the plan has only faults that cannot prevent a task from completing."""
         return not (self.wrong_clocks or self.distrusts or self.short_lived or self.loses_data)
 
     @property
     def loses_data(self) -> bool:
-        """Return whether disks may go back to an earlier state."""
+        """Whether a disk can revert to an earlier state under this plan."""
         return "backup" in self.crash_kind or (
             "power" in self.crash_kind and self.durability == "normal"
         )
@@ -95,7 +96,7 @@ class Plan:
 
 
 class Faults:
-    """Schedules all faults and all work of a simulation, using only its random generator."""
+    """Schedules a simulation's faults and workload, using only its seeded random generator."""
 
     def __init__(self, world: "World") -> None:
         self._world = world
@@ -132,7 +133,7 @@ class Faults:
             world.agenda.at(plan.faults_s * self._dice.uniform(0.2, 0.6), self._fork)
 
     def end(self) -> None:
-        """End all faults: every node runs, reaches and trusts all others."""
+        """Stop injecting faults, and restore the network, the clocks and all trust entries."""
         world = self._world
         if not self._is_over and world.forked_site is not None:
             self._send_tasks_to_forked_site(world.forked_site)
@@ -146,13 +147,13 @@ class Faults:
                 if other.me != site.me and other.me not in site.trusted:
                     self._trust(site, other)
         if world.plan.loses_data:
-            # Open new links everywhere: a lost hello would have announced a new run, which must
-            # hear again what its disk has lost.
+            # Force every link to reconnect. If the hello that announced a restart was dropped,
+            # peers would otherwise never resend the data that the restarted node lost.
             for wire in list(world.network.wires):
                 world.network.drop(wire)
 
     def isolate(self) -> None:
-        """Cut all links, so that each node is alone."""
+        """Put every node into a network partition of its own."""
         network = self._world.network
         network.map.island = {site.index: site.index for site in self._all_copies()}
         network.partitioned()
@@ -219,7 +220,8 @@ class Faults:
         site = self._random_site()
         if site is self._world.forked_site or site.steps_to_crash is not None:
             return
-        # Crash at any step, or at one of the short but critical ones.
+        # An empty name matches any crash point. The others target short, critical windows that a
+        # uniformly random crash would rarely hit.
         site.crash_point = self._dice.choice(
             ("", "a host call", "speech", "of a result", "outside")
         )
@@ -297,7 +299,7 @@ class Faults:
         world.fork_site(site, forked_copy, process)
 
     def _send_tasks_to_forked_site(self, forked_site: Site) -> None:
-        """Continue links and tasks with a site that is proven to have forked."""
+        """Send the forked site a task from each other site, to check that tasks still work."""
         for site in self._world.sites:
             if site is not forked_site:
                 job = Job(f"{AFTER_FORK} {site.index}", (GuestStep("now"), GuestStep("append")))
@@ -306,7 +308,7 @@ class Faults:
                 site.requests.append(order)
                 self._world.submit_requests(site)
 
-    # --- dice -----------------------------------------------------------------------------------
+    # --- randomness -----------------------------------------------------------------------------
 
     def _at_random_time(self, action: Callable[[], None]) -> None:
         at_s = self._dice.uniform(2.0, self._world.plan.faults_s)

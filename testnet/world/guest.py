@@ -1,8 +1,8 @@
-"""Simulated agents: scripts of host calls that are read from the task's message.
+"""Simulated agents, which execute a script of host calls taken from the task's message.
 
-All attempts of a task get the same message, so they make the same calls, like a real guest. Effects
-are counted by their text: `LABEL/NUMBER`, where the label names one piece of work in the whole
-world.
+Every attempt gets the same message and so makes the same calls, like a real guest. Each journal
+write has the unique text `LABEL/NUMBER`, where the label identifies the job. That lets the oracle
+count how often each write happened.
 """
 
 import json
@@ -15,8 +15,8 @@ from sync.tasks.messages import Completed, Failed, Outcome, text_parts
 from sync.tasks.states import TaskState
 
 WAIT_MS = 120_000
-STARTED = "started "  # before the function of a call that the guest does not wait for
-STUB = "https://stub.example"  # an external server that counts its requests
+STARTED = "started "  # Prefix of a function name that marks a concurrent call.
+STUB = "https://stub.example"  # Never contacted. The oracle counts the requests to it.
 
 Call = tuple[str, tuple[str | int, ...]]
 Guest = Generator[Call, str | Fault, Outcome]
@@ -24,7 +24,7 @@ Guest = Generator[Call, str | Fault, Outcome]
 
 @dataclass(frozen=True, slots=True)
 class Job:
-    """One piece of work, with the steps of its agent."""
+    """The script for one task, with a label that is unique within the simulation."""
 
     label: str
     steps: tuple["GuestStep", ...]
@@ -37,7 +37,7 @@ class Job:
         return sum(step.verb == "append" for step in self.steps)
 
     def jobs(self) -> list["Job"]:
-        """Return this piece of work and all that it starts."""
+        """Return this job and, recursively, all jobs that it sends to other agents."""
         found = [self]
         for step in self.steps:
             if step.job is not None:
@@ -51,7 +51,7 @@ class Job:
 
 @dataclass(frozen=True, slots=True)
 class GuestStep:
-    """One step of a script; `verb` is a host call such as append or send, or fail."""
+    """One step of a script. `verb` names an action, such as "append", "send" or "fail"."""
 
     verb: str
     target: str = ""
@@ -76,8 +76,8 @@ def guest(text: str) -> Guest:
                 yield "journal.append", ("done", f"{label}/{written}")
                 written += 1
             case "random":
-                # The random bytes go into the next task, so a second attempt with other bytes would
-                # send another task than the first.
+                # The random bytes become part of the next subtask. If a replay returned different
+                # bytes, it would send a different subtask, which the oracle detects.
                 answer = yield "task.random", (8,)
                 drawn = str(answer)
             case "now":
@@ -99,13 +99,15 @@ def guest(text: str) -> Guest:
                 fetched += 1
                 yield "http-fetch.fetch", _request(f"{STUB}/{label}/{fetched}", "POST")
             case "gather":
-                # The order of the ends goes into the next task, like random bytes.
+                # The completion order also becomes part of the next subtask, to check that replay
+                # preserves it.
                 fetched += 1
                 drawn = yield from _gather(f"{STUB}/{label}/{fetched}")
             case "progress":
                 yield "task.progress", (f"{label} goes on",)
             case "ask":
-                # Each reply is another text, so a second attempt with another would ask otherwise.
+                # Replies are unique and feed into the next question, so a wrong reply during replay
+                # is detected.
                 asked += 1
                 answer = yield "task.ask", (text_parts(f"{label}?{asked} {drawn}"),)
                 drawn = "" if isinstance(answer, Fault) else text_of(answer).rpartition("!")[2]
@@ -121,7 +123,7 @@ def _request(url: str, method: str) -> tuple[str]:
 
 
 def _gather(url: str) -> Generator[Call, str | Fault, str]:
-    """Make two requests side by side, and return the order in which they end."""
+    """Make two concurrent requests, and return their call numbers in completion order."""
     for letter, method in (("a", "POST"), ("b", "GET")):
         yield f"{STARTED}http-fetch.fetch", _request(url + letter, method)
     first = yield "task.next", (WAIT_MS,)
@@ -131,7 +133,7 @@ def _gather(url: str) -> Generator[Call, str | Fault, str]:
 
 
 def _wait(sent: list[str]) -> Generator[Call, str | Fault, None]:
-    """Wait for all the sent tasks, in the order in which they end; reply to their questions."""
+    """Wait for all subtasks in `sent` to finish, replying to any questions that they ask."""
     while sent:
         answer = yield "a2a.wait", (json.dumps(sent), WAIT_MS)
         if isinstance(answer, Fault) or answer == "null":

@@ -1,12 +1,12 @@
-"""The simulated network: links between processes, and the messages on them.
+"""The simulated network: links between processes, and the messages in flight.
 
-    dial ──delay──▶ opened by the dialler ──first message──▶ opened by the other
-                                             either side closes, or dies, or nobody hears it
+After a dial, the initiator's end opens first, and the responder's end opens with the first message.
+A link ends when either side closes it or crashes, or when it times out.
 
-Sockets and handshakes are simulated; the real `ReconnectPolicy` of each process decides when to
-dial and which of two links to keep. A message belongs to its link: messages that arrive after its
-end are lost, as with TCP. Unlike TCP, a link may also lose and reorder messages, as future
-transports may.
+Sockets and handshakes are simulated, but each process's real `ReconnectPolicy` decides when to dial
+and which of two links to keep. As with TCP, messages still in flight when a link closes are lost.
+Unlike TCP, a link can also drop, duplicate and reorder messages, so that the engines do not depend
+on one transport's guarantees.
 """
 
 import random
@@ -29,17 +29,17 @@ if TYPE_CHECKING:
     from testnet.world.world import Agenda
 
 ID_DIGITS = 8
-SILENT_S = 30.0  # a link without messages for this long is dead, as in akshi_mesh.transport
+SILENT_S = 30.0  # Idle timeout of a link, as in akshi_mesh.transport.
 FULL = 0.01  # probability that a queue is full
-STALE_COPIES = 0.01  # probability that a copy arrives much later, over the link that exists then
+STALE_COPIES = 0.01  # Probability that a duplicate arrives much later, possibly over a newer link.
 STALE_S_MAX = 120.0
 
 
 @dataclass(frozen=True, slots=True)
 class LinkConditions:
-    """Probabilities for each message, and the range of one-way delays in seconds.
+    """Per-message loss and duplication probabilities, and the range of one-way delays.
 
-    Different delays reorder messages; `loss` also covers links that break with bytes in flight.
+    Varying delays reorder messages. `loss` also models links that break with data in flight.
     """
 
     loss: float = 0.05
@@ -74,12 +74,13 @@ class Map:
 
 @dataclass(eq=False, slots=True)
 class Wire:
-    """A connection. `numbers` maps the index of each site to its open end."""
+    """A connection. `numbers` maps a site's index to its link number while its end is open."""
 
     dialler: "Process"
     other: "Process"
     numbers: dict[int, int] = field(default_factory=dict)
-    was_taken: bool = False  # the other side has opened it; this happens only once
+    # Whether the responder has handled the connection, which it does only once.
+    was_taken: bool = False
 
     def far(self, process: "Process") -> "Process":
         return self.other if process is self.dialler else self.dialler
@@ -93,7 +94,7 @@ class Wire:
 
 
 class Network:
-    """Delivers messages with the given probabilities; `on` runs an action of a live process."""
+    """Delivers messages subject to `conditions`. The `on` callback runs an event in a process."""
 
     def __init__(
         self,
@@ -115,7 +116,7 @@ class Network:
     # --- dialling -------------------------------------------------------------------------------
 
     def dial(self, process: "Process", peer: bytes) -> None:
-        """Try to connect to `peer`; the outcome is the event `Opened` or `DialEnded`."""
+        """Try to connect to `peer`, and report `LinkOpened` or `DialEnded` to the process."""
 
         def answer() -> None:
             if not process.reconnect_policy.is_dialling(peer):
@@ -195,16 +196,16 @@ class Network:
     def _arrive_late(
         self, sender: "Site", receiver: "Site", message_type: int, body: bytes
     ) -> None:
-        """Deliver a delayed copy from an earlier link over the current one."""
+        """Deliver a stale duplicate of a message over whichever link exists now."""
         target = receiver.process
         if target is not None and sender.me in target.current:
-            words = f"<- {sender.name} {describe(message_type, body)}, an old copy"
-            self._on(target, words, lambda: target.take(sender.me, message_type, body))
+            description = f"<- {sender.name} {describe(message_type, body)}, an old copy"
+            self._on(target, description, lambda: target.take(sender.me, message_type, body))
 
-    # --- ends -----------------------------------------------------------------------------------
+    # --- closing --------------------------------------------------------------------------------
 
     def close(self, process: "Process", number: int) -> None:
-        """Close the end of `process`; the other side notices now, or after a timeout."""
+        """Close this process's end of a link. The peer notices after a delay or a timeout."""
         wire = process.live.pop(number, None)
         if wire is None:
             return
@@ -230,7 +231,7 @@ class Network:
             )
 
     def gone(self, process: "Process", *, silently: bool) -> None:
-        """End the links of a dead process; the far ends notice now, or after a timeout."""
+        """Close a dead process's links. If `silently` is set, peers take up to 30 s to notice."""
         for wire in list(process.live.values()):
             del wire.numbers[process.site.index]
             if not wire.numbers:
@@ -247,11 +248,11 @@ class Network:
             self._agenda.after(self._dice.uniform(0.0, 5.0), partial(self._end, wire, process))
 
     def partitioned(self) -> None:
-        """Silence the links between islands; they end if the partition lasts."""
+        """Schedule a timeout for each link that crosses a partition, unless it heals in time."""
         for wire in list(self.wires):
-            one = wire.dialler.site.index
-            other = wire.other.site.index
-            if not self.map.reachable(one, other):
+            initiator = wire.dialler.site.index
+            responder = wire.other.site.index
+            if not self.map.reachable(initiator, responder):
                 pause_s = self._dice.uniform(SILENT_S * 2 / 3, SILENT_S)
                 self._agenda.after(pause_s, partial(self._end_if_silent, wire))
 
@@ -266,7 +267,7 @@ class Network:
 
 
 def describe(message_type: int, body: bytes) -> str:
-    """Return a short text for traces, such as ``task 1f2e3d4c``."""
+    """Describe a message for the trace, for example ``task 1f2e3d4c``."""
     if message_type == ENVELOPE:
         return _envelope(body)
     if message_type == HELLO:
@@ -279,7 +280,7 @@ def describe(message_type: int, body: bytes) -> str:
 
 
 def short(id: bytes) -> str:
-    """Return the digits of an id that traces show."""
+    """Abbreviate an ID for the trace."""
     return id.hex()[:ID_DIGITS]
 
 

@@ -1,9 +1,9 @@
-"""Check the promises against the stored data, after every step and at the end.
+"""Check the mesh's invariants against the stored data, after every step and at the end.
 
-A power cut may lose only what nobody was told, and may repeat only a GET. The oracle records
-exactly which effects and tasks a restored backup removes from a disk. Such an effect may occur a
-second time, because the work is done again while a peer may already have the first result. Such a
-sent task may be missing. No other deviation is allowed.
+A power loss may discard only unconfirmed data, and may repeat only GET requests. Restoring a backup
+can lose more, so the oracle records exactly which effects and sent tasks each restore removes.
+Those effects may happen twice, because the work is redone although a peer may have the first
+result, and those tasks may be missing. No other deviation is allowed.
 """
 
 from collections import Counter, defaultdict
@@ -24,26 +24,26 @@ if TYPE_CHECKING:
     from testnet.world.process import Process
     from testnet.world.world import World
 
-AUDIT_STEPS = 400  # steps between two checks of a whole disk
+AUDIT_STEPS = 400  # Number of steps between full database checks.
 
 
 class PromiseBroken(AssertionError):
-    """A promise was not kept."""
+    """The simulation violated an invariant, such as exactly-once execution."""
 
 
 @dataclass(slots=True)
 class Work:
-    """One request of a person, and its outcome."""
+    """A task requested by a simulated user, with the IDs that the node assigned to it."""
 
     order: TaskRequest
     sender: Site
-    # Ids that the person was told; a person repeats a request only once.
+    # There can be more than one ID only after a backup was restored.
     ids: list[bytes] = field(default_factory=list)
-    cancelled: bool = False  # somebody asked to cancel it
+    cancelled: bool = False  # Whether cancellation was requested.
 
 
 class Oracle:
-    """Checks all promises, and raises `PromiseBroken` for one that is not kept."""
+    """Observes a simulation, and raises `PromiseBroken` when an invariant is violated."""
 
     def __init__(self, world: "World") -> None:
         self._world = world
@@ -51,26 +51,25 @@ class Oracle:
         self.notes: dict[str, Site] = {}
         self.jobs: dict[str, Job] = {}
         self.refused_jobs: set[str] = set()
-        # Effects that may occur again.
+        # Effects that a restore removed and that may therefore be repeated, by site index.
         self.redone: defaultdict[int, Counter[str]] = defaultdict(Counter)
         self.asked: Counter[str] = Counter()  # requests to external servers, by URL
         self.forgotten: set[bytes] = set()  # tasks that their sender's disk has lost
         self.replies_taken: dict[tuple[bytes, str], str] = {}  # by task and question
-        self._replies: set[tuple[bytes, str]] = set()  # that people gave, with their tasks
+        self._replies: set[tuple[bytes, str]] = set()  # (task ID, reply) for each user reply.
         self._labels: dict[bytes, str] = {}
         self._answers: dict[tuple[str, bytes], tuple[str, ...]] = {}
         self._made: dict[tuple[str, bytes, int], bytes] = {}
         self._completed: set[tuple[str, bytes]] = set()
         self._steps = 0
-        # For each site: the process, and its number of written rows, when its accounts last added
-        # up.
+        # For each site, the process and its row-write count at the last check of its task ledgers.
         self._balanced: dict[str, tuple[Process, int]] = {}
 
     def check(self, claim: bool, words: str) -> None:
         if not claim:
             raise PromiseBroken(words)
 
-    # --- what is told to it ---------------------------------------------------------------------
+    # --- observed events ------------------------------------------------------------------------
 
     def ordered(self, site: Site, order: TaskRequest) -> None:
         self.works[order.job.label] = Work(order, site)
@@ -78,32 +77,34 @@ class Oracle:
             self.jobs[job.label] = job
 
     def taken(self, site: Site, order: TaskRequest, task_id: bytes) -> None:
-        """Note that the node has told the person the id of the task."""
+        """Record that the node accepted a task and returned its ID to the user."""
         ids = self.works[order.job.label].ids
         if task_id not in ids:
             ids.append(task_id)
-        self.check(len(ids) == 1 or site.restores > 0, f"{order.job.label} was made twice")
+        self.check(len(ids) == 1 or site.restores > 0, f"task {order.job.label} was created twice")
 
     def changed(self, process: "Process", task_id: bytes) -> None:
-        """Check that the peer's disk confirms what the sender believes about a task."""
+        """Check that the receiver's database supports the sender's view of a task."""
         found = stored.sent(process.site, task_id).get(task_id)
         if found is None or found.status is not DeliveryStatus.ACKNOWLEDGED:
             return
-        doer = self._world.site_of(found.peer)
-        if doer.restores or process.site.restores or self._world.is_forked(doer.me):
+        receiver = self._world.site_of(found.peer)
+        if receiver.restores or process.site.restores or self._world.is_forked(receiver.me):
             return
         what = f"{short(task_id)} of {process.site.name}"
-        row = stored.received(doer, task_id)
-        self.check(row is not None, f"{doer.name} acknowledged {what} and has not stored it")
+        row = stored.received(receiver, task_id)
+        self.check(row is not None, f"{receiver.name} acknowledged {what} without storing it")
         label = self._labels.get(task_id)
         if found.is_answered and label is not None and row is not None:
-            self.check(row, f"{doer.name} answered {what} and has not finished it")
+            self.check(row, f"{receiver.name} sent a result for {what} without finishing it")
             if stored.view(process.site, task_id).state is TaskState.COMPLETED:
-                done = stored.effects(doer)
+                done = stored.effects(receiver)
                 job = self.jobs[label]
                 for number in range(job.appends):
                     text = f"{label}/{number}"
-                    self.check(done[text] == 1, f"{what} is completed without its effect {text}")
+                    self.check(
+                        done[text] == 1, f"{what} completed, but did not write {text} exactly once"
+                    )
 
     def fault(self, process: "Process", label: str, fault: Fault) -> None:
         """Check a fault that a guest received: the simulated guests make only allowed calls."""
@@ -118,7 +119,9 @@ class Oracle:
         self.check(is_fair or "expir" in fault.why, words)
 
     def fetched(self, process: "Process", request: FetchRequest) -> None:
-        """Check that no crash repeats a request to an external server, and no power cut a POST."""
+        """Check that a request is repeated only after a restore, a fork or (for GET) a power
+        loss.
+        """
         url = str(request.url)
         site = process.site
         self.asked[url] += 1
@@ -126,14 +129,17 @@ class Oracle:
         is_excused = losses > 0 or self._world.is_forked(site.me)
         self.check(
             self.asked[url] == 1 or is_excused,
-            f"{process.site.name} asked {url} {self.asked[url]} times",
+            f"{process.site.name} requested {url} {self.asked[url]} times",
         )
 
     def settled(self, process: "Process", task_id: bytes, answers: list[str]) -> None:
-        """Store the answers that effects depend on: later attempts must get the same ones."""
+        """Record a task's committed call results, and check that they match earlier attempts."""
         before = self._answers.get((process.site.name, task_id), ())
         for number, (earlier, now) in enumerate(zip(before, answers, strict=False)):
-            self.check(earlier == now, f"call {number} of {short(task_id)} is answered otherwise")
+            self.check(
+                earlier == now,
+                f"call {number} of {short(task_id)} returned a different result on replay",
+            )
         if len(answers) > len(before):
             self._answers[process.site.name, task_id] = tuple(answers)
 
@@ -141,26 +147,31 @@ class Oracle:
         self._replies.add((task_id, reply))
 
     def reply_taken(self, task_id: bytes, question: str, reply: str) -> None:
-        """Check that an agent gets a reply to its very question, and the same in each attempt."""
-        words = f"{short(task_id)} asked {question!r} and got {reply!r}"
-        self.check(reply.rpartition("!")[0] == question, words)
+        """Check that a reply belongs to the question, and is the same in every attempt."""
+        message = f"{short(task_id)} asked {question!r} and got {reply!r}"
+        self.check(reply.rpartition("!")[0] == question, message)
         is_given = reply.endswith("!agent") or (task_id, reply) in self._replies
-        self.check(is_given, f"{words}, which nobody said")
+        self.check(is_given, f"{message}, a reply that was never sent")
         first = self.replies_taken.setdefault((task_id, question), reply)
         plan = self._world.plan
-        self.check(first == reply or plan.loses_data or plan.forked, f"{words}, before {first!r}")
+        self.check(first == reply or plan.loses_data or plan.forked, f"{message}, before {first!r}")
 
     def begun(self, task_id: bytes, label: str) -> None:
         self._labels[task_id] = label
 
     def misbehaved(self, process: "Process", peer: bytes, why: str, *, forged: bool) -> None:
         honest = not self._world.is_forked(peer) and not self._world.is_forked(process.site.me)
-        self.check(not honest, f"{process.site.name} accuses an honest peer: {why} ({forged=})")
+        self.check(
+            not honest,
+            f"{process.site.name} accused an honest peer of misbehavior: {why} ({forged=})",
+        )
 
     def fork_found(self, process: "Process", fork: ForkFound) -> None:
-        words = f"fork of {fork.author.hex()[:6]} in {fork.journal} at {fork.index}"
-        self._world.trace.note(process.site.name, words)
-        self.check(self._world.is_forked(fork.author), f"an honest author is frozen: {words}")
+        message = f"fork of {fork.author.hex()[:6]} in {fork.journal} at {fork.index}"
+        self._world.trace.note(process.site.name, message)
+        self.check(
+            self._world.is_forked(fork.author), f"an honest author's log was frozen: {message}"
+        )
 
     # --- losses ---------------------------------------------------------------------------------
 
@@ -193,28 +204,35 @@ class Oracle:
         written = (process, site.disk.written)
         if self._balanced.get(site.name) != written:  # most steps write nothing
             for ledger in process.mesh.tasks.views.ledgers():
-                self.check(ledger.conserved, f"{site.name} does not balance: {ledger}")
+                self.check(
+                    ledger.conserved, f"the task counts of {site.name} do not add up: {ledger}"
+                )
             self._balanced[site.name] = written
-        self.check(len(process.attempts) <= SLOTS * len(AGENTS), f"{site.name} overworks agents")
+        self.check(
+            len(process.attempts) <= SLOTS * len(AGENTS),
+            f"{site.name} is running more attempts than it has workers",
+        )
         self._steps += 1
         if self._steps % AUDIT_STEPS == 0:
             self.audit(site)
 
     def audit(self, site: Site) -> None:
-        """Check the whole disk of a site; called at crashes and from time to time."""
+        """Check a site's entire database. This runs periodically and after every crash."""
         for text, times in stored.effects(site).items():
             most = 1 + self.redone[site.index][text]
             self.check(
                 times <= most or self._world.is_forked(site.me),
-                f"{site.name} wrote {text} {times} times, at most {most} can be explained",
+                f"{site.name} wrote {text} {times} times, expected at most {most}",
             )
         for task, call, made in stored.made(site):
             first = self._made.setdefault((site.name, task, call), made)
             self.check(
-                first == made, f"call {call} of {short(task)} made {short(first)} and {short(made)}"
+                first == made,
+                f"call {call} of {short(task)} created two subtasks: {short(first)} and "
+                f"{short(made)}",
             )
         orphans = stored.orphans(site)
-        self.check(not orphans, f"{site.name} keeps rows that nothing needs: {orphans}")
+        self.check(not orphans, f"{site.name} has orphaned rows: {orphans}")
         self._nothing_is_taken_back(site)
 
     def _nothing_is_taken_back(self, site: Site) -> None:
@@ -226,9 +244,11 @@ class Oracle:
         for name, task_id in self._completed:
             if name == site.name:
                 is_ended = task_id in sent and sent[task_id].is_ended
-                self.check(is_ended, f"{short(task_id)} was done and is not")
+                self.check(
+                    is_ended, f"completed task {short(task_id)} is now missing or unfinished"
+                )
 
-    # --- when all is calm -----------------------------------------------------------------------
+    # --- after recovery -------------------------------------------------------------------------
 
     def unsettled(self) -> str:
         """Return a description of the unfinished work; empty if there is none."""
@@ -236,21 +256,24 @@ class Oracle:
             if site.process is None:
                 return f"{site.name} is down"
             if site.process.attempts:
-                return f"agents at {site.name} work"
+                return f"agents on {site.name} are still running"
             if self._world.is_forked(site.me):
                 # The other copy of a forked site may not know the task, so waiting is pointless.
                 continue
             if site.requests:
-                return f"the person at {site.name} waits"
+                return f"{site.name} has not accepted all user requests"
             waiting = [id for id, row in stored.sent(site).items() if not row.is_ended]
             if waiting:
-                return f"{site.name} waits for {len(waiting)} tasks: {short(waiting[0])}"
+                return (
+                    f"{site.name} is waiting for {len(waiting)} tasks, including "
+                    f"{short(waiting[0])}"
+                )
             if leftovers := stored.leftovers(site):
-                return f"{site.name} has leftovers: {leftovers}"
+                return f"{site.name} still has rows for work in progress: {leftovers}"
         return self._divergence()
 
     def _divergence(self) -> str:
-        first, *others = [s for s in self._world.sites if not self._world.is_forked(s.me)]
+        first, *others = [site for site in self._world.sites if not self._world.is_forked(site.me)]
         mine = stored.logs(first)
         for other in others:
             theirs = stored.logs(other)
@@ -260,10 +283,10 @@ class Oracle:
         return ""
 
     def check_final_state(self) -> None:
-        """Check all promises for everything that has happened."""
+        """Check the invariants that must hold once all work has finished."""
         for site in self._world.sites:
             self.audit(site)
-        honest = [s for s in self._world.sites if not self._world.is_forked(s.me)]
+        honest = [site for site in self._world.sites if not self._world.is_forked(site.me)]
         views = [list(stored.entries(site)) for site in honest]
         self.check(all(view == views[0] for view in views), "honest nodes see different journals")
         for site in honest:
@@ -280,35 +303,37 @@ class Oracle:
                 continue
             for task_id in work.ids:
                 if task_id not in known:
-                    self.check(task_id in self.forgotten, f"{label} is gone from {site.name}")
+                    self.check(
+                        task_id in self.forgotten, f"task {label} is missing from {site.name}"
+                    )
                     continue
                 self._end_is_explained(work, stored.view(site, task_id))
 
     def _end_is_explained(self, work: Work, view: TaskView) -> None:
         conditions = self._world.plan
         label = work.order.job.label
-        words = f"{label} ({short(view.id)}) ended as {view.state}: {view.reason}"
+        message = f"{label} ({short(view.id)}) ended as {view.state}: {view.reason}"
         match view.state:
             case TaskState.COMPLETED:
-                self.check(not work.order.job.fails, words)
+                self.check(not work.order.job.fails, message)
             case TaskState.FAILED if work.order.job.fails and "guest" not in view.reason:
                 pass
             case TaskState.CANCELED:
-                self.check(work.cancelled or conditions.distrusts, words)
+                self.check(work.cancelled or conditions.distrusts, message)
             case TaskState.FAILED | TaskState.REJECTED if "expired" in view.reason:
-                self.check(work.order.lives_ms is not None or conditions.wrong_clocks, words)
+                self.check(work.order.lives_ms is not None or conditions.wrong_clocks, message)
             case TaskState.REJECTED if "no right" in view.reason:
-                self.check(conditions.distrusts, words)
+                self.check(conditions.distrusts, message)
             case TaskState.REJECTED:
-                self.check("message id" in view.reason and work.sender.losses > 0, words)
+                self.check("message id" in view.reason and work.sender.losses > 0, message)
             case TaskState.FAILED if "no result arrived" in view.reason:
-                # One copy of a forked site need not know the tasks of the other. And a peer that
-                # lost a short-lived task after accepting it cannot be asked again.
+                # One copy of a forked site may not know the other copy's tasks. Also, a short-lived
+                # task that the peer lost in a restore can expire before it is resent.
                 is_fooled = self._world.is_forked(view.peer) and label[0] == "w"
                 had_lost = self._world.site_of(view.peer).restores > 0
-                self.check(is_fooled or (had_lost and work.order.lives_ms is not None), words)
+                self.check(is_fooled or (had_lost and work.order.lives_ms is not None), message)
             case _:
-                self.check(False, words)
+                self.check(False, message)
 
     def _completed_is_done(self, site: Site, entries: list[stored.Written]) -> None:
         by_author: defaultdict[bytes, Counter[str]] = defaultdict(Counter)
@@ -319,19 +344,21 @@ class Oracle:
             label = self._labels.get(task_id)
             if label is None or self._world.is_forked(seen.peer):
                 continue
-            doer = self._world.site_of(seen.peer)
-            done = by_author[doer.agent_keys[seen.agent].public_key]
+            receiver = self._world.site_of(seen.peer)
+            done = by_author[receiver.agent_keys[seen.agent].public_key]
             for number in range(self.jobs[label].appends):
                 text = f"{label}/{number}"
-                may_be_lost = self.redone[doer.index][text] > 0
+                may_be_lost = self.redone[receiver.index][text] > 0
                 if seen.state is TaskState.COMPLETED:
                     self.check(
-                        done[text] >= 1 or may_be_lost, f"{text} is reported done, and is not"
+                        done[text] >= 1 or may_be_lost,
+                        f"journal entry {text} is missing although its task completed",
                     )
                 else:
                     self.check(
-                        not done[text] or doer.restores + site.restores > 0,
-                        f"{text} was done and reported as {seen.state}: {seen.reason}",
+                        not done[text] or receiver.restores + site.restores > 0,
+                        f"journal entry {text} was written although its task is "
+                        f"{seen.state}: {seen.reason}",
                     )
 
     def _notes_are_kept(self, site: Site, entries: list[stored.Written]) -> None:
@@ -339,8 +366,12 @@ class Oracle:
         for text, writer in self.notes.items():
             if writer is site:
                 lost = self.redone[site.index][text]
-                self.check(times[text] >= 1 or lost > 0, f"{text} of {site.name} is lost")
-                self.check(times[text] <= 1 + lost, f"{text} of {site.name} is there twice")
+                self.check(
+                    times[text] >= 1 or lost > 0, f"journal entry {text} of {site.name} was lost"
+                )
+                self.check(
+                    times[text] <= 1 + lost, f"journal entry {text} of {site.name} was duplicated"
+                )
 
     def _forked_author_is_frozen(self, honest: list[Site]) -> None:
         forked_site = self._world.forked_site
@@ -350,5 +381,8 @@ class Oracle:
             [fact for fact in stored.logs(site) if fact[1] in keys and fact[6] is not None]
             for site in honest
         ]
-        self.check(bool(frozen[0]), "nobody noticed the forked author")
-        self.check(all(facts == frozen[0] for facts in frozen), "frozen at different places")
+        self.check(bool(frozen[0]), "the forked journal was not detected")
+        self.check(
+            all(facts == frozen[0] for facts in frozen),
+            "nodes froze the forked journal at different positions",
+        )

@@ -1,4 +1,4 @@
-"""A simulated machine: the state that survives a restart, and the person who uses it."""
+"""A simulated machine: the state that survives a restart, and its user's pending requests."""
 
 import contextlib
 import hashlib
@@ -34,7 +34,7 @@ OUTSIDE = EndpointRule.parse("stub.example")
 
 @dataclass(slots=True)
 class TaskRequest:
-    """A task that the person wants done; requested until the node has accepted it."""
+    """A task that the simulated user submits repeatedly until the node accepts it."""
 
     job: Job
     peer: bytes
@@ -45,19 +45,18 @@ class TaskRequest:
 
 @dataclass(slots=True)
 class NoteRequest:
-    """A note that the person wants to write; requested until the node has accepted it."""
+    """A journal entry that the simulated user submits repeatedly until the node accepts it."""
 
     text: str
 
 
 class SimulatedDisk(Database):
-    """A database in memory that simulates power cuts, and crashes at any commit.
+    """An in-memory database that simulates power loss, and crashes around any commit.
 
-        commit ──▶ in the page cache ──a flush, or written back by chance──▶ on the platter
-                         └── power cut: gone                                └── stays
-
-    SQLite reads its log only up to the first incomplete frame, so a power cut leaves the state
-    after some earlier commit, never a mixture. A crash of the process alone loses no commit.
+    A commit first reaches the page cache. It becomes durable on a flush, or through random
+    writeback. SQLite reads its write-ahead log only up to the first incomplete frame, so a power
+    loss leaves the state as of some earlier commit, never a mixture. A process crash alone loses no
+    commits.
     """
 
     def __init__(self, connection: apsw.Connection, path: str, durability: Durability) -> None:
@@ -84,20 +83,20 @@ class SimulatedDisk(Database):
         self.settle()
 
     def settle(self) -> None:
-        """Write all commits to the simulated disk."""
+        """Make all commits so far durable."""
         if self._durability == "normal":
             self._platter = self.image()
 
     def cut_power(self) -> None:
-        """Lose the commits that are not on the disk yet; with durability "power" there are none."""
+        """Discard the commits that are not durable yet. With durability "power", there are none."""
         if self._durability == "normal":
-            assert self._platter is not None, "settled when it was made"
+            assert self._platter is not None, "settle() must be called when the disk is created"
             self.restore(self._platter)
 
 
 @dataclass(eq=False, repr=False, slots=True)
 class Site:
-    """One machine; also the policy of the node that runs on it."""
+    """A simulated machine. It also serves as its node's task and journal access policy."""
 
     index: int
     seed: int
@@ -108,8 +107,8 @@ class Site:
     trusted: dict[bytes, None] = field(default_factory=dict)
     backups: list[bytes] = field(default_factory=list)
     requests: list[TaskRequest | NoteRequest] = field(default_factory=list)
-    losses: int = 0  # how often this disk went back to an earlier state
-    restores: int = 0  # how often to a backup, which alone may lose what was confirmed
+    losses: int = 0  # Number of times that the disk reverted to an earlier state.
+    restores: int = 0  # Number of backup restores. Only these may lose confirmed data.
     steps_to_crash: int | None = None  # steps until the process crashes
     crash_point: str = ""  # count only steps whose name contains this
     crash_kind: str = ""
@@ -187,8 +186,9 @@ class Site:
         return node == self.me or (journal in JOURNALS and node in self.trusted)
 
 
-class Crashed(BaseException):  # no code of a node may go on after it
-    """The process crashes at the point where this is raised."""
+# Not an `Exception`, so that the node's error handlers cannot catch it.
+class Crashed(BaseException):
+    """Raised at a crash point to simulate the sudden death of the process."""
 
 
 def _nothing(_point: str) -> None:

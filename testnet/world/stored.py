@@ -14,7 +14,7 @@ LogFact = tuple[str, bytes, bytes, int, int, bytes, int | None]
 
 @dataclass(frozen=True, slots=True)
 class Written:
-    """One entry of a journal, with its position."""
+    """A stored journal entry, with its author and the task that wrote it."""
 
     journal: str
     author: bytes
@@ -45,7 +45,7 @@ def effects(site: Site) -> Counter[str]:
 
 
 def logs(site: Site) -> list[LogFact]:
-    """Return a fact for each log of the shared journals; equal lists mean equal content."""
+    """Summarize each log in the shared journals. Equal summaries imply equal content."""
     rows = site.disk.rows(
         "SELECT n.name, l.author, l.epoch, l.size, l.visible, l.root, l.frozen_at"
         " FROM journal_logs l JOIN journal_names n ON n.id = l.journal"
@@ -77,7 +77,7 @@ def sent(site: Site, task_id: bytes | None = None) -> dict[bytes, Sent]:
 
 
 def received(site: Site, task_id: bytes) -> bool | None:
-    """Return whether the task has finished here; None if this site does not have it."""
+    """Return whether a received task has finished, or None if the site has no such task."""
     row = site.disk.row("SELECT finished_ms FROM tasks_received WHERE id = ?", (task_id,))
     return None if row is None else row[0] is not None
 
@@ -92,7 +92,7 @@ def made(site: Site) -> list[tuple[bytes, int, bytes]]:
 
 def view(site: Site, task_id: bytes) -> TaskView:
     """Return a sent task as its sender sees it."""
-    assert site.process is not None, "looked at while the node runs"
+    assert site.process is not None, "the node must be running"
     return site.process.mesh.tasks.views.get(task_id, "sent")
 
 
@@ -107,7 +107,7 @@ def leftovers(site: Site) -> dict[str, int]:
 
 
 def orphans(site: Site) -> dict[str, int]:
-    """Count the rows about tasks that do not exist or are not in progress."""
+    """Count, per table, the working rows left behind by finished or missing tasks."""
     queries = {
         "task_calls": "SELECT count(*) FROM task_calls WHERE task_id NOT IN"
         " (SELECT id FROM tasks_received WHERE finished_ms IS NULL)",

@@ -25,19 +25,19 @@ from testnet.world.process import Process
 from testnet.world.site import NOTES, Crashed, NoteRequest, Site, TaskRequest
 
 EPOCH_MS = 1_800_000_000_000  # the wall clock at the start; any fixed time works
-LINES_KEPT = 4_000  # older lines are only part of the hash
+LINES_KEPT = 4_000  # Older trace lines only contribute to the digest.
 EPOCH_BYTES = 16
-# Time without faults, in which all work must end, except work that waits for a clock.
+# All work must finish within this fault-free period, unless it is delayed by clock skew.
 CALM_S = 240.0
-POLL_S = 10.0  # between two checks whether all work has ended
-OFFLINE_S = 4_200.0  # time without links: envelopes dated an hour ahead become valid
+POLL_S = 10.0  # How often to check whether all work has finished.
+OFFLINE_S = 4_200.0  # Long enough for envelopes that were dated an hour ahead to become valid.
 OFFLINE_PHASES = 2
-RETRY_S = 3.0  # maximum time until a person tries again
+RETRY_S = 3.0  # Maximum delay before a simulated user retries.
 
 
 @dataclass(frozen=True, slots=True)
 class RunReport:
-    """The result of a run, for people and for comparing two runs."""
+    """Statistics of a finished simulation. `digest` is a hash of its whole trace."""
 
     seed: int
     nodes: int
@@ -55,11 +55,11 @@ class RunReport:
 
 
 class World:
-    """One simulation: construct, then `run`. Several worlds are independent of each other."""
+    """One deterministic simulation of a mesh. Call `run` once. Instances share no state."""
 
     def __init__(self, seed: int, *, nodes: int = 5, plan: Plan | None = None) -> None:
         self.seed = seed
-        self.dice = random.Random(seed)  # noqa: S311 - whoever knows the seed knows the world
+        self.dice = random.Random(seed)  # noqa: S311 - runs must be reproducible
         self.plan = Plan.of(seed) if plan is None else plan
         self.agenda = Agenda()
         self.trace = RunTrace()
@@ -76,17 +76,17 @@ class World:
         self.faults = Faults(self)
 
     def run(self) -> RunReport:
-        """Run the phase with faults, then a phase without, and check every promise.
+        """Inject faults, let the mesh recover, and check all invariants.
 
         Raises:
-            PromiseBroken: a promise was broken.
+            PromiseBroken: An invariant was violated.
         """
         for site in self.sites:
             self.agenda.at(self.dice.uniform(0.0, 1.0), partial(self.boot, site))
         self.faults.schedule_faults()
         self._until(self.plan.faults_s)
         self.faults.end()
-        # If no clock jumped and no disk went back, nothing may need hours or new links.
+        # After mild faults, the mesh must recover without a long wait or forced reconnections.
         offline_phases = 0 if self.plan.is_gentle else OFFLINE_PHASES
         for phase in range(offline_phases + 1):
             until_s = self.agenda.now_s + CALM_S
@@ -97,10 +97,10 @@ class World:
                     return self._report()
             if phase < offline_phases:
                 self._stay_offline()
-        raise PromiseBroken(f"does not come to rest: {self.oracle.unsettled()}")
+        raise PromiseBroken(f"the mesh did not settle: {self.oracle.unsettled()}")
 
     def on(self, process: Process, what: str, action: Callable[[], None]) -> None:
-        """Run one event of a process, if that process still runs."""
+        """Run `action` as one event in `process`, traced as `what`, unless the process has died."""
         site = process.site
         if site.process is not process:
             return
@@ -116,7 +116,7 @@ class World:
         process.rearm()
         self.oracle.after_step(process)
 
-    # --- nodes come and go ----------------------------------------------------------------------
+    # --- boot and crash -------------------------------------------------------------------------
 
     def boot(self, site: Site, *, epoch: bytes | None = None) -> None:
         if site.process is not None:
@@ -129,7 +129,9 @@ class World:
         self.submit_requests(site)
 
     def kill(self, site: Site, why: str) -> None:
-        """End the process of a site; the loss of data was decided before."""
+        """Kill a site's process, lose data according to `site.crash_kind`, and schedule a
+        reboot.
+        """
         process = site.process
         if process is None:
             return
@@ -159,10 +161,10 @@ class World:
         site.disk.point = point
         site.disk.is_written_back = lambda: self.dice.random() < self.plan.written_back
 
-    # --- people ---------------------------------------------------------------------------------
+    # --- users ----------------------------------------------------------------------------------
 
     def submit_requests(self, site: Site) -> None:
-        """Repeat the person's requests until the node has confirmed them."""
+        """Schedule the submission of the user requests that the node has not confirmed yet."""
         process = site.process
         if process is None or not site.requests:
             return
@@ -197,7 +199,7 @@ class World:
             self.trace.note(process.site.name, f"does not take {label}: {refused}")
             self.oracle.refused_jobs.add(label)
             return
-        process.site.disk.flush()  # as the API does before each answer
+        process.site.disk.flush()  # The real API also syncs before it responds.
         self.trace.note(process.site.name, f"takes {label} as task {task_id.hex()[:8]}")
         self.oracle.taken(process.site, order, task_id)
         if order.cancel_after_s is not None:
@@ -216,7 +218,7 @@ class World:
         self.on(process, f"cancels {task_id.hex()[:8]}", cancel)
 
     def reply_later(self, process: Process, task_id: bytes) -> None:
-        """Let the person reply to the open question of a task, each time with other words."""
+        """Schedule a unique user reply to the task's open question, if it has one."""
 
         def reply() -> None:
             question = process.tables.questions.open(task_id)
@@ -248,7 +250,9 @@ class World:
         self.oracle.notes[note.text] = site
 
     def fork_site(self, site: Site, forked_copy: Site, process: Process) -> None:
-        """Make `site` a forked site: from now on `forked_copy` continues from the same state."""
+        """Boot `forked_copy` from the state of `site`, and make the two write conflicting
+        entries.
+        """
         forked_copy.configure_agents(self.sites)
         forked_copy.disk.restore(site.disk.image())
         forked_copy.disk.settle()
@@ -262,15 +266,15 @@ class World:
             ):
                 self.network.drop(wire)
         self.boot(forked_copy, epoch=process.epoch)
-        for face in (site, forked_copy):
-            # Write at once: an entry that this copy has received would be continued, not
-            # contradicted.
-            speaker = face.process
-            assert speaker is not None, "both faces run"
-            note = NoteRequest(f"only {face.name} says so")
-            self.on(speaker, "contradicts itself", partial(self._write, speaker, note))
+        for replica in (site, forked_copy):
+            # Write immediately. A copy that had already received the other's entry would append
+            # after it, and there would be no conflict.
+            writer = replica.process
+            assert writer is not None, "both copies must be running"
+            note = NoteRequest(f"only {replica.name} says so")
+            self.on(writer, "contradicts itself", partial(self._write, writer, note))
 
-    # --- who is who -----------------------------------------------------------------------------
+    # --- site lookup ----------------------------------------------------------------------------
 
     def site_of(self, key: bytes) -> Site:
         return self._by_key[key]
@@ -279,7 +283,9 @@ class World:
         return self.forked_site is not None and key in set(self.forked_site.keys())
 
     def _find(self, process: Process, peer: bytes) -> Site:
-        """Return the site that `process` reaches under that key; it may be a forked copy."""
+        """Return the site that `process` reaches when it dials `peer`, which may be a forked
+        copy.
+        """
         site = self._by_key[peer]
         if (
             site is self.forked_site
@@ -300,7 +306,7 @@ class World:
         self.agenda.now_s = until_s
 
     def _stay_offline(self) -> None:
-        """Let hours pass without links, which is cheap to simulate, then reconnect all nodes."""
+        """Let `OFFLINE_S` pass with all links down, which is cheap to simulate, then reconnect."""
         self.trace.note("world", "sleeps")
         self.faults.isolate()
         self._until(self.agenda.now_s + OFFLINE_S)

@@ -78,5 +78,5 @@ def test_a_broken_world_prints_its_last_events_and_how_to_replay_it(
     assert simulate(["--seed", "6", "--nodes", "2"]) == BAD_NEWS
     *trace, broken, again = capsys.readouterr().out.splitlines()
     assert any("node-1" in line for line in trace)
-    assert broken == "broken: does not come to rest: somebody waits"
+    assert broken == "broken: the mesh did not settle: somebody waits"
     assert again == "replay: python -m testnet sim --seed 6 --nodes 2"
