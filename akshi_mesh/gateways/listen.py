@@ -1,4 +1,4 @@
-"""Open the sockets of an HTTP server that a section of the configuration describes."""
+"""Open the listening sockets for an HTTP server that is configured in runtime.toml."""
 
 import errno
 import socket
@@ -24,18 +24,18 @@ LOOPBACK: Final = ("127.0.0.1", "::1")
 def listening(
     config: ListenerConfig, section: str, *, ports: int = 1
 ) -> Iterator[list[socket.socket]]:
-    """Yield sockets that listen at the configured port, or at the next one that is free.
+    """Yield sockets that listen on the configured port, or on the next free one.
 
-    If only this machine reaches the address, they listen at both loopback addresses: a program of
-    another user could take the other one, and programs that look up `localhost` may find it first.
+    A loopback listener binds both 127.0.0.1 and ::1. Otherwise another user could bind the other
+    address and intercept clients that connect to `localhost`.
 
     Args:
-        config: where to listen.
-        section: the name of the section, for errors.
-        ports: how many ports may be tried.
+        config: The address to listen on.
+        section: The name of the runtime.toml section, for error messages.
+        ports: How many consecutive ports to try.
 
     Raises:
-        Unavailable: no port is free, or this machine has no such address and none may come late.
+        Unavailable: No port is free, or the address is missing and the node may not wait for it.
     """
     hosts = [config.bind]
     if config.is_local:
@@ -57,10 +57,12 @@ def listening(
     what = (
         f"port {config.port} is not free"
         if ports == 1
-        else f"no port from {config.port} on is free"
+        else f"found no free port starting at {config.port}"
     )
     if names := [name for host in hosts for name in strangers_at(host, config.port)]:
-        what += f": the user {names[0]} listens there, and gets the tokens that programs send"
+        what += (
+            f": the user {names[0]} is listening there, and receives any tokens that clients send"
+        )
     raise Unavailable(f"[{section}] {what}")
 
 
@@ -74,12 +76,14 @@ def tls_of(config: ListenerConfig, section: str) -> ServerCertificate | None:
 
 
 def _bound(host: str, port: int) -> socket.socket:
-    """Return a socket that listens. Raises OSError."""
+    """Return a non-blocking listening socket. Raises OSError."""
     listener = socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET)
     try:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         if not bind_or_await(listener, host, port):
-            log.warning("address.awaited", address=f"{host}:{port}", why="this machine lacks it")
+            log.warning(
+                "address.awaited", address=f"{host}:{port}", why="not assigned to this machine yet"
+            )
         listener.listen(BACKLOG)
         listener.setblocking(False)
     except OSError:

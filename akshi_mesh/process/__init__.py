@@ -1,5 +1,6 @@
-"""The node as a process of its machine. Begin with `home.py`.
+"""The node as an operating system process.
 
-One process holds the lock of a home, and only it writes there. The other files give this process
-its clocks, its log, a reserve on a full disk, and a watch over its event loop.
+Start with `home.py`: one process holds a home's lock, and only that process writes to the home. The
+other modules provide clocks, logging, disk flushes and a disk reserve, event loop monitoring,
+restarts and crash handling, and wrappers around package installers.
 """

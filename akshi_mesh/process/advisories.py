@@ -1,4 +1,4 @@
-"""Describe the advisories of the engine as findings, for `doctor` and `advisories check`."""
+"""Report wasmtime security advisories as findings, for `doctor` and `advisories check`."""
 
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import closing, suppress
@@ -25,7 +25,9 @@ from sync.errors import StorageUnavailable
 from sync.storage.database import Database
 
 REFRESH: Final = "akshi-node advisories refresh"
-REPLACE: Final = f"remove that file if it is in the home, else install the package again; {REFRESH}"
+REPLACE: Final = (
+    f"delete the advisory file if it is in the home, or otherwise reinstall the package; {REFRESH}"
+)
 UPGRADE: Final = "upgrade akshi-mesh, and run only agents that you trust until then"
 
 
@@ -34,10 +36,10 @@ def today() -> date:
 
 
 def note_features(database: Database, agent: str, features: Collection[str]) -> None:
-    """Store the optional features of WebAssembly with which an agent runs, for `feature_users`."""
+    """Record which optional WebAssembly features an agent uses, for `feature_users`."""
     names = " ".join(sorted(features))
     sql = "SELECT names FROM agent_features WHERE agent = ?"
-    with suppress(StorageUnavailable):  # or at the next start
+    with suppress(StorageUnavailable):  # retried at the next start
         if names != (database.value(sql, (agent,)) or ""):
             with database.transaction():
                 row = (agent, names)
@@ -45,9 +47,9 @@ def note_features(database: Database, agent: str, features: Collection[str]) -> 
 
 
 def feature_users(home: Home, agents: Iterable[AgentSpec]) -> FeatureUsers:
-    """Return the features that `wasm_features` allows, or that an agent has from release 0.1."""
+    """Map each agent to its optional wasm features, configured or inherited from release 0.1."""
     used: dict[str, str] = {}
-    # A home may have no such table yet, and `doctor` names a damaged database itself.
+    # The table may not exist yet, and `doctor` reports a corrupt database separately.
     path = str(home.database_path)
     with suppress(AkshiError), closing(Database.read_only(path, as_found=True)) as database:
         if database.has_table("agent_features"):
@@ -58,10 +60,9 @@ def feature_users(home: Home, agents: Iterable[AgentSpec]) -> FeatureUsers:
 def advisory_findings(
     own: Path | None, users: FeatureUsers = NO_USERS, *, age_days_max: int | None = None
 ) -> Iterator[Finding]:
-    """Yield a summary, and a bad finding for each advisory that reaches this node.
+    """Yield a summary, followed by a failure for each advisory that affects this node.
 
-    With any of those, the summary is bad, too.
-    An old list is said to be old. That is a problem only if it is older than `age_days_max`.
+    The summary fails if any advisory does, or if the advisory list is older than `age_days_max`.
     """
     try:
         status = compare(read_catalog(own), installed_engine(), users)
@@ -72,16 +73,16 @@ def advisory_findings(
     why = summary(status, old_days=OLD_DAYS if age_days_max is None else age_days_max)
     remedy = REFRESH if not is_fresh else UPGRADE if status.reaching else ""
     yield {"what": "advisories", "ok": not remedy, "why": why, "remedy": remedy}
-    for one in status.reaching:
-        fix = f"engine {one.fixed_in} has the fix" if one.fixed_in else "no fix is known"
-        why = f"{one.summary} ({one.why}; {fix})"
-        yield {"what": f"advisory {one.id}", "ok": False, "why": why, "remedy": UPGRADE}
+    for advisory in status.reaching:
+        fix = f"engine {advisory.fixed_in} has the fix" if advisory.fixed_in else "no fix is known"
+        why = f"{advisory.summary} ({advisory.why}; {fix})"
+        yield {"what": f"advisory {advisory.id}", "ok": False, "why": why, "remedy": UPGRADE}
 
 
 def summary(status: AdvisoryStatus, *, old_days: int = OLD_DAYS) -> str:
-    """Return one line: the engine, how many advisories concern it, and the age of the list."""
-    affecting = sum(one.state != "not affected" for one in status.exposures)
+    """Summarize the engine version, its advisory counts and the list's age in one line."""
+    affecting = sum(exposure.state != "not affected" for exposure in status.exposures)
     counts = f"{len(status.exposures)} known, {affecting} in engine {status.engine}"
     age_days = status.age_days(today())
     old = f", which is {age_days} days old: {REFRESH}" if age_days > old_days else ""
-    return f"{counts}, {len(status.reaching)} reaching this node; list of {status.as_of}{old}"
+    return f"{counts}, {len(status.reaching)} affecting this node; list dated {status.as_of}{old}"

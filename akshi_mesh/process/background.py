@@ -1,4 +1,4 @@
-"""Let a command return once its node is ready, while the node goes on in the background."""
+"""Implement `run --detach`: return once the node is ready, and leave it in the background."""
 
 import os
 import signal
@@ -10,21 +10,19 @@ from pathlib import Path
 
 from akshi_mesh.process.queued_stream import QueuedStream
 
-_MOVED = b"."  # one for each of the two streams that have left the terminal
+_MOVED = b"."  # sent once each when stdout and stderr have been redirected
 
 
 def fork_until_ready(log: Path, then: Callable[[], None]) -> Callable[[], None]:
-    """Continue in a child process, and end this one when the child calls the returned function.
+    """Fork, and return a function in the child that detaches it and lets the parent exit.
 
-    This process calls `then` before it ends.
-
-    Until then the child prints to the terminal, and a child that ends gives its exit code to this
-    process. Afterwards all output goes to the file `log`, and the terminal may be closed. Call this
-    before any thread or lock exists.
+    Until it detaches, the child prints to the terminal, and if it exits, the parent exits with the
+    same code. After that, its output goes to `log`, and the parent calls `then` and exits. Call
+    this before creating any thread or lock.
 
     Raises:
-        OSError: `log` cannot be written.
-        SystemExit: in the parent, at its end.
+        OSError: `log` is not writable.
+        SystemExit: Always, in the parent.
     """
     os.close(_open(log))
     reader, writer = os.pipe()
@@ -33,7 +31,7 @@ def fork_until_ready(log: Path, then: Callable[[], None]) -> Callable[[], None]:
         os.close(reader)
         return partial(_leave_terminal, log, writer)
     os.close(writer)
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # the child gets it, too, and ends as it should
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # the child also receives Ctrl-C, and handles it
     is_ready = os.read(reader, 1) and os.read(reader, 1)
     if is_ready:
         signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -43,14 +41,14 @@ def fork_until_ready(log: Path, then: Callable[[], None]) -> Callable[[], None]:
 
 
 class BackgroundLog:
-    """The log of a node in the background. Its events never reach the terminal."""
+    """The log stream of a detached node. It always writes to a file, never to the terminal."""
 
     def __init__(self, path: Path) -> None:
         self.stream = QueuedStream(sys.stderr)
         self.stream.move(path, moved=lambda: None)
 
     def take_over(self) -> None:
-        """Become standard error, which has shown the start of the node until now."""
+        """Replace `sys.stderr`, which has shown the startup messages so far, with this log."""
         before = sys.stderr
         sys.stderr = self.stream
         assert isinstance(before, QueuedStream), "`output.detach` comes first"
@@ -59,7 +57,7 @@ class BackgroundLog:
 
 @contextmanager
 def logging_to(path: Path) -> Iterator[BackgroundLog]:
-    """Yield a log in the file `path`, and write its last lines if the start fails."""
+    """Yield a log that writes to `path`, and flush it if startup fails."""
     log = BackgroundLog(path)
     try:
         yield log

@@ -1,4 +1,4 @@
-"""Change runtime.toml, from a command or in a node: lock, edit, check, write, reload, undo.
+"""Edit runtime.toml safely from a command or a node: lock, validate, write, reload and undo.
 
     with changing(path) as edit:
         edit.set((*edit.agent("clerk"), "capabilities", "journal"), True)
@@ -7,8 +7,8 @@
     with reloading():
         node.call(node_operations.reload)
 
-Changes take turns, also those of different processes, so none loses another. Ask people and
-servers before `changing`: the next change waits for the block.
+Edits are serialized across processes, so that none is lost. Prompt the user and contact servers
+before entering `changing`, because it holds the lock.
 """
 
 import fcntl
@@ -27,23 +27,23 @@ if TYPE_CHECKING:  # tomlkit is slow to import, and most runs change nothing
     from akshi_mesh.process.home import Home
     from akshi_mesh.transport.broker_url import BrokerUrl
 
-# A change takes milliseconds. Whoever may read the file may also lock it, so after this time a
-# change goes on without the lock; `ConfigEdit.write` still refuses a file that has changed.
+# An edit takes milliseconds. Anyone who can read the file can also lock it, so after this timeout
+# the edit proceeds without the lock. `ConfigEdit.write` still detects concurrent changes.
 LOCK_WAIT_S_MAX: Final = 1.0
 POLL_S: Final = 0.01
 
 
 def config_file(config: "Config", home: "Home") -> Path:
-    """Return the file from which `config` was read, or where the home would have it."""
+    """Return the file that `config` was read from, or the home's default runtime.toml path."""
     return Path(config.source or home.config_path)
 
 
 @contextmanager
 def changing(path: Path) -> Iterator["ConfigEdit"]:
-    """Yield the file as it is now, and write the block's changes unless it raises.
+    """Lock the file and yield an editor for it. Changes are saved unless the block raises.
 
     Raises:
-        UsageError: the result is not valid, or cannot be written. The file is as it was.
+        UsageError: The result is invalid or cannot be written. The file is unchanged.
     """
     from akshi_mesh.config.edit import ConfigEdit
 
@@ -55,17 +55,17 @@ def changing(path: Path) -> Iterator["ConfigEdit"]:
 
 
 def commit(edit: "ConfigEdit") -> None:
-    """Write an `edit` whose making took long, as with a trial.
+    """Save an edit that was prepared without the lock, for example during a slow test run.
 
     Raises:
-        UsageError: as `changing`, or the file has changed meanwhile.
+        UsageError: The result is invalid or cannot be written, or the file has changed since.
     """
     with _locked(edit.path):
         edit.write()
 
 
 def undo(edit: "ConfigEdit") -> None:
-    """Take back the written `edit`, unless a later change stands on it."""
+    """Revert a saved edit, unless the file has changed again since."""
     with _locked(edit.path):
         edit.undo()
 
@@ -82,21 +82,21 @@ def undone_on_failure(edit: "ConfigEdit") -> Iterator[None]:
 
 @contextmanager
 def reloading(failure: type[OperatorError] = CommandFailed) -> Iterator[None]:
-    """Raise `failure` if the running node refuses the written file within the block."""
+    """Raise `failure` if the block fails to make the running node reload runtime.toml."""
     try:
         yield
     except OperatorError as refusal:
-        why = f"runtime.toml is written, but the node has not taken it: {refusal}"
+        why = f"saved runtime.toml, but the node did not apply it: {refusal}"
         raise failure(why, hint=refusal.hint or "akshi-node reload") from refusal
 
 
 async def set_in_node(
     path: Path, reload: Callable[[], Awaitable[object]], section: str, values: Mapping[str, object]
 ) -> None:
-    """Set keys of a section, or remove those that are None, and let the running node take them.
+    """Set keys in a runtime.toml section and reload the node. A value of None removes its key.
 
     Raises:
-        OperatorError: the result is not valid, or the node refuses it. The file is as it was.
+        OperatorError: The result is invalid, or the node rejected it. The file is unchanged.
     """
     import trio
 
@@ -116,7 +116,7 @@ async def set_in_node(
 def write_brokers(
     path: Path, *, add: "Iterable[BrokerUrl]", drop: "Iterable[BrokerUrl]" = ()
 ) -> None:
-    """Change `[mesh] brokers`; the lines that stay keep their comments. Raises UsageError."""
+    """Add and remove URLs in `[mesh] brokers`. Raises UsageError."""
     with changing(path) as edit:
         written = edit.check().mesh.brokers
         unwanted = set(drop) - set(add)
@@ -129,12 +129,12 @@ def write_brokers(
 
 @contextmanager
 def _locked(path: Path) -> Iterator[None]:
-    """Lock the file itself: a lock file beside it would change the folder of a native agent."""
+    """Lock the file itself, because a separate lock file could alter a native agent's directory."""
     until_s = time.monotonic() + LOCK_WAIT_S_MAX
     while time.monotonic() < until_s:
         try:
             descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
-        except OSError:  # it is new, or `ConfigEdit` will say what is wrong
+        except OSError:  # the file does not exist yet, or `ConfigEdit` will report the error
             break
         try:
             if _holds(descriptor, path):
@@ -147,7 +147,7 @@ def _locked(path: Path) -> Iterator[None]:
 
 
 def _holds(descriptor: int, path: Path) -> bool:
-    """Take the lock, and return True unless another has it or has replaced the file."""
+    """Try to lock the file. Return False if another process holds the lock or replaced the file."""
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         return os.path.samestat(os.fstat(descriptor), path.stat())

@@ -1,10 +1,9 @@
-"""Do the work of the first process of a container: reap orphans and forward signals.
+"""Act as a container's init process: reap orphans and forward signals.
 
-A process that loses its parent becomes a child of process 1, and stays a zombie until process 1
-waits for it. Also, the kernel drops signals to process 1 that have no handler, even SIGKILL from
-inside the container. A node cannot do this work itself: `waitpid(-1)` would steal the exit codes
-of its own children. So process 1 forks, as tini and dumb-init do, and runs the program in the
-child.
+Orphans become children of pid 1, and remain zombies until it waits for them. The kernel also drops
+signals to pid 1 that have no handler, even SIGKILL from inside the container. The node cannot be
+init itself, because `waitpid(-1)` would steal its own children's exit codes. So pid 1 forks, like
+tini and dumb-init, and runs the program in the child.
 """
 
 import os
@@ -12,19 +11,19 @@ import signal
 from collections.abc import Callable
 from contextlib import suppress
 
-# Signals that the kernel sends for faults of this process, and those of terminal job control.
+# Do not forward this process's own faults, uncatchable signals, or job control signals.
 _NOT_HANDED_ON = {
     *(signal.SIGSEGV, signal.SIGBUS, signal.SIGFPE, signal.SIGILL, signal.SIGABRT, signal.SIGTRAP),
     *(signal.SIGKILL, signal.SIGSTOP, signal.SIGTTIN, signal.SIGTTOU, signal.SIGCHLD),
 }
-_SIGNALLED = 128  # shells report 128 + N for a program that signal N ended
+_SIGNALLED = 128  # shells report death by signal N as exit code 128 + N
 
 
 def run_below_init(program: Callable[[], int]) -> int:
-    """Run `program`; if this process is the first of its container, run it in a child.
+    """Run `program`, in a child process if this process is pid 1.
 
     Returns:
-        The exit code of `program`, or 128 + N if signal N ended it.
+        The program's exit code, or 128 + N if it was killed by signal N.
     """
     return program() if os.getpid() != 1 else fork_below_init(program)
 
@@ -53,7 +52,7 @@ def fork_below_init(program: Callable[[], int]) -> int:
 
 
 def _reap(child: int) -> int | None:
-    """Reap every process that has ended. Return the exit code of `child` if it is among them."""
+    """Reap all exited processes. Return the exit code of `child` if it is among them."""
     code = None
     with suppress(ChildProcessError):  # no child is left
         while (ended := os.waitpid(-1, os.WNOHANG))[0]:

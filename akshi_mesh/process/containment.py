@@ -1,4 +1,4 @@
-"""Keep errors of work that only tells others something from ending the node."""
+"""Keep errors in best-effort work, such as notifications, from crashing the node."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -13,11 +13,10 @@ log = structlog.get_logger()
 
 @contextmanager
 def contained(event: str, **facts: object) -> Iterator[None]:
-    """Log any error of the block as `event`, and continue behind the block.
+    """Log any exception in the block as `event`, and suppress it.
 
-    A service ends the node with an error that it does not expect: somebody relies on its work. But
-    whoever is told of a task or a question, the node has more to do. Only a damaged database still
-    ends it.
+    An unexpected error in a service normally stops the node, but a failed notification does not
+    justify that. `DatabaseDamaged` still propagates.
     """
     try:
         yield

@@ -1,9 +1,9 @@
-"""Reserve disk space for urgent writes: all that stops work or takes a right away.
+"""Reserve disk space for urgent writes, which stop work or revoke a permission.
 
-The reserve is a file of 16 MiB without content. If the disk is full, the node shortens this file
-for the duration of one urgent write. That write does not wait in between, so the rest of the node
-has next to no time to take the space. Afterwards the node reserves the remaining space again at
-once, and the rest when the disk has space again.
+The reserve is a preallocated 16 MiB file. On a full disk, the node truncates it for the duration of
+one urgent write. That write never yields to the event loop, so other work has almost no chance to
+use the space. The node then immediately reclaims what is left, and the rest once space is
+available.
 """
 
 import contextlib
@@ -17,12 +17,12 @@ from identity import urgent_writes
 RESERVED_BYTES = 16 << 20
 _STEP_BYTES = 1 << 20
 _PAGE_BYTES = 4_096
-_ENOUGH_BYTES = 4 << 20  # for the largest urgent write: `stop` holds 50,000 tasks
+_ENOUGH_BYTES = 4 << 20  # fits the largest urgent write: `stop` pausing 50,000 tasks
 _LENDING = threading.RLock()  # runtime.toml is written in a thread
 
 
 class DiskReserve:
-    """The reserve file at `path`."""
+    """A preallocated file whose space is released for urgent writes on a full disk."""
 
     def __init__(self, path: Path, *, size: int = RESERVED_BYTES) -> None:
         self._path = path
@@ -65,15 +65,21 @@ class DiskReserve:
                 self._take(held)
 
     def lent_if_full(self) -> contextlib.AbstractContextManager[None]:
-        """Do the same as `lent` if the disk, or the quota of this user, is nearly full."""
+        """Release the reserve during the block, but only if the disk or quota is nearly full."""
         return contextlib.nullcontext() if self._has_room() else self.lent()
 
     def urgent(self) -> contextlib.AbstractContextManager[None]:
-        """Lend the space to each commit and each replaced file of the block, which may await."""
+        """Let each commit and file replacement in the block use the reserve.
+
+        The block may await.
+        """
         return urgent_writes.urgent(self.lent_if_full)
 
     def _has_room(self) -> bool:
-        """Try to allocate, since `statvfs` knows no quota. True, too, if there is no reserve."""
+        """Return whether the disk has enough free space, or True if the reserve cannot be opened.
+
+        This tries a real allocation, because `statvfs` ignores disk quotas.
+        """
         with _LENDING:
             try:
                 descriptor = os.open(self._path, os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW)
@@ -91,7 +97,7 @@ class DiskReserve:
         return True
 
     def _take(self, size: int) -> None:
-        """Reserve `size` bytes, or as many as the disk has."""
+        """Grow the reserve to `size` bytes, or as far as free space allows."""
         held = self.held_bytes
         with contextlib.suppress(OSError):  # the disk may be full
             flags = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW
@@ -104,7 +110,7 @@ class DiskReserve:
                         _allocate(descriptor, held, step)
                         held += step
                     except OSError:
-                        step //= 2  # take the last page, too, or other programs would
+                        step //= 2  # claim even the last page, before other programs do
             finally:
                 os.close(descriptor)
 

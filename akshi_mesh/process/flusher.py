@@ -1,13 +1,14 @@
-"""Flush the log of the node's database to the disk, in a thread, once for all who wait.
+"""Group commit: fsync the database's WAL in a thread, once for all waiters.
 
-    commit ──▶ page cache ──▶ flush ──▶ an act leaves, a peer or a caller gets its answer
+    commit ──▶ page cache ──▶ flush ──▶ side effects start, and responses are sent
                                 ▲
-                                └── somebody waits, or the next tick has come
+                                └── a task is waiting, or the next tick is due
 
-A flush covers the commits before its start. Who comes during a flush shares the next one, so a slow
-disk makes answers later, but not fewer (ADR 0040).
+A flush covers the commits made before it started. Tasks that commit during a flush share the next
+one, so a slow disk increases latency without reducing throughput (ADR 0040).
 
-A flush that fails ends the node: Linux may have dropped the pages, and reports that only once.
+A failed flush stops the node, because Linux may have dropped the dirty pages. `Database` remembers
+failures that other callers saw, and raises them here by the next tick.
 """
 
 from typing import NoReturn
@@ -21,10 +22,10 @@ from sync.storage.database import Database
 
 
 class Flusher:
-    """The service that flushes; start it with ``await nursery.start(flusher.run)``.
+    """Flushes database commits to disk. Start it with ``await nursery.start(flusher.run)``.
 
     Attributes:
-        on_flushed: called after each flush, before those who wait go on.
+        on_flushed: Called after each flush, before the waiters resume.
     """
 
     def __init__(self, database: Database) -> None:
@@ -32,18 +33,18 @@ class Flusher:
         self._database = database
         self._is_running = False
         self._requested = Signal()
-        self._waiting = trio.lowlevel.ParkingLot()  # for the next flush
-        self._covered = trio.lowlevel.ParkingLot()  # by the one that is under way
-        self._covers = -1  # `Database.written` at its start
+        self._waiting = trio.lowlevel.ParkingLot()  # tasks that need the next flush
+        self._covered = trio.lowlevel.ParkingLot()  # tasks that only need the flush in progress
+        self._covers = -1  # `Database.written` when that flush started
         self._thread = trio.CapacityLimiter(1)  # other work may have taken all default threads
 
     def request(self) -> bool:
-        """Flush soon; return False if this service does not run."""
+        """Schedule a flush. Return False if the flusher is not running."""
         self._requested.notify()
         return self._is_running
 
     async def wait(self) -> None:
-        """Return when all commits so far are on the disk; at once, if they are."""
+        """Wait until all commits so far are on disk."""
         database = self._database
         if database.is_flushed:
             return

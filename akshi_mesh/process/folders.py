@@ -1,4 +1,4 @@
-"""Replace a folder as a whole, as `identity.files.replacing` does for a file."""
+"""Replace a whole directory, as `identity.files.replacing` does for a file."""
 
 import tempfile
 from collections.abc import Iterator
@@ -8,10 +8,10 @@ from pathlib import Path
 
 @contextmanager
 def replacing_folder(folder: Path, *, prefix: str) -> Iterator[Path]:
-    """Yield a path at which to create a folder, which then replaces `folder`.
+    """Yield a path at which to build a directory, which replaces `folder` when the block exits.
 
-    If the block raises, `folder` stays as it is. The work happens in a temporary folder beside it,
-    whose name begins with `prefix`.
+    If the block raises, `folder` is unchanged. The path is inside a temporary sibling directory
+    whose name starts with `prefix`.
     """
     with tempfile.TemporaryDirectory(dir=folder.parent, prefix=prefix) as work:
         new = Path(work, "new")

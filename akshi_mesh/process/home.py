@@ -1,30 +1,30 @@
-"""The home directory of a node, and the lock that keeps other processes out.
+"""A node's home directory, and the lock that gives one process exclusive access to it.
 
-$AKSHI_HOME_DIR, else $XDG_DATA_HOME/akshi, else ~/.local/share/akshi        0700
+$AKSHI_HOME_DIR, $XDG_DATA_HOME/akshi or ~/.local/share/akshi (mode 0700) contains:
+
   security/     node_key.pem, trust, api.token, revocation.cbor             0700, files 0600
-  run/          lock (names its holder), api.sock, config                   0700
+  run/          lock, api.sock, config, crash.json                          0700
   cache/        compiled agents
-  kept-code/    the code with which agents run, and with which unfinished tasks began
-  packages/     the agents that came as packages
-  node.db       tasks, journals, audit
-  node.kept     empty; says that there was a node.db
-  node.lost     empty; says that node.db was gone, until the owner has answered
-  agents/       NAME.db, the database of each agent that has one             0700, files 0600
+  kept-code/    agent code, including the versions that unfinished tasks started with
+  packages/     agents installed from packages
+  node.db       tasks, journals and the audit log
+  node.kept     marker: node.db has existed
+  node.lost     marker: node.db went missing, and the owner has not acknowledged it
+  agents/       NAME.db for each agent that has a database                  0700, files 0600
   reserve       space for urgent writes on a full disk
-  runtime.toml  the configuration, unless -c names another
-  format        the version of the files that have no version number themselves
+  runtime.toml  the configuration, unless -c selects another file
+  format        the format version of files that do not carry their own
   .gitignore    excludes all of this
 
-The lock (flock) is on run/lock and on the home directory itself, since people may delete run/.
+Both run/lock and the home directory itself are locked with flock, because users may delete run/.
 
-`akshi-node stop` signals only the process that holds the lock. A process id (PID) is not enough: it
-is valid only in one container (pid namespace) of one machine, and the kernel reuses it later. So
-the holder writes this record:
+`akshi-node stop` must only signal the lock holder. A pid does not identify it, because pids are
+reused and only valid in one pid namespace. So the holder writes this line to run/lock:
 
-    PID STARTED NAMESPACE BOOT WORK HOST          run/lock, one line
+    PID STARTED NAMESPACE BOOT WORK HOST
 
-STARTED is the start time of the process in clock ticks since the boot. PID and STARTED together are
-unique. A process is signalled only if the whole record matches.
+STARTED is the process's start time in clock ticks since boot, which is unique together with PID. A
+process is signaled only if it matches the record.
 """
 
 import errno
@@ -56,7 +56,7 @@ if TYPE_CHECKING:
 LINUX = sys.platform == "linux"
 Work = Literal["node", "command"]
 RECORD_BYTES_MAX = 512
-_STARTED_FIELD = 19  # the index in /proc/PID/stat, counted after the name of the program
+_STARTED_FIELD = 19  # index in /proc/PID/stat, counted after the program name
 _RECORD = re.compile(r"(\d{1,10}) (\d{1,20}) (\S{1,40}) (\S{1,40}) (node|command) (\S{1,255})")
 _UNKNOWN = "-"  # a value that this system does not provide
 
@@ -68,15 +68,15 @@ _TOKEN = re.compile(rb"[A-Za-z0-9_-]{43,}")
 _PRIVATE_DIRECTORY = 0o700
 _OF_ANOTHER_KIND = {errno.EISDIR, errno.ENOTDIR, errno.EEXIST, errno.ENOTEMPTY, errno.ELOOP}
 DATABASE_LOST = (
-    "node.db was missing or empty: the tasks, audit log, spending, denials and revocations in it"
-    " are forgotten, and nothing is paid"
+    "node.db was missing or empty: its tasks, audit log, spending records, denials and "
+    "revocations are lost, so payments are halted"
 )
-LOSS_REMEDY = "restore a backup, or go on without them: akshi-node spend resume"
+LOSS_REMEDY = "restore a backup, or accept the loss: akshi-node spend resume"
 
 
 @dataclass(frozen=True, slots=True)
 class LockHolder:
-    """One process on one machine; a later process with the same PID is another one."""
+    """Identifies the process that holds a home's lock, even across machines and pid reuse."""
 
     pid: int
     started_ticks: int
@@ -87,7 +87,7 @@ class LockHolder:
 
     @classmethod
     def here(cls, work: Work) -> Self:
-        """Return the record of this process."""
+        """Return the lock record for the current process."""
         return cls(
             os.getpid(),
             (_started_ticks("self") or 0) if LINUX else int(time.time()) + 1,
@@ -120,7 +120,7 @@ class LockHolder:
 
     @property
     def elsewhere(self) -> str:
-        """Return the container or machine of the process; empty if it is this one."""
+        """Describe the other machine or container that the process is in, or "" if it is local."""
         if self.boot != _line("/proc/sys/kernel/random/boot_id"):
             return f"on another machine ({self.host})"
         if self.namespace != _link("/proc/self/ns/pid"):
@@ -129,7 +129,7 @@ class LockHolder:
 
     @property
     def is_running(self) -> bool:
-        """Return True if the process runs on this machine."""
+        """Whether the process is still running on this machine."""
         if self.elsewhere:
             return False
         if not LINUX:
@@ -140,7 +140,7 @@ class LockHolder:
         """Signal the process. Return False if it has ended or cannot be identified."""
         from sandbox.kernel import libc, processes
 
-        if not LINUX:  # there `started_ticks` is the second by which the record was made
+        if not LINUX:  # without /proc, `started_ticks` is the Unix time of the record, rounded up
             is_here = self.host == self.here(self.work).host
             if not (is_here and processes.began_by(self.pid, self.started_ticks)):
                 return False
@@ -154,7 +154,8 @@ class LockHolder:
         except ProcessLookupError:
             return False
         try:
-            # While the pidfd is open, the kernel does not reuse the PID. So check the record now.
+            # The pidfd keeps referring to the same process, so checking the record after opening it
+            # rules out a race with pid reuse.
             if not self.is_running:
                 return False
             libc.pidfd_send_signal(descriptor, number)
@@ -188,7 +189,7 @@ def _started_ticks(process: str) -> int | None:
 
 def _link(path: str) -> str:
     try:
-        return os.readlink(path)  # noqa: PTH115 - the target is a name of the kernel, not a path
+        return os.readlink(path)  # noqa: PTH115  # the target is a kernel identifier, not a path
     except OSError:
         return _UNKNOWN
 
@@ -205,17 +206,17 @@ class HomeBusy(Unreachable):
 
     def __init__(self, path: Path, holder: LockHolder | None) -> None:
         if holder is None:
-            super().__init__(f"another process uses {path}", hint="akshi-node stop")
+            super().__init__(f"another process is using {path}", hint="akshi-node stop")
         elif holder.elsewhere:
-            what = f"the node at {path} runs {holder.elsewhere}"
+            what = f"the node at {path} is running {holder.elsewhere}"
             super().__init__(
                 what, hint="on that machine or in that container, run: akshi-node stop"
             )
         elif holder.work == "node":
-            what = f"process {holder.pid} runs the node at {path}"
+            what = f"process {holder.pid} is already running the node at {path}"
             super().__init__(what, hint="akshi-node stop")
         else:
-            what = f"another command (process {holder.pid}) works on {path}; try again"
+            what = f"another command (process {holder.pid}) is using {path}; try again"
             super().__init__(what)
         self.holder = holder
 
@@ -229,7 +230,9 @@ class Home:
 
     @classmethod
     def find(cls, typed: Path | None, environ: Mapping[str, str]) -> Self:
-        """Return the home from the option `typed`, else from the environment, else the default."""
+        """Locate the home: `typed` (from --home) if given, then the environment, then the
+        default.
+        """
         named = environ.get("AKSHI_HOME_DIR", "")
         data = environ.get("XDG_DATA_HOME", "")
         if typed is not None:
@@ -266,7 +269,7 @@ class Home:
 
     @property
     def last_config_path(self) -> Path:
-        """Return the file that names the configuration of the last `run`."""
+        """The file that stores which configuration file the last `run` used."""
         return self.run_path / "config"
 
     @property
@@ -275,7 +278,7 @@ class Home:
 
     @property
     def log_path(self) -> Path:
-        """Return the path of the log of a node that runs in the background."""
+        """The log file of a detached node."""
         return self.path / "node.log"
 
     @property
@@ -288,17 +291,20 @@ class Home:
 
     @property
     def encoders_path(self) -> Path:
-        """Return the folder into which `models vectors` downloads."""
+        """The directory that `models vectors` downloads embedding models into."""
         return self.path / "encoders"
 
     @property
     def exported_path(self) -> Path:
-        """Return the file with the checkpoint of the last export of the audit log."""
+        """The file that stores the checkpoint of the last audit log export."""
         return self.cache_path / "audit-exported"
 
     @property
     def code_path(self) -> Path:
-        """Return the folder of `KeptCode`; the owner may have agents in one named `code`."""
+        """The directory of stored agent code.
+
+        It avoids the name `code`, which the owner may use.
+        """
         return self.path / "kept-code"
 
     @property
@@ -307,17 +313,22 @@ class Home:
 
     @property
     def sent_packages_path(self) -> Path:
-        """Return the folder of what this node has deployed; no agent's name begins with a dot."""
+        """The directory of packages that this node deployed.
+
+        Its name cannot clash with an agent's.
+        """
         return self.packages_path / ".sent"
 
     def package_path(self, source: str) -> str:
-        """Return the path of code in a form that stays right if the home is restored elsewhere."""
+        """Make a path inside the packages directory relative, so that it survives moving the
+        home.
+        """
         path = Path(source)
         packages = self.packages_path.resolve()
         return str(path.relative_to(packages)) if path.is_relative_to(packages) else source
 
     def package_source(self, path: str) -> str:
-        """Return the path that `package_path` was given."""
+        """Convert a result of `package_path` back to an absolute path."""
         return path and str(self.packages_path.resolve() / path)
 
     @property
@@ -372,14 +383,14 @@ class Home:
             _check_private(self.runtime_dir, self.runtime_dir.stat())
         except OSError as failure:
             raise _unusable(self.runtime_dir, failure) from failure
-        # The name contains the identity of the directory, so two homes never share a socket.
+        # Name the socket after the home's device and inode, so that two homes never share one.
         return self.runtime_dir / f"akshi-{self.path.stat().st_dev:x}-{self.path.stat().st_ino:x}"
 
     def clear_socket_path(self) -> Path:
-        """Remove an old socket, and return `socket_path`. The caller holds the lock.
+        """Remove any stale socket, and return `socket_path`. The caller must hold the lock.
 
         Raises:
-            UsageError: another kind of file lies there, which may be worth keeping.
+            UsageError: The path could not be cleared, for example if it is a non-empty directory.
         """
         path = self.socket_path
         try:
@@ -412,14 +423,14 @@ class Home:
 
     @contextmanager
     def created(self) -> Iterator[list[Path]]:
-        """Do the same as `create`, and hold the lock. If the block fails, remove all new files.
+        """Create the home and hold its lock. If the block raises, remove everything that is new.
 
         Yields:
-            A list of the new paths. The block appends the files that it creates in the home.
+            The list of new paths, to which the block appends the files that it creates.
         """
         made = self.make_lockable()
         with self.lock():  # a command that fails to lock must remove nothing
-            if self.exists:  # another command was quicker, and what it made here is not ours
+            if self.exists:  # another command won the race, so never remove its files
                 made.clear()
             try:
                 self._fill(made)
@@ -430,9 +441,9 @@ class Home:
                 raise
 
     def make_lockable(self) -> list[Path]:
-        """Create the directory and `run/`, with which it can be locked; return what is new."""
+        """Create the home and `run/` so that they can be locked, and return the new directories."""
         if not _is_utf8(self.path):
-            raise UsageError(f"{self.path}: SQLite opens no file whose path is not utf-8")
+            raise UsageError(f"{self.path}: the path is not utf-8, which SQLite requires")
         made: list[Path] = []
         try:
             made += make_private_directory(self.path)
@@ -440,7 +451,7 @@ class Home:
             _check_private(self.path, self.path.stat())
             made += make_private_directory(self.run_path)
         except OSError as failure:
-            for empty in reversed(made):  # only empty folders: files may be of another command
+            for empty in reversed(made):  # only if empty: another command may have added files
                 with suppress(OSError):
                     empty.rmdir()
             raise _unusable(self.path, failure) from failure
@@ -451,8 +462,8 @@ class Home:
         try:
             for path in self._directories():
                 made += make_private_directory(path)
-            # Keep the home out of git repositories. A directory that existed before may contain
-            # other files that belong into a repository: there, ignore only the files of the node.
+            # Keep the home out of git repositories. An existing directory may contain tracked
+            # files, so in that case ignore only the subdirectories that the node created.
             ours = [self.path] if self.path in made else list(made)
             texts = {directory / ".gitignore": "*\n" for directory in ours}
             for file, text in {**texts, self.format_path: f"{HOME_FORMAT}\n"}.items():
@@ -473,7 +484,7 @@ class Home:
                     path.rmdir()  # removes a directory above the home only if it is empty
 
     def check(self) -> None:
-        """Raise unless the home exists, belongs to this user and is closed to others."""
+        """Raise unless the home exists, belongs to this user and is inaccessible to other users."""
         if not self.exists:
             raise UsageError(f"no node at {self.path}", hint="akshi-node init")
         self._refuse_newer()
@@ -484,12 +495,12 @@ class Home:
             except OSError as failure:
                 raise _misplaced(path, failure) from failure
             _check_private(path, state)
-        self.mark_database()  # before any command can create another
+        self.mark_database()  # record a loss before any command creates a new database
 
     @property
     def has_lost_database(self) -> bool:
-        """Return True if node.db is gone or empty, or was so and the owner has not answered."""
-        # A home of an earlier release has no `kept_path`, but a reserve if its node has run.
+        """Whether node.db is missing or empty, or was earlier and the loss is unacknowledged."""
+        # Older releases wrote no marker, but the reserve file shows that their node has run.
         had_one = self.kept_path.exists() or self.reserve_path.exists()
         return self.lost_path.exists() or (had_one and not self._has_database())
 
@@ -498,19 +509,22 @@ class Home:
         is_lost = self.has_lost_database
         mark = self.lost_path if is_lost else self.kept_path
         if (is_lost or self._has_database()) and not mark.exists():
-            with suppress(OSError):  # then nobody can create a database here either
+            with suppress(OSError):  # if this fails, creating a database will fail too
                 mark.touch(mode=0o600)
 
     def _has_database(self) -> bool:
         try:
             return self.database_path.stat().st_size > 0
-        except OSError as failure:  # other faults are reported by who opens it
+        except OSError as failure:  # other errors are reported when the database is opened
             return not isinstance(failure, FileNotFoundError)
 
     def mark_format(self) -> None:
-        """Give a home of the first release its format number. The caller holds the lock."""
+        """Write the format file, which release 0.1 did not create.
+
+        The caller must hold the lock.
+        """
         if not self.format_path.exists():
-            with suppress(OSError):  # a node starts on a full disk, too; the next start tries again
+            with suppress(OSError):  # a full disk must not prevent startup; the next start retries
                 self.format_path.write_text(f"{HOME_FORMAT}\n")
 
     def _refuse_newer(self) -> None:
@@ -553,16 +567,14 @@ class Home:
 
     @contextmanager
     def lock(self, work: Work = "command", *, timeout_s: float = 0.0) -> Iterator[None]:
-        """Hold the lock: only its holder may run the node or change its files.
-
-        Wait up to `timeout_s` for a command that holds the lock for a moment.
+        """Hold the home's lock, which is required to run the node or change its files.
 
         Raises:
-            HomeBusy: another process holds the lock.
+            HomeBusy: Another process still holds the lock after `timeout_s`.
         """
         give_up_at = time.monotonic() + timeout_s
         with ExitStack() as held:
-            # Lock the directory first: it stays even if somebody deletes run/ while a node runs.
+            # Lock the directory first, because that lock survives the deletion of run/.
             try:
                 descriptor = os.open(self.path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
             except OSError as failure:
@@ -574,7 +586,10 @@ class Home:
 
     @contextmanager
     def record(self, work: Work, *, give_up_at: float = 0.0) -> Iterator[None]:
-        """Lock run/lock, and write the holder into it. The caller has locked the home itself."""
+        """Lock run/lock and record this process in it.
+
+        The home directory must already be locked.
+        """
         descriptor = self._open_lock()
         if descriptor is None:
             yield
@@ -585,16 +600,16 @@ class Home:
             record = f"{LockHolder.here(work)}\n".encode()
             try:
                 os.pwrite(descriptor, record, 0)
-            except OSError:  # the command may take a right away
+            except OSError:  # revoking a permission must work even on a full disk
                 with DiskReserve(self.reserve_path).lent():
                     os.pwrite(descriptor, record, 0)
             try:
                 yield
             finally:
-                os.truncate(descriptor, 0)  # an empty file means that nobody holds the lock
+                os.truncate(descriptor, 0)  # an empty file means that the lock is free
         finally:
-            # Closing releases the lock. The file stays, or another process could lock a deleted
-            # file.
+            # Closing releases the lock. Never delete the file: another process could end up locking
+            # the deleted inode.
             os.close(descriptor)
 
     def _open_lock(self) -> int | None:
@@ -624,13 +639,13 @@ class Home:
                 return
 
     def remember_config(self, source: str | None) -> None:
-        """Store the path of the configuration that the node uses. The caller holds the lock."""
+        """Record which configuration file the node uses. The caller must hold the lock."""
         # This file is a convenience. Important writes report a full disk.
         with suppress(OSError):
             self.last_config_path.write_bytes(os.fsencode(source or ""))
 
     def last_config(self) -> Path | None:
-        """Return the path of the configuration of the last `run`, if it still exists."""
+        """Return the configuration file that the last `run` used, if it still exists."""
         try:
             path = Path(os.fsdecode(self.last_config_path.read_bytes()))
         except OSError:
@@ -638,10 +653,10 @@ class Home:
         return path if path.is_absolute() and path.is_file() else None
 
     def is_held(self) -> bool:
-        """Return True if a process holds the lock, as the record in run/lock says.
+        """Return whether a process holds the lock, according to the record in run/lock.
 
-        Only for a holder in another container or on another machine, try the lock itself. Trying it
-        takes the lock for a moment, in which another command would fail.
+        The lock itself is probed only for a holder in another container or on another machine,
+        because probing briefly acquires it and could make another command fail.
         """
         holder = self.lock_holder()
         if holder is None or not holder.elsewhere:
@@ -653,7 +668,7 @@ class Home:
             return True
 
     def lock_holder(self) -> LockHolder | None:
-        """Return the last process that wrote its record into run/lock; it may have ended."""
+        """Return the process recorded in run/lock, which may have exited since."""
         try:
             with self.lock_path.open("rb") as file:
                 return LockHolder.parse(file.read(RECORD_BYTES_MAX))
@@ -662,7 +677,7 @@ class Home:
 
 
 def shared_cache(environ: Mapping[str, str]) -> Path:
-    """Return the directory with the compiled Python runtime, for all nodes of this user."""
+    """Return the cache directory that all of this user's nodes share, for the Python runtime."""
     cache = environ.get("XDG_CACHE_HOME", "")
     return _of_user(cache if cache.startswith("/") else "~/.cache") / "akshi"
 
@@ -673,7 +688,8 @@ def _of_user(path: str) -> Path:
         return Path(path).expanduser()
     except RuntimeError as unknown:  # no HOME and no user name, as in some containers
         raise UsageError(
-            "this user has no home directory", hint="name one: --home DIR or AKSHI_HOME_DIR"
+            "this user has no home directory",
+            hint="set the node's home with --home DIR or AKSHI_HOME_DIR",
         ) from unknown
 
 
@@ -695,10 +711,10 @@ def _check_private(path: Path, state: os.stat_result) -> None:
 
 
 def _misplaced(path: Path, failure: OSError) -> UsageError:
-    """Return the error for a path in the home where another kind of file may lie."""
+    """Convert `failure` to a `UsageError`, with a specific hint if the file has the wrong type."""
     if failure.errno not in _OF_ANOTHER_KIND:
         return _unusable(path, failure)
-    return UsageError(f"{path}: something else is in its place", hint=move_away(path))
+    return UsageError(f"{path}: exists, but is the wrong type of file", hint=move_away(path))
 
 
 def _unusable(path: Path, failure: OSError) -> UsageError:

@@ -1,8 +1,8 @@
-"""Find the package indexes that the owner's own installers use, and the rules that these need.
+"""Detect the package indexes that the owner uses, and derive endpoint rules for them.
 
-The installers name their indexes. Each index is then asked for one well-known package, because its
-files often lie on a second host, which only its pages name. The public indexes of cargo, Go and
-Maven are known, and not asked.
+The index URLs come from the installers' settings. Each index is then probed for one well-known
+package, because downloads are often served from a second host. The public indexes for cargo, Go and
+Maven are hard-coded and not probed.
 """
 
 import html
@@ -27,13 +27,13 @@ from sandbox.rules.endpoint import INDEX_METHODS, EndpointRule, Url, why_not_pub
 from sandbox.runtimes.native.tool_settings import CARGO_MIRROR, MAVEN_MIRROR
 
 WAY_OUT: Final = (
-    "a package index is a way out: the agent can write your code into the names that it asks for,"
-    " and runs what it installs"
+    "a package index is an exfiltration channel: the agent can encode your code in the package "
+    "names that it requests, and it runs what it installs"
 )
 _FETCH_S: Final = 10.0
 _PAGE_BYTES_MAX: Final = 1 << 20  # the first files are enough
 _HOPS_MAX: Final = 4
-# Of packages that every mirror has: a page that names a file, or a file.
+# The page or file to probe, for a package that every mirror has.
 _SAMPLES: Final = {
     "pip": "pip/",
     "npm": "ms",
@@ -44,7 +44,7 @@ _SAMPLES: Final = {
 # The markers in `dl` of a registry of cargo, for the crate itoa (The Cargo Book, "Registry Index").
 _CRATE: Final = {"crate": "itoa", "version": "1.0.1", "prefix": "it/oa", "lowerprefix": "it/oa"}
 _GO_SUMS: Final = "sum.golang.org"
-# Public indexes, with the places of their files.
+# Public indexes, and the additional locations that serve their downloads.
 _KNOWN: Final = {
     settings.CRATES_IO: ("static.crates.io/crates",),
     settings.MAVEN_CENTRAL: (),
@@ -58,12 +58,12 @@ _USER: Final = re.compile(r"://[^/@]{0,2000}@")
 
 @dataclass(slots=True)
 class Indexes:
-    """What an agent needs to install packages as its owner does.
+    """The settings that let an agent install packages from the owner's indexes.
 
     Attributes:
-        rules: for `[agents.endpoints] allowed`.
-        environment: the variables that lead the installers in the jail to these indexes.
-        notes: for the owner, about what was left out or could not be checked.
+        rules: Entries for `[agents.endpoints] allowed`.
+        environment: Environment variables that point the jail's installers at the indexes.
+        notes: Messages for the owner about indexes that were skipped or could not be probed.
     """
 
     rules: list[EndpointRule] = field(default_factory=list)
@@ -72,13 +72,15 @@ class Indexes:
 
     @property
     def scopes(self) -> list[str]:
-        """The lines for `[agents.labels] allow`, without which each download would ask."""
+        """The rules for `[agents.labels] allow` that let downloads proceed without approval."""
         origins = (Url(rule.scheme, rule.host, rule.port).origin for rule in self.rules)
-        return [f"{method} {one}" for one in dict.fromkeys(origins) for method in INDEX_METHODS]
+        return [
+            f"{method} {origin}" for origin in dict.fromkeys(origins) for method in INDEX_METHODS
+        ]
 
 
 def find_indexes() -> Indexes:
-    """Ask the owner's installers and their indexes. Blocks for seconds; raises nothing."""
+    """Detect and probe the owner's package indexes. Blocks for seconds; failures become notes."""
     found = Indexes()
     with tempfile.TemporaryDirectory() as name:
         empty = Path(name)
@@ -87,7 +89,9 @@ def find_indexes() -> Indexes:
         go = settings.go_variables(empty)
     for installer, texts in named.items():
         if not texts:
-            found.notes.append(f"no {installer} here names an index, so the agent gets none for it")
+            found.notes.append(
+                f"found no {installer} index on this machine, so the agent gets none"
+            )
         urls = [url for text in texts if (url := _add(found, installer, text))]
         if urls and installer == "npm":
             found.environment["NPM_CONFIG_REGISTRY"] = str(urls[0])
@@ -109,13 +113,15 @@ def find_indexes() -> Indexes:
 
 
 def _add_go(found: Indexes, variables: dict[str, str]) -> None:
-    """Add the proxies of Go's modules, and the database of their checksums."""
-    texts = [one.strip() for one in re.split("[,|]", variables.get("GOPROXY", ""))]
-    texts = [one if "://" in one else f"https://{one}" for one in texts if "." in one or ":" in one]
+    """Add Go's module proxies and checksum database to `found`."""
+    texts = [text.strip() for text in re.split("[,|]", variables.get("GOPROXY", ""))]
+    texts = [
+        text if "://" in text else f"https://{text}" for text in texts if "." in text or ":" in text
+    ]
     if not (urls := [url for text in texts if (url := _add(found, "go", text))]):
-        found.notes.append("the agent gets no index for go: GOPROXY names no proxy that it can use")
+        found.notes.append("the agent gets no index for go: GOPROXY lists no usable proxy")
         return
-    # Without `direct`: git posts its requests, and an index is only read.
+    # Omit `direct`: it uses git, which needs POST, and index rules only allow reads.
     found.environment["GOPROXY"] = ",".join(str(url).rstrip("/") for url in urls)
     if "GONOSUMDB" in variables:
         found.environment["GONOSUMDB"] = variables["GONOSUMDB"]
@@ -125,9 +131,7 @@ def _add_go(found: Indexes, variables: dict[str, str]) -> None:
     elif sums == "off":
         found.environment["GOSUMDB"] = sums
     else:
-        found.notes.append(
-            "go checks modules with a GOSUMDB of yours, which the agent does not get"
-        )
+        found.notes.append("your custom GOSUMDB setting for go is not passed to the agent")
 
 
 def _for_python(urls: Sequence[Url]) -> dict[str, str]:
@@ -148,15 +152,16 @@ def _add(found: Indexes, installer: str, text: str) -> Url | None:
         index = Url.parse(bare)
     except MalformedInput as malformed:
         shown = bare if "@" not in bare else "an index"  # it may hold a password
-        found.notes.append(f"{installer} uses {shown}, which is left out: {malformed.why}")
+        found.notes.append(f"skipped {shown}, which {installer} uses: {malformed.why}")
         return None
     index = replace(index, path=index.path.rstrip("/") + "/", query="")
     if bare != text:
         found.notes.append(
-            f"{index} has a login, which the agent does not get; the node can add it as a secret"
+            f"the credentials for {index} are not passed to the agent; store them as a "
+            "secret so that the node can add them"
         )
     if str(index) in _KNOWN:
-        known = [EndpointRule.parse(f"index {one}") for one in (str(index), *_KNOWN[str(index)])]
+        known = [EndpointRule.parse(f"index {url}") for url in (str(index), *_KNOWN[str(index)])]
         found.rules += [rule for rule in known if rule not in found.rules]
         return index
     is_private = _is_private(index.host)
@@ -174,8 +179,8 @@ def _add(found: Indexes, installer: str, text: str) -> Url | None:
         RecursionError,
     ) as failure:
         found.notes.append(
-            f"{index} does not say where its files are ({type(failure).__name__});"
-            " if the agent is refused another host, allow that as an index, too"
+            f"could not find the download host of {index} ({type(failure).__name__}); if the "
+            "agent is denied access to another host, allow that host as an index too"
         )
     found.rules += [rule for rule in rules.values() if rule not in found.rules]
     return index
@@ -189,7 +194,10 @@ def _rule(url: Url, path: str, *, is_private: bool) -> EndpointRule:
 
 
 def _places(index: Url, sample: str, *, is_private: bool) -> Iterator[Url]:
-    """Yield the URLs on the way to a file of `sample`. A public index leads to no private host."""
+    """Yield each URL visited while following links and redirects to a download of `sample`.
+
+    Raises ValueError if a public index points to a private host.
+    """
     url = Url.parse(f"{index}{sample}")
     method = "HEAD" if sample.endswith((".zip", ".jar")) else "GET"
     for _ in range(2 * _HOPS_MAX):
@@ -208,13 +216,13 @@ def _places(index: Url, sample: str, *, is_private: bool) -> Iterator[Url]:
 
 
 def _archive_in(page: str) -> str:
-    """Return the last link to an archive in a page of pip or npm, or nothing."""
-    links = (html.unescape(one) for one in reversed(_FILE.findall(page)))
-    return next((one for one in links if one.partition("?")[0].endswith(_ARCHIVES)), "")
+    """Return the last archive link on a pip or npm index page, or an empty string."""
+    links = (html.unescape(link) for link in reversed(_FILE.findall(page)))
+    return next((link for link in links if link.partition("?")[0].endswith(_ARCHIVES)), "")
 
 
 def _crate_in(config: str) -> str:
-    """Return the URL of a crate by the `config.json` of a registry, or nothing."""
+    """Build the sample crate's download URL from a registry's `config.json`, or return ""."""
     match json.loads(config):
         case {"dl": str(url)}:
             url = url if "{" in url else url.rstrip("/") + "/{crate}/{version}/download"
@@ -231,19 +239,19 @@ class _NoRedirects(urllib.request.HTTPRedirectHandler):
 
 
 def _fetched(url: Url, method: str) -> tuple[str, str]:
-    """Return where `url` redirects to, or its text. This uses the proxy of the owner's pip."""
+    """Fetch `url` using the system's proxy settings, and return (redirect target, body)."""
     request = urllib.request.Request(str(url), method=method)  # noqa: S310 - `Url` is http or https
     try:
         with urllib.request.build_opener(_NoRedirects).open(request, timeout=_FETCH_S) as answer:
             return "", answer.read(_PAGE_BYTES_MAX).decode(errors="replace")
     except urllib.error.HTTPError as refusal:
-        with refusal:  # a signed URL of a file is often valid only for GET
+        with refusal:  # not an error: signed download URLs often reject HEAD
             return refusal.headers.get("location", ""), ""
 
 
 def _is_private(host: str) -> bool:
     try:
-        addresses = {str(one[4][0]) for one in socket.getaddrinfo(host, None)}
-    except OSError:  # perhaps only a proxy knows the name
+        addresses = {str(info[4][0]) for info in socket.getaddrinfo(host, None)}
+    except OSError:  # the name may only resolve at a proxy
         return False
-    return any(why_not_public(ip_address(one)) for one in addresses)
+    return any(why_not_public(ip_address(address)) for address in addresses)

@@ -1,4 +1,4 @@
-"""Find the program `akshi-node` of this installation."""
+"""Locate this installation's `akshi-node` executable."""
 
 import sys
 import sysconfig
@@ -6,7 +6,7 @@ from pathlib import Path
 
 
 def installed_command() -> Path | None:
-    """Return the real path of `akshi-node`: beside the running program, or beside its Python."""
+    """Find `akshi-node` next to the running script, or in Python's scripts directory."""
     folders = (Path(sys.argv[0]).resolve().parent, Path(sysconfig.get_path("scripts")))
     found = (folder / "akshi-node" for folder in folders)
     return next((program.resolve() for program in found if program.is_file()), None)

@@ -1,4 +1,4 @@
-"""Run pip, npm or uv: without input, and within a time limit."""
+"""Run pip, npm or uv non-interactively, with a timeout."""
 
 import os
 import shutil
@@ -12,7 +12,7 @@ from akshi_mesh.errors import CommandFailed
 
 INSTALL_S_MAX: Final = 900.0
 SHOWN_LINES_MAX: Final = 8
-SYSTEM_PATH: Final = ("/usr/bin", "/bin")  # where programs look without a PATH
+SYSTEM_PATH: Final = ("/usr/bin", "/bin")  # the default search path if PATH is unset
 
 
 def run_installer(
@@ -23,15 +23,15 @@ def run_installer(
     settings: Mapping[str, str] | None = None,
     timeout_s: float = INSTALL_S_MAX,
 ) -> "subprocess.CompletedProcess[str]":
-    """Run the installer `name` in `folder`, and return its exit code and its output.
+    """Run the installer `name` in `folder`, and return its exit code and output.
 
-    `settings` replace variables of the environment, also those in capitals: npm reads both.
+    `settings` override environment variables, including uppercase variants, which npm also reads.
 
     Raises:
-        CommandFailed: it does not start, or is not done in time.
+        CommandFailed: The installer could not be started, or timed out.
     """
     settings = settings or {}
-    inherited = {key: one for key, one in os.environ.items() if key.lower() not in settings}
+    inherited = {key: value for key, value in os.environ.items() if key.lower() not in settings}
     try:
         return subprocess.run(
             argv,
@@ -45,37 +45,39 @@ def run_installer(
             check=False,
         )
     except OSError as failure:
-        raise CommandFailed(f"{name} does not start: {failure}") from failure
+        raise CommandFailed(f"could not start {name}: {failure}") from failure
     except subprocess.TimeoutExpired as late:
-        hint = "check the connection to its registry, and try again"
-        raise CommandFailed(f"{name} was not done in {timeout_s:g} s", hint=hint) from late
+        hint = "check the connection to the package registry, and try again"
+        raise CommandFailed(f"{name} timed out after {timeout_s:g} s", hint=hint) from late
 
 
 def output_of(argv: Sequence[str], folder: Path, settings: Mapping[str, str]) -> str:
-    """Run an installer, and return its output. Raises CommandFailed with its last words."""
+    """Run an installer and return its stdout. On failure, raise CommandFailed with its stderr."""
     name = Path(argv[0]).name
     done = run_installer(name, argv, folder=folder, settings=settings)
     if done.returncode:
-        said = [line for line in done.stderr.splitlines() if line.strip()][:SHOWN_LINES_MAX]
-        raise CommandFailed("\n".join((f"{name} could not install the package", *said)))
+        errors = [line for line in done.stderr.splitlines() if line.strip()][:SHOWN_LINES_MAX]
+        raise CommandFailed("\n".join((f"{name} could not install the package", *errors)))
     return done.stdout
 
 
 def find_program(name: str, environ: Mapping[str, str]) -> str | None:
-    """Return the path of a program by its name. Relative parts of PATH do not count."""
-    folders = [one for one in environ.get("PATH", "").split(os.pathsep) if one.startswith("/")]
+    """Find an executable on PATH or in the system directories, ignoring relative PATH entries."""
+    folders = [
+        entry for entry in environ.get("PATH", "").split(os.pathsep) if entry.startswith("/")
+    ]
     return shutil.which(name, path=os.pathsep.join((*folders, "/usr/local/bin", *SYSTEM_PATH)))
 
 
 def data_folder(name: str) -> Path:
-    """Return a folder for installed programs. It is not in the node's home, which none may see."""
+    """Return a directory for installed programs, outside the home, which jails must not see."""
     data = os.environ.get("XDG_DATA_HOME", "")
     base = Path(data) if data.startswith("/") else Path.home() / ".local/share"
     return Path(os.path.realpath(base / name))
 
 
 def open_to_all(folder: Path) -> None:
-    """Let every user read what is installed: under root, a jailed program is another user."""
+    """Make `folder` world-readable, because a node run by root jails programs as another user."""
     for path in (folder, *folder.rglob("*")):
         mode = path.lstat().st_mode
         if not stat.S_ISLNK(mode):

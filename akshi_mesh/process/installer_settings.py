@@ -1,7 +1,7 @@
-"""Read which package indexes the owner's installers use. Nothing here asks an index.
+"""Read the package index URLs from the owner's installer settings, without network access.
 
-Each function gets an empty folder, since a project's own settings are not the owner's. It returns
-URLs as the installer has them, and none if there is no such installer.
+Installers run in an empty directory, so that project-level settings do not apply. URLs are returned
+as configured. The result is empty if the installer is missing.
 """
 
 import os
@@ -19,8 +19,8 @@ from akshi_mesh.process.installer import run_installer
 
 CRATES_IO: Final = "https://index.crates.io/"
 MAVEN_CENTRAL: Final = "https://repo.maven.apache.org/maven2/"
-_ASK_S: Final = 60.0  # for an installer on a busy machine
-_REPLACEMENTS_MAX: Final = 8  # of one source of cargo by another
+_ASK_S: Final = 60.0  # long enough for an installer on a busy machine
+_REPLACEMENTS_MAX: Final = 8  # maximum length of a cargo `replace-with` chain
 _GO_VARIABLES: Final = ("GOPROXY", "GOSUMDB", "GONOSUMDB")
 _DEFAULT: Final = re.compile(r"--index-url <url>.{1,300}?\(default ?([^) ]{1,2000})\)")
 _EXTRA: Final = re.compile(r"(?m)^(:env:|install|global)\.extra-index-url='(.{0,8000})'$")
@@ -28,14 +28,14 @@ _EMITTED: Final = re.compile(r"(?m)^--(?:extra-)?index-url (\S{1,2000})$")
 
 
 class UnusableSettings(Exception):
-    """An installer's settings name no index that an agent can use; the message says why."""
+    """An installer is not configured with any index that an agent can use."""
 
 
 def of_pip(folder: Path) -> list[str]:
     for pip in (("pip",), ("pip3",), (sys.executable, "-m", "pip")):
-        # Its help names the index in force, also if that is the built-in one.
-        said = " ".join(_said(folder, *pip, "install", "--help").split())
-        if first := _DEFAULT.search(said):
+        # pip's help shows the effective index URL, even if it is the built-in default.
+        help_text = " ".join(_said(folder, *pip, "install", "--help").split())
+        if first := _DEFAULT.search(help_text):
             extra = dict(_EXTRA.findall(_said(folder, *pip, "config", "list")))
             more = extra.get(":env:") or extra.get("install") or extra.get("global", "")
             return [first[1], *more.replace("\\n", " ").split()]
@@ -52,9 +52,9 @@ def of_npm(folder: Path) -> list[str]:
 
 
 def go_variables(folder: Path) -> dict[str, str]:
-    """Return the variables with which the owner's Go finds and checks modules."""
-    said = _said(folder, "go", "env", *_GO_VARIABLES).split("\n")
-    return {name: value for name, value in zip(_GO_VARIABLES, said, strict=False) if value}
+    """Return the owner's Go settings for downloading and verifying modules."""
+    values = _said(folder, "go", "env", *_GO_VARIABLES).split("\n")
+    return {name: value for name, value in zip(_GO_VARIABLES, values, strict=False) if value}
 
 
 def of_cargo() -> list[str]:
@@ -77,9 +77,9 @@ def of_cargo() -> list[str]:
             or config.get("registries", {}).get(name, {}).get("index")
         )
     except (OSError, ValueError, AttributeError, TypeError) as failure:
-        raise UnusableSettings(f"{path} cannot be read ({type(failure).__name__})") from failure
+        raise UnusableSettings(f"could not read {path} ({type(failure).__name__})") from failure
     if not index.startswith("sparse+"):
-        raise UnusableSettings(f"its source {name} in {path} is no sparse index")
+        raise UnusableSettings(f"the source {name} in {path} is not a sparse index")
     return [index.removeprefix("sparse+")]
 
 
@@ -93,7 +93,7 @@ def of_maven() -> list[str]:
         try:
             mirrors += _mirrors(path) if path.is_file() else []
         except (OSError, ValueError, ElementTree.ParseError) as failure:
-            raise UnusableSettings(f"{path} cannot be read ({type(failure).__name__})") from failure
+            raise UnusableSettings(f"could not read {path} ({type(failure).__name__})") from failure
     exact = [url for names, url in mirrors if names == {"central"}]
     others = [
         url
@@ -104,7 +104,7 @@ def of_maven() -> list[str]:
 
 
 def _mirrors(path: Path) -> list[tuple[set[str], str]]:
-    """Return for each mirror in settings of Maven the repositories that it serves, and its URL."""
+    """Return (mirrored repositories, URL) for each mirror in a Maven settings file."""
     settings = ElementTree.parse(path)  # noqa: S314 - the owner's own file
     return [
         (
@@ -116,10 +116,10 @@ def _mirrors(path: Path) -> list[tuple[set[str], str]]:
 
 
 def _said(folder: Path, program: str, *argv: str) -> str:
-    """Return the output of an installer; nothing if there is none, or it fails."""
+    """Return an installer's stdout, or an empty string if it is missing or fails."""
     if path := shutil.which(program):
         with suppress(CommandFailed):
-            wide = {"COLUMNS": "4000"}  # pip would break a long URL
+            wide = {"COLUMNS": "4000"}  # stop pip from wrapping long URLs
             done = run_installer(
                 program, (path, *argv), folder=folder, settings=wide, timeout_s=_ASK_S
             )

@@ -1,7 +1,7 @@
-"""Addresses that this machine gets only after the node has started, such as one of a VPN at boot.
+"""Bind to addresses that appear after the node has started, such as a VPN address at boot.
 
-A person at a terminal learns at once that the machine lacks an address. A service goes on, and is
-reached there when the address comes.
+An interactive start reports a missing address immediately. A service binds it anyway, and becomes
+reachable once the address is assigned.
 """
 
 import errno
@@ -11,11 +11,11 @@ from contextvars import ContextVar
 from typing import Final
 
 MAY_COME_LATE: Final = ContextVar("may_come_late", default=False)  # set before the loop starts
-_IP_FREEBIND: Final = 15  # ip(7); it holds for IPv6, too
+_IP_FREEBIND: Final = 15  # see ip(7); also applies to IPv6
 
 
 def is_missing(host: str) -> bool:
-    """Return whether this machine has no address `host` now. Looking up a name blocks."""
+    """Return whether `host` is not currently an address of this machine. May block on DNS."""
     try:
         family, kind, _, _, place = socket.getaddrinfo(host, 0, type=socket.SOCK_STREAM)[0]
         with socket.socket(family, kind) as trial:
@@ -26,10 +26,10 @@ def is_missing(host: str) -> bool:
 
 
 def bind_or_await(listener: socket.socket, host: str, port: int) -> bool:
-    """Bind `listener` to an IP address, and return False if that has still to come.
+    """Bind `listener` to an IP address. Return False if the address is not assigned yet.
 
     Raises:
-        OSError: as `socket.bind`.
+        OSError: The bind failed, or the address is missing and the node may not wait for it.
     """
     try:
         listener.bind((host, port))

@@ -1,6 +1,6 @@
-"""Configure the log: named events on stderr, listed in docs/reference/events.md.
+"""Configure structured logging to stderr. The events are listed in docs/reference/events.md.
 
-Lines are readable on a terminal and JSON otherwise. Text of agents and peers is escaped in both.
+`log_format` selects text or JSON lines. Both escape text that comes from agents and peers.
 """
 
 import sys
@@ -20,11 +20,11 @@ from sandbox.pacing.rate import LineLimit
 
 _LEVELS: dict[LogLevel, int] = {"trace": 0, "debug": 10, "info": 20, "warn": 30, "error": 40}
 EXCEPTION_CHARS_MAX = 16_384
-SEARCHED_CHARS_MAX = 65_536  # of one value; the rest is never written
-VALUE_CHARS_MAX = 2_048  # of one value, so that untrusted text cannot fill the disk
-LINES_AT_ONCE: Final = 500  # for one event and one agent or peer
+SEARCHED_CHARS_MAX = 65_536  # redaction limit per value; the excess is never logged
+VALUE_CHARS_MAX = 2_048  # per value, so that untrusted text cannot fill the disk
+LINES_AT_ONCE: Final = 500  # burst size per event and agent or peer
 LINES_PER_S: Final = 20.0
-SOURCES_MAX: Final = 1_024  # beyond this, the limit of the oldest source starts again
+SOURCES_MAX: Final = 1_024  # above this, the oldest source's rate limiter is evicted
 _ABOUT: Final = ("agent", "source")  # the fields that identify the source if there is no DID
 
 
@@ -64,7 +64,7 @@ _searches: list[Callable[[str], str]] = []  # empty until the secrets are decryp
 
 
 def search_logs(cleaned: Callable[[str], str]) -> None:
-    """Use `cleaned` to remove secrets from all further lines."""
+    """Register `cleaned` as a function that redacts secrets from all future log lines."""
     _searches.append(cleaned)
 
 
@@ -76,7 +76,7 @@ def redact(text: str) -> str:
 
 
 def _without_secrets(_logger: Any, _method: str, event: MutableMapping[str, Any]) -> Any:
-    """Remove secrets from all values before they are cut, since half a secret is not found."""
+    """Redact secrets before values are truncated, because a partial secret would not match."""
     for key, value in event.items():
         if not isinstance(value, int | float | bytes | None):
             start = -SEARCHED_CHARS_MAX if key == "exception" else 0
@@ -90,17 +90,17 @@ def dropped_lines() -> int:
 
 
 class _LimitOfSources:
-    """Limits the lines of each source; the next line says how many were dropped.
+    """Rate-limits log lines per source, and reports the number dropped in the next line.
 
-    A source is an event name with one agent or peer. So neither an agent nor a peer can fill the
-    disk or keep the node busy with logging.
+    A source is an event name combined with one agent or peer, so neither can fill the disk or keep
+    the node busy with logging.
     """
 
     def __init__(self) -> None:
         self._sources: OrderedDict[tuple[object, ...], LineLimit] = OrderedDict()
 
     def __call__(self, _logger: Any, _method: str, event: MutableMapping[str, Any]) -> Any:
-        # Beside a DID, ignore other fields: the peer chooses them, and could change them each time.
+        # If there is a DID, ignore the other fields. A peer could vary them to evade the limit.
         about = (event["did"],) if "did" in event else map(event.get, _ABOUT)
         name = (event["event"], *about)
         now_s = time.monotonic()
@@ -119,7 +119,7 @@ class _LimitOfSources:
 
 
 def _escape_values(_logger: Any, _method: str, event: MutableMapping[str, Any]) -> Any:
-    """Cut every value, and escape control characters."""
+    """Truncate every value, and escape control characters."""
     for key, value in event.items():
         if isinstance(value, bytes):
             event[key] = value[: VALUE_CHARS_MAX // 2].hex()
@@ -134,7 +134,7 @@ def _escape_values(_logger: Any, _method: str, event: MutableMapping[str, Any]) 
 def _line(
     _logger: Any, _method: str, event: MutableMapping[str, Any], *, stream: Any = None
 ) -> str:
-    """``2026-11-22T04:31:07 info link.up peer=did:key:…``"""
+    """Render an event as text: ``2026-11-22T04:31:07 info link.up peer=did:key:…``."""
     at = str(event.pop("timestamp"))[:19]
     level = event.pop("level")
     name = event.pop("event")

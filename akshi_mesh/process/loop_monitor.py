@@ -1,21 +1,20 @@
-"""Measure each turn of the event loop, and find the code that blocks it for too long.
+"""Detect event loop stalls, and find the code that causes them.
 
-A turn lasts from one wait for I/O to the next. During a turn no timer fires, no message arrives and
-no command is answered, so a long turn is a fault. The measurement itself is cheap:
+A turn is one iteration of the event loop, from one I/O wait to the next. Timers, messages and
+commands all wait while it runs, so a long turn is a bug. Monitoring is cheap:
 
-    each turn                 two readings of a clock that needs no system call, and a sum
-    each 2 ms of work         one reading of the thread's CPU time and of its wait for a processor
-    a turn of HELD_S / 2      a thread reads the stack of the loop, again and again until the turn
-    ends
+    every turn            two clock reads, without a system call
+    every 2 ms of work    one read of the thread's CPU time and run queue delay
+    after HELD_S / 2      a monitor thread samples the loop's stack until the turn ends
 
-The thread sleeps while the loop waits for I/O. The next turn starts an alarm for it. Soon after a
-pause, each turn also stops the alarm at its end. So the few short turns of an idle node never wake
-the thread, and most turns of a busy node need no alarm. Measured: 3 µs per turn. An empty turn
-takes 6 µs, and a turn with 60 µs of work becomes a twentieth longer.
+The monitor thread sleeps while the loop waits for I/O, and the next turn sets a timer to wake it.
+Turns that closely follow an idle period also cancel that timer when they end. So an idle node never
+wakes the thread, and a busy node rarely needs the timer. The measured overhead is 3 µs per turn,
+compared with 6 µs for an empty turn.
 
-When the host of a virtual machine pauses it, Linux may add the pause to the CPU time of the running
-thread (measured: 100 ms, three times a minute). The timer ticks that hit the thread reveal this,
-because a paused machine has none.
+When a hypervisor pauses a virtual machine, Linux may count the pause as CPU time of the running
+thread (measured: 100 ms, three times a minute). Tick-based CPU time reveals this, because a paused
+machine gets no timer ticks.
 """
 
 import ctypes
@@ -43,13 +42,13 @@ LINES_PER_S: Final = 0.1
 SAMPLES_MAX: Final = 64
 FRAMES_MAX: Final = 64
 HANGING_FRAMES: Final = 12  # stack frames in the report of a turn that may never end
-BUCKETS: Final = 14  # of the histogram: below 1 ms, 2 ms, 4 ms … 4,096 ms, and longer
+BUCKETS: Final = 14  # histogram buckets: under 1 ms, 2 ms, 4 ms … 4,096 ms, and longer
 _BASELINE_WORK_S: Final = 0.002
 _BASELINE_AGE_S: Final = 0.1
-_PAUSE_S: Final = 0.02  # a wait for I/O this long is a pause, after which few turns follow
+_PAUSE_S: Final = 0.02  # an I/O wait this long counts as idle, and few turns usually follow it
 # The CPU time of this thread, counted in timer ticks: Linux's CPUCLOCK_PROF.
 TICK_CLOCK: Final = -4 if sys.platform == "linux" else time.CLOCK_THREAD_CPUTIME_ID
-_TICKED_SHARE_MIN: Final = 2 / 3  # of the CPU time; ticks are samples, so a few may be missing
+_TICKED_SHARE_MIN: Final = 2 / 3  # fraction of CPU time; tick counts are only approximate
 _CLOCK_MONOTONIC: Final = 1
 _TFD_CLOEXEC: Final = 0o2000000
 _ROOT: Final = f"{Path(__file__).parent.parent.parent}/"
@@ -60,12 +59,11 @@ log = structlog.get_logger()
 
 @dataclass(frozen=True, slots=True)
 class HeldTurn:
-    """One turn that took too long.
+    """An event loop iteration that took too long.
 
-    `held_s` is its duration without the time in which the thread waited for a processor, so a
-    busy or paused machine causes no report. `cpu_s` is the CPU time of the thread; for the rest of
-    `held_s`, the thread was blocked. `stack` has frames such as ``file:line function``, the
-    innermost last.
+    `held_s` excludes time spent waiting for a CPU, so a busy or paused machine triggers no report.
+    `cpu_s` is the part of it spent running rather than blocked. `stack` holds ``file:line
+    function`` frames, innermost last.
     """
 
     held_s: float
@@ -75,12 +73,12 @@ class HeldTurn:
 
 
 class LoopMonitor(trio.abc.Instrument):
-    """The trio instrument that measures turns. Construct it on the thread of the loop.
+    """A trio instrument that times event loop iterations. Create it on the loop's thread.
 
     Args:
-        on_held: called on the loop's thread after each turn of `held_s` or more.
-        hangs: called on another thread if a turn has not ended after HANGS_S.
-        held_s: the duration from which a turn is reported.
+        on_held: Called on the loop's thread after each iteration that took `held_s` or longer.
+        hangs: Called on another thread if an iteration is still running after HANGS_S.
+        held_s: The reporting threshold.
     """
 
     def __init__(
@@ -102,23 +100,23 @@ class LoopMonitor(trio.abc.Instrument):
         self._wait = _ProcessorWait()
         self._samples: deque[tuple[float, tuple[str, ...]]] = deque(maxlen=SAMPLES_MAX)
         self._ended_s = 0.0  # the end of the last turn
-        self._awake_since_s = 0.0  # the end of the last pause
-        self._is_idle = False  # whether the thread sleeps, and the next turn starts its alarm
-        self._after_pause = False  # whether this turn started the alarm, soon after a pause
+        self._awake_since_s = 0.0  # the end of the last idle period
+        self._is_idle = False  # the monitor thread is asleep, so the next turn must set its timer
+        self._after_pause = False  # this turn set the timer, shortly after an idle period
         self._alarm = (_Alarm if sys.platform == "linux" else _CertainAlarm)(held_s / 2)
         self.thread = threading.Thread(target=self._watch, name="loop-monitor", daemon=True)
         self.thread.start()
 
     def before_run(self) -> None:
-        """Begin the first turn, which follows no wait for I/O."""
+        """Start timing the first iteration, which is not preceded by an I/O wait."""
         self.after_io_wait(0.0)
 
     def after_run(self) -> None:
-        """End the last turn, which no wait for I/O follows."""
+        """Finish timing the last iteration, which is not followed by an I/O wait."""
         self.before_io_wait(0.0)
 
     def after_io_wait(self, timeout: float) -> None:  # noqa: ARG002 - trio's shape
-        """Begin a turn."""
+        """Start timing an event loop iteration."""
         now_s = time.perf_counter()
         if self._work_s > _BASELINE_WORK_S or now_s - self._baseline_s > _BASELINE_AGE_S:
             self._baseline = (time.thread_time(), _ticked_s(), self._wait.total_s())
@@ -133,7 +131,7 @@ class LoopMonitor(trio.abc.Instrument):
             self._alarm.start()
 
     def before_io_wait(self, timeout: float) -> None:  # noqa: ARG002 - trio's shape
-        """End a turn."""
+        """Finish timing an event loop iteration, and report it if it was slow."""
         began_s = self._began_s
         self._began_s = None
         if began_s is None:
@@ -165,7 +163,7 @@ class LoopMonitor(trio.abc.Instrument):
         return HeldTurn(took_s - waited_s, cpu_s, place, stack)
 
     def _watch(self) -> NoReturn:
-        """Read the stack of the loop at intervals of `held_s` / 2 while a turn lasts."""
+        """Sample the event loop's stack every `held_s` / 2 seconds during a slow iteration."""
         reported_s = 0.0
         while True:
             self._is_idle = True
@@ -188,16 +186,16 @@ class LoopMonitor(trio.abc.Instrument):
 
 
 class _Alarm:
-    """A timer of the kernel that wakes the thread in `wait`; `start` and `stop` take 0.5 µs."""
+    """A timerfd that wakes the thread blocked in `wait`. `start` and `stop` take 0.5 µs."""
 
     def __init__(self, after_s: float) -> None:
-        # Calls through `PyDLL` keep the GIL, which another thread would hold for longer.
+        # `PyDLL` calls keep the GIL. Releasing it would let another thread delay the event loop.
         libc = ctypes.PyDLL(None, use_errno=True)
         self._set = libc.timerfd_settime
         self._timer: int = libc.timerfd_create(_CLOCK_MONOTONIC, _TFD_CLOEXEC)
         if self._timer < 0:
             raise OSError(ctypes.get_errno(), "timerfd_create")
-        times = ctypes.c_long * 4  # the interval and the first time, each in seconds and ns
+        times = ctypes.c_long * 4  # struct itimerspec: interval and first expiry, in s and ns
         self._once = times(0, 0, *divmod(int(after_s * 1e9), 1_000_000_000))
         self._never = times()
 
@@ -205,7 +203,7 @@ class _Alarm:
         self._set(self._timer, 0, self._once, None)
 
     def stop(self) -> bool:
-        """Stop the timer; return True if the thread still needs one to wake."""
+        """Cancel the timer. Returns True, meaning that the waiting thread stays asleep."""
         self._set(self._timer, 0, self._never, None)
         return True
 
@@ -214,7 +212,10 @@ class _Alarm:
 
 
 class _CertainAlarm:
-    """The same for other systems. It cannot be stopped, so it wakes the thread after each pause."""
+    """A portable fallback for `_Alarm`.
+
+    It cannot be cancelled, so every `start` wakes the thread.
+    """
 
     def __init__(self, after_s: float) -> None:
         self._after_s = after_s
@@ -232,7 +233,7 @@ class _CertainAlarm:
 
 
 class HeldTurns:
-    """The turns of a running node that took too long, for its log and for `status`."""
+    """Collects event loop stalls for the log and for `status`."""
 
     def __init__(self) -> None:
         self._monitor = LoopMonitor(self._add, hangs=self._hangs)
@@ -242,11 +243,11 @@ class HeldTurns:
         self._last: HeldInfo | None = None
 
     def begin(self) -> None:
-        """Start to measure the current event loop with its next turn."""
+        """Start monitoring the current event loop."""
         trio.lowlevel.add_instrument(self._monitor)
 
     def info(self) -> LoopInfo:
-        """Return the histogram of all turns, and the turns that took too long."""
+        """Return a histogram of event loop iteration times, and statistics on stalls."""
         turns = {f"{1 << at}": count for at, count in enumerate(self._monitor.turns[:-1])}
         turns["inf"] = self._monitor.turns[-1]
         return {"turns": turns, "held": self._count, "worst": self._worst, "last": self._last}
@@ -275,7 +276,7 @@ class HeldTurns:
 
 
 class _ProcessorWait:
-    """The time in which this thread was ready to run but had no processor; 0 if unknown."""
+    """Reads how long this thread has spent waiting for a CPU, or 0 if that is unknown."""
 
     def __init__(self) -> None:
         try:
@@ -291,7 +292,7 @@ class _ProcessorWait:
 
 
 def _ticked_s() -> float:
-    """Return the CPU time of this thread by TICK_CLOCK, if the kernel has that clock."""
+    """Return this thread's tick-based CPU time, falling back to `time.thread_time`."""
     try:
         return time.clock_gettime(TICK_CLOCK)
     except OSError:
@@ -310,7 +311,7 @@ def _stack(thread: int) -> tuple[str, ...]:
 
 
 def _short(path: str) -> str:
-    """Return `path` relative to its folder in `sys.path`."""
+    """Strip the site-packages or repository prefix from `path`."""
     return path.rpartition("site-packages/")[2].removeprefix(_ROOT)
 
 

@@ -9,17 +9,17 @@ from sync.clock import EARLIEST_MS, Moment, SettledClock
 
 
 class MachineClock:
-    """The wall clock of this machine. While its time is impossible, continue from the last known.
+    """The system's wall clock, with a fallback for when it is implausibly far in the past.
 
-    A machine without a battery for its clock starts in 1970. Anything with an expiry date that is
-    made then would be expired as soon as the clock is corrected.
+    A machine without a clock battery boots in 1970. Anything issued then would expire as soon as
+    the clock is corrected, so this class counts on from the last known time instead.
     """
 
     def __init__(self) -> None:
         self._known = Moment(time.monotonic(), EARLIEST_MS)
 
     def go_on_from(self, stored_ms: int) -> None:
-        """Continue from `stored_ms`, the last time of earlier runs."""
+        """Base the fallback time on `stored_ms`, the latest time that an earlier run recorded."""
         self._known = Moment(time.monotonic(), max(stored_ms, EARLIEST_MS))
 
     @property
@@ -54,16 +54,16 @@ def slept_s() -> float:
 
 
 def now_with_sleep() -> Moment:
-    """Return both clocks, with a monotonic clock that includes the time of suspension."""
+    """Return the wall clock, and a monotonic clock that keeps running during system sleep."""
     boot = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
     return Moment(mono_s=time.clock_gettime(boot), wall_ms=CLOCK.ms())
 
 
 _SETTLED = SettledClock(now_with_sleep)
-settled_ms = _SETTLED.ms  # the clock that decides about deleting data
+settled_ms = _SETTLED.ms  # used to decide when data is old enough to delete
 
 
 def go_on_from(stored_ms: int) -> None:
-    """Continue from `stored_ms`, the last time of earlier runs, or 0 if there was none."""
+    """Initialize the clocks with the latest time that an earlier run recorded, or 0 if none."""
     CLOCK.go_on_from(stored_ms)
     _SETTLED.go_on_from(min(CLOCK.ms(), stored_ms or CLOCK.ms()))

@@ -1,6 +1,6 @@
-"""Install packages with npm, and run none of their code.
+"""Install npm packages without running any of their code.
 
-npm runs no scripts, and has no git, whose packages it would build.
+Lifecycle scripts are disabled. So are git dependencies, which npm would build.
 """
 
 import os
@@ -13,7 +13,7 @@ from akshi_mesh.process.installer import find_program, output_of
 
 MODULES: Final = "node_modules"
 _NOTHING: Final = "/bin/false"
-# In the environment, so that they also hold for an npm that npm starts.
+# Passed as environment variables, so that they also apply to nested npm processes.
 _NPM_SETTINGS: Final = {
     "ignore_scripts": "true",
     "script_shell": _NOTHING,
@@ -31,11 +31,11 @@ _NPM_SETTINGS: Final = {
 
 
 def install(wanted: Sequence[str], folder: Path, *, needed_by: str) -> None:
-    """Install packages below `folder`.
+    """Install npm packages into `folder`.
 
     Raises:
-        UsageError: the machine has no npm, which `needed_by` needs.
-        CommandFailed: npm has failed.
+        UsageError: npm or Node.js is missing. The message mentions `needed_by`.
+        CommandFailed: npm failed.
     """
     npm = _program("npm", needed_by)
     _program("node", needed_by)
@@ -45,8 +45,8 @@ def install(wanted: Sequence[str], folder: Path, *, needed_by: str) -> None:
 
 
 def node_of(needed_by: str) -> tuple[str, int]:
-    """Return the user's Node.js, and its major version. Raises as `install` does."""
-    # `node` may be the script of a version manager, which would find nothing in the jail.
+    """Return the path and major version of the user's Node.js. Raises like `install`."""
+    # `node` may be a version manager's shim, which would not work in the jail.
     argv = [_program("node", needed_by), "-p", "process.versions.node + ' ' + process.execPath"]
     version, _, path = output_of(argv, Path("/"), {}).strip().partition(" ")
     return path, int(version.partition(".")[0])

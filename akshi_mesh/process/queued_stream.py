@@ -1,10 +1,10 @@
-"""Print without blocking or failing, through a bounded queue and a thread.
+"""Write output without blocking or failing, using a bounded queue and a thread.
 
     log line, print, warning, traceback ─▶ `write` ─▶ queue ─▶ thread ─▶ descriptor
 
-A node must not wait for the reader of its output, and must not end because the output is broken:
-a pager that shows the first page, a full disk, a closed terminal. Lines that do not fit into the
-queue or cannot be written are dropped and counted. The next line is tried again.
+A stalled pager, a full disk or a closed terminal must not block or crash the node. Lines that do
+not fit in the queue or cannot be written are dropped and counted, and later lines are still
+attempted.
 """
 
 import fcntl
@@ -21,18 +21,17 @@ from queue import SimpleQueue
 from typing import Final, TextIO
 
 QUEUE_BYTES_MAX: Final = 1 << 20
-BLOCKED_S: Final = 0.3  # `end` gives up if the reader takes nothing for this long
-END_S: Final = 3.0  # `end` waits no longer than this in all
-REPORT_EVERY_S: Final = 1.0  # between two lines about dropped lines
-FILE_BYTES_MAX: Final = 32 << 20  # of a file that `move` named; the one before it is kept, too
+BLOCKED_S: Final = 0.3  # `end` gives up if the reader is stalled for this long
+END_S: Final = 3.0  # overall timeout for `end`
+REPORT_EVERY_S: Final = 1.0  # interval between reports of dropped lines
+FILE_BYTES_MAX: Final = 32 << 20  # rotation size for log files; one previous file is kept
 _POLL_MS: Final = 10
 
 
 class QueuedStream(io.TextIOBase):
-    """A text stream that writes to the file descriptor of `stream`. Any thread may use it.
+    """A thread-safe, non-blocking text stream that writes to the file descriptor of `stream`.
 
-    `dropped` counts the lost lines. `describe_dropped` returns a line about them for the output;
-    without that function they are only counted.
+    `dropped` counts lost lines. If `describe_dropped` is set, it formats a line that reports them.
     """
 
     def __init__(self, stream: TextIO, *, bytes_max: int = QUEUE_BYTES_MAX) -> None:
@@ -46,16 +45,16 @@ class QueuedStream(io.TextIOBase):
         # No thread holds the lock during a system call. The lock is reentrant, since the garbage
         # collector may print a warning while the lock is held.
         self._lock = threading.RLock()
-        self._begun = ""  # the start of a line that is not complete
+        self._begun = ""  # buffered partial line
         self._queued_bytes = 0
         self._queue: SimpleQueue[bytes | Callable[[], None] | None] = SimpleQueue()
         self._file: Path | None = None
         self._is_torn = False  # True if only the first part of a line was written
-        self._reported = 0  # the part of `dropped` that the output mentions already
+        self._reported = 0  # dropped lines that have already been reported
         self._reported_s = 0.0
         self._ended = threading.Event()
-        # Block all signals in this thread. Other threads wait for the node's signals, and a SIGTTOU
-        # from a terminal without output of background jobs would stop the whole node.
+        # Block all signals in the writer thread. The watchdog must receive the node's signals, and
+        # SIGTTOU from writing to a terminal in the background would suspend the whole node.
         before = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
         threading.Thread(target=self._run, name="output", daemon=True).start()
         signal.pthread_sigmask(signal.SIG_SETMASK, before)
@@ -88,9 +87,9 @@ class QueuedStream(io.TextIOBase):
                 self._put()
 
     def move(self, file: Path, *, moved: Callable[[], object]) -> None:
-        """Append to `file` from now on. Call `moved` once all earlier output is written.
+        """Redirect output to `file`, and call `moved` once all earlier output has been written.
 
-        A file of more than `FILE_BYTES_MAX` is renamed to end in ``.1``, and a new one begins.
+        When the file exceeds `FILE_BYTES_MAX`, it is rotated to a name ending in ``.1``.
         """
 
         def move() -> None:
@@ -172,13 +171,13 @@ class QueuedStream(io.TextIOBase):
                 return False
         self._is_torn = False
         if self._file is not None and os.fstat(self._descriptor).st_size > FILE_BYTES_MAX:
-            with suppress(OSError):  # the long file is still better than none
+            with suppress(OSError):  # if rotation fails, keep appending
                 self._file.replace(f"{self._file}.1")
             self._open_file()
         return True
 
     def _open_file(self) -> None:
-        """Write to the file; if it cannot be opened, go on as before."""
+        """Switch to the log file, or keep the current output if it cannot be opened."""
         assert self._file is not None
         with suppress(OSError):
             file = os.open(self._file, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)

@@ -1,6 +1,6 @@
-"""Start the node again in its own process, with the same command line and environment.
+"""Restart the node by re-executing it with the same command line and environment.
 
-The process keeps its id, its terminal and its log, so systemd, a container and a shell see no end.
+The process keeps its pid, terminal and log, so systemd, containers and shells never see it exit.
 """
 
 import os
@@ -53,7 +53,7 @@ class Restart:
                 self.is_wanted = False
 
     def perform(self) -> NoReturn:
-        """Replace this process. Any thread may call this. Raises OSError."""
+        """Re-execute this process. Safe to call from any thread. Raises OSError."""
         for stream in (sys.stdout, sys.stderr):
             if isinstance(stream, QueuedStream):
                 stream.end()
@@ -65,7 +65,7 @@ class Restart:
 
 
 def restart_by_hand(home: Home, pid: int) -> str:
-    """Return the commands that restart a node. Without its -c, it would run without its agents."""
+    """Return a hint for restarting the node manually, including its -c option if it had one."""
     config = home.last_config()
     if config is None or config.resolve() == home.config_path.resolve():
         return f"kill {pid}, then: akshi-node run --detach"
@@ -73,7 +73,7 @@ def restart_by_hand(home: Home, pid: int) -> str:
 
 
 def was_restarted() -> bool:
-    """Return whether `Restart.perform` has started this program. Ask once."""
+    """Return whether `Restart.perform` started this process. Only the first call can be true."""
     return os.environ.pop(_VARIABLE, None) is not None
 
 

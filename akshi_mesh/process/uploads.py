@@ -1,7 +1,7 @@
-"""Keep the packages that the owner hands to the node, until an operation takes them.
+"""Store uploaded packages until an operation uses them.
 
-A request to the API is small, so an operation gets the id of an upload instead of its bytes.
-Every method reads the disk, and may raise OSError.
+API requests are limited in size, so operations take an upload id instead of the package's bytes.
+Every method does blocking disk I/O and may raise OSError.
 """
 
 import re
@@ -14,30 +14,31 @@ from typing import Final
 from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.process.home import Home
 
-UPLOAD_BYTES_MAX: Final = 34 << 20  # more than a package has
-UPLOADS_MAX: Final = 8  # a further one replaces the oldest
+UPLOAD_BYTES_MAX: Final = 34 << 20  # above the maximum package size
+UPLOADS_MAX: Final = 8  # any more evict the oldest
 _ID: Final = re.compile(r"[0-9a-f]{32}")
 
 
 class Uploads:
-    """The uploads in a home."""
+    """Temporary storage in the home for packages uploaded through the API."""
 
     def __init__(self, home: Home) -> None:
-        self._folder = home.packages_path / ".uploads"  # no name of an agent begins with a dot
+        self._folder = home.packages_path / ".uploads"  # agent names never start with a dot
 
     def put(self, data: bytes, *, more_of: str = "") -> str:
-        """Store a new upload, or the next piece of the upload `more_of`; return its id.
+        """Start a new upload, or append a chunk to the upload `more_of`, and return its id.
 
         Raises:
-            BadRequest, NotFound: it is too large, or there is no such upload.
+            BadRequest: The upload is too large.
+            NotFound: `more_of` does not exist.
         """
         if len(data) + (self.path(more_of).stat().st_size if more_of else 0) > UPLOAD_BYTES_MAX:
             raise BadRequest(f"the file is larger than {UPLOAD_BYTES_MAX >> 20} MiB")
         if not more_of:
             self._folder.parent.mkdir(mode=0o700, exist_ok=True)
             self._folder.mkdir(mode=0o700, exist_ok=True)
-            with suppress(FileNotFoundError):  # another command has just deleted its own
-                newest = sorted(self._folder.iterdir(), key=lambda one: -one.stat().st_mtime_ns)
+            with suppress(FileNotFoundError):  # another command just deleted its upload
+                newest = sorted(self._folder.iterdir(), key=lambda path: -path.stat().st_mtime_ns)
                 for old in newest[UPLOADS_MAX - 1 :]:
                     old.unlink()
         upload = more_of or secrets.token_hex(16)
@@ -48,7 +49,7 @@ class Uploads:
     def path(self, upload: str) -> Path:
         """Return the file of an upload. Raises NotFound."""
         if not _ID.fullmatch(upload) or not (self._folder / upload).is_file():
-            raise NotFound("there is no such upload; hand the package over again")
+            raise NotFound("there is no such upload; upload the package again")
         return self._folder / upload
 
     @contextmanager

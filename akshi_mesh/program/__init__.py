@@ -1,5 +1,5 @@
-"""The program `akshi-node`. Begin with `main.py`, which turns each error into an exit code.
+"""The `akshi-node` executable.
 
-`commands.py` finds a command and imports only its feature. `run.py` starts a node, and
-`config_check.py` reads the configuration; they stand here because they need all features.
+Start with `main.py`, which turns errors into exit codes. `commands.py` looks up a command and
+imports only its feature. `run.py` and `config_check.py` live here because they need every feature.
 """

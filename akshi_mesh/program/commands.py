@@ -1,7 +1,6 @@
-"""Register all commands. Other installed packages can add commands by an entry point.
+"""Register all commands. Other packages can add commands through an entry point.
 
-The modules of commands import nothing slow at the top: each command imports what it needs when it
-runs.
+To keep startup fast, command modules defer slow imports until a command runs.
 """
 
 from collections.abc import Iterator
@@ -36,17 +35,19 @@ if TYPE_CHECKING:
 ENTRY_POINTS = "akshi_mesh.commands"
 COMPLETION_VARIABLE = "_AKSHI_NODE_COMPLETE"  # set by the script that `completion` prints
 Shells = Literal["bash", "zsh", "fish"]
-# The groups of commands, and their features. `node` and `chat` have no group of their own.
+# Maps each command group to its feature. `node` and `chat` only have top-level commands.
 GROUPS = {
-    {"inference": "models"}.get(one, one): one for one in FEATURES if one not in {"node", "chat"}
+    {"inference": "models"}.get(name, name): name
+    for name in FEATURES
+    if name not in {"node", "chat"}
 }
-# Commands without a group, and the feature whose `register_root` has them.
+# Maps top-level commands to the feature whose `register_root` defines them.
 ROOT_COMMANDS = {"acp": "chat", "chat": "chat", "join": "invite", "why": "task"}
 # \b: click does not wrap the paragraph that follows.
 HELP = """Run AI agents in a sandbox on your own machines, and reach them from anywhere.
 
-Agents write code, search your documents or use tools, and may do only what you allow. Four commands
-lead to a first answer:
+Agents write code, search your documents or use tools, and may do only what you allow.
+To get started:
 
 \b
   akshi-node run --init --detach
@@ -57,13 +58,13 @@ lead to a first answer:
 Without a command, --peer, --listen and -c start the node as `akshi-node run` does.
 """
 HEADINGS = {
-    "Begin": "init run 'models add' 'agents add' chat dashboard status stop restart",
+    "Getting started": "init run 'models add' 'agents add' chat dashboard status stop restart",
     "Agents": "agents task why models mcp acp schedule workspace client",
     "Rules": "approvals notify secrets spend audit",
     "Other nodes": "whoami invite join peers trust grant journal fleet deploy mail",
-    "Keep it up": "doctor logs reload config service backup restore fsck advisories",
+    "Maintenance": "doctor logs reload config service backup restore fsck advisories",
 }
-# Words that people try, and the commands that do what they want.
+# Commands that users often guess, and the real commands to suggest instead.
 TRIED = {
     word: command
     for command, words in {
@@ -102,7 +103,7 @@ class RootGroup(CommandGroup):
             return _root_commands_of(feature).commands[cmd_name]
         if cmd_name in GROUPS and has(GROUPS[cmd_name], "commands"):
             return _commands_of(GROUPS[cmd_name])
-        return next((one.load() for one in _joined() if one.name == cmd_name), None)
+        return next((entry.load() for entry in _joined() if entry.name == cmd_name), None)
 
     def meant(self, context: click.Context, word: str) -> list[str]:
         if word in TRIED:
@@ -118,13 +119,13 @@ class RootGroup(CommandGroup):
     def list_commands(self, ctx: Any) -> list[str]:
         features = [name for name, feature in GROUPS.items() if has(feature, "commands")]
         roots = [name for name, feature in ROOT_COMMANDS.items() if has(feature, "commands")]
-        joined = sorted(one.name for one in _joined())
+        joined = sorted(entry.name for entry in _joined())
         return [*super().list_commands(ctx), *roots, *features, *joined]
 
 
 @contextmanager
 def _ending_at_closed_pipe() -> Iterator[None]:
-    """End well if the reader of the output has gone; click would end with the code of a bug."""
+    """Exit with 0 if the output pipe is closed. click would exit with 1, which we use for bugs."""
     try:
         yield
     except BrokenPipeError as closed:
@@ -141,7 +142,7 @@ def _commands_of(feature: str) -> click.Group:
 
 @cache
 def _root_commands_of(feature: str) -> click.Group:
-    """Return the commands of `feature` that are typed without its name."""
+    """Return the top-level commands that `feature` defines."""
     commands = group("")
     load(feature, "commands").register_root(commands)
     return commands
@@ -162,7 +163,7 @@ def root(
     config: ConfigOption = None,
     home: HomeOption = None,
     json: JsonOption = False,
-    debug: DebugOption = False,  # noqa: ARG001 - main reads it from what was typed
+    debug: DebugOption = False,  # noqa: ARG001  # `main` reads this flag from argv
 ) -> None:
     """Print the version or the help, or start the node, if no command follows."""
     ctx = click.get_current_context()
@@ -226,7 +227,7 @@ app.add_command(
 
 
 def onboard() -> None:
-    """Print a page that teaches a coding agent to write agents.
+    """Print a guide that teaches a coding agent how to write Akshi agents.
 
     Example: akshi-node onboard >> AGENTS.md
     """

@@ -25,7 +25,7 @@ def register(app: click.Group) -> None:
 
 
 def risk(session: Session) -> None:
-    """List the risk of each field of an agent's calls.
+    """List the risk rating of each field in an agent's calls.
 
     Example: akshi-node config risk
     """
@@ -35,12 +35,12 @@ def risk(session: Session) -> None:
             for field, tier, weight in session.config().risks.items()
         ],
         lambda line: [str(value) for value in line.values()],
-        empty="no field has a rating, so each is high",
+        empty="no fields are rated, so all of them count as high risk",
     )
 
 
 def check(session: Session) -> None:
-    """Check the configuration, and list what it allows each agent.
+    """Validate the configuration, and list each agent's permissions.
 
     Example: akshi-node config check -c counter/runtime.toml
     """
@@ -51,7 +51,7 @@ def check(session: Session) -> None:
     for name, problem in (
         home_hooks().agent_problems(session.home.database_path, config.agents).items()
     ):
-        output.note(f"agent {name} does not run: {problem.why}")
+        output.note(f"agent {name} cannot run: {problem.why}")
         output.hint(problem.hint)
     agents = [
         {
@@ -85,8 +85,7 @@ def check(session: Session) -> None:
 def _look_into_components(config: "Config") -> None:
     """Raise if an agent's file is missing, or is not a WebAssembly component.
 
-    Only the first bytes are read. `akshi-node run` starts in spite of such a file, without the
-    agent.
+    Only the header is read. `akshi-node run` is more lenient: it starts without the agent.
     """
     file = Path(config.source).name if config.source else ""
     problems = [

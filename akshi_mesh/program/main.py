@@ -1,7 +1,7 @@
-"""Run a command of `akshi-node`, and turn every exception into a message and an exit code.
+"""Run an `akshi-node` command, and turn every exception into a message and an exit code.
 
-Exit codes: 0 success, 1 a bug, 2 wrong usage or configuration, 3 refused, 4 unreachable, 5 the
-command worked and found a problem, 130 interrupted.
+Exit codes: 0 success, 1 bug or crash, 2 invalid usage or configuration, 3 refused, 4 unreachable, 5
+the command ran and found a problem, 130 interrupted.
 """
 
 import sys
@@ -18,7 +18,7 @@ USAGE = 2
 INTERRUPTED = 130
 
 if sys.platform == "win32":  # before the imports that would fail
-    why = "it does not run on Windows itself, so install it in WSL (wsl --install)"
+    why = "native Windows is not supported; install it in WSL (wsl --install)"
     print(f"akshi-node: error: {why}", file=sys.stderr)
     sys.exit(USAGE)
 
@@ -29,12 +29,12 @@ try:
     from akshi_mesh.errors import OperatorError
     from akshi_mesh.process.container_init import run_below_init
     from akshi_mesh.program.commands import COMPLETION_VARIABLE, app
-except KeyboardInterrupt:  # Ctrl-C while the program loads shows no traceback
+except KeyboardInterrupt:  # avoid a traceback for Ctrl-C during imports
     sys.exit(INTERRUPTED)
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run one command and return its exit code. Raise nothing."""
+    """Run one command and return its exit code. Errors are printed rather than raised."""
     typed = list(sys.argv[1:] if arguments is None else arguments)
     return run_below_init(partial(_run, typed))
 
@@ -61,7 +61,7 @@ def _run_command(typed: list[str]) -> int:
     except KeyboardInterrupt:
         return INTERRUPTED
     except (Exception, BaseExceptionGroup) as failure:
-        # Nothing above this function could report the failure. A trio nursery wraps even a Ctrl-C.
+        # This is the last chance to report the error. trio wraps even Ctrl-C in an exception group.
         return explain(failure, with_traceback="--debug" in typed)
     return ended if isinstance(ended, int) else 0
 
@@ -81,7 +81,7 @@ def explain(failure: BaseException, *, with_traceback: bool) -> int:
     leaves = list(_leaves(failure))
     if any(isinstance(leaf, KeyboardInterrupt) for leaf in leaves):
         return INTERRUPTED
-    if all(isinstance(leaf, BrokenPipeError) for leaf in leaves):  # nobody reads the output
+    if all(isinstance(leaf, BrokenPipeError) for leaf in leaves):  # the output pipe was closed
         return 0
     # A group may hold several failures: report a bug if there is one, else the first failure.
     return _explain_one(next(filter(_is_bug, leaves), leaves[0]))
@@ -128,7 +128,7 @@ def _explain_one(failure: BaseException) -> int:
 
 
 def _explain_usage(failure: click.ClickException) -> int:
-    """Print the reason why the command line is wrong, and the command that shows the help."""
+    """Print a usage error with a hint to run --help, and return the exit code."""
     context = getattr(failure, "ctx", None)
     command = context.command_path if context is not None else output.PROGRAM
     if type(failure).__name__ == "NoArgsIsHelpError":
@@ -143,9 +143,9 @@ def _explain_usage(failure: click.ClickException) -> int:
 def _explain_bug(failure: BaseException) -> int:
     steps = traceback.extract_tb(failure.__traceback__)
     where = f" ({Path(steps[-1].filename).name} line {steps[-1].lineno})" if steps else ""
-    words = " ".join(str(failure).split())
-    output.error(f"internal error: {type(failure).__name__}: {words}{where}")
-    output.hint("please report it, with the output of the same command with --debug")
+    message = " ".join(str(failure).split())
+    output.error(f"internal error: {type(failure).__name__}: {message}{where}")
+    output.hint("please report this bug, and include the output of the same command with --debug")
     return BUG
 
 

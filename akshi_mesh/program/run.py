@@ -1,4 +1,4 @@
-"""`run`: start a node."""
+"""The `run` command, which starts a node."""
 
 import gc
 import os
@@ -38,11 +38,11 @@ ListenOption = Annotated[
 
 @contextmanager
 def lean_imports(*unused: str) -> Iterator[None]:
-    """Turn off garbage collection for the imports in the block, and hide the packages `unused`.
+    """Speed up the block's imports by pausing garbage collection and hiding `unused` packages.
 
-    Modules are never garbage, so collecting during imports wastes time (measured: a fifth).
-    `unused` are optional dependencies of libraries, for functions that the node never calls.
-    After the block they can be imported as usual.
+    Collecting during imports wastes a fifth of their time. `unused` lists optional dependencies
+    that libraries would load for features that the node never uses. They are importable again after
+    the block.
     """
     hidden = [name for name in unused if name not in sys.modules]
     sys.modules.update(dict.fromkeys(hidden))  # type: ignore[arg-type]  # None: not installed
@@ -67,25 +67,25 @@ def run(
     peer: PeerOption = None,
     listen: ListenOption = None,
     hold: Annotated[
-        bool, Option("--hold", help="Start no agent; `agents start NAME` does it later.")
+        bool, Option("--hold", help="Keep agents stopped until `agents start NAME`.")
     ] = False,
     detach: Annotated[
         bool,
         Option(
             "--detach",
             "-d",
-            help="Return once the node is ready; its log is in the home: node.log.",
+            help="Run in the background, log to node.log in the home, and restart after a crash.",
         ),
     ] = False,
     init: Annotated[
         bool,
-        Option("--init", help="Create the node if there is none, and keep its first --listen."),
+        Option("--init", help="Create the node if it does not exist, and save the first --listen."),
     ] = False,
     keep: Annotated[
-        bool, Option("--keep", help="Write --listen and --peer into runtime.toml for later starts.")
+        bool, Option("--keep", help="Save --listen and --peer in runtime.toml for future starts.")
     ] = False,
     await_address: Annotated[
-        bool, Option("--await-address", help="Start even if this machine lacks an address so far.")
+        bool, Option("--await-address", help="Start even if a listen address is not assigned yet.")
     ] = False,
 ) -> None:
     """Start the node, and run it until it is stopped.
@@ -107,7 +107,7 @@ def run(
 def run_node_here(
     session: Session, options: StartOptions, *, hold: bool = False, detach: bool = False
 ) -> None:
-    """Run the node of this home; if it runs already, tell it to connect to the peers."""
+    """Run the session's node. If it is already running, ask it to connect to the given peers."""
     config = options.config()
     peers = options.peers
     for known in config.notes:
@@ -136,7 +136,7 @@ def _run_locked(
     detach: bool,
     leave: Callable[[], None] | None,
 ) -> None:
-    """Run the node; once it is ready, call `leave` to leave the terminal."""
+    """Run the node, and call `leave` to detach from the terminal once it is ready."""
     from akshi_mesh.cli.passphrase import ask, has_prompted
 
     # structlog would load rich for coloured tracebacks, and httpcore h2 for HTTP/2.
@@ -182,7 +182,7 @@ def _run_locked(
 
 
 def _notify_systemd() -> None:
-    """Tell the service manager that the node is ready, if one waits for it: sd_notify(3)."""
+    """Notify the service manager, if any, that the node is ready. See sd_notify(3)."""
     if address := os.environ.get("NOTIFY_SOCKET"):
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager, suppress(OSError):
             manager.connect(address.replace("@", "\0", 1) if address[0] == "@" else address)
@@ -190,37 +190,41 @@ def _notify_systemd() -> None:
 
 
 def _print_missing_setup(config: "Config", status: "NodeStatus") -> None:
-    """Print what a person must do before an agent can run or a peer can be reached."""
+    """Print hints for agents that cannot run yet and for peers without a known address."""
     from akshi_mesh.transport.errors import ELSEWHERE
 
     for hint in dict.fromkeys(agent["hint"] for agent in status["agents"] if agent["hint"]):
         output.hint(hint)
     peers = {peer["did"]: peer for peer in status["peers"]}
-    for wanted in map(str, (one.peer for one in config.mesh.peers)):
+    for wanted in map(str, (entry.peer for entry in config.mesh.peers)):
         peer = peers.get(wanted)
         if peer is not None and peer["state"] != "linked" and not peer["address"]:
             if any(url.is_iroh for url in config.mesh.brokers):
                 continue  # the relay finds it by its key
-            output.note(f"no address of {peer['name'] or wanted} is known yet")
+            output.note(f"no known address for {peer['name'] or wanted} yet")
             output.hint(f"akshi-node trust add {wanted} --address HOST:PORT")
             output.hint(ELSEWHERE)
 
 
 def _print_missing_addresses(config: "Config") -> None:
-    """Name each `bind` that this machine lacks; the node runs without it."""
+    """Warn about each `bind` address that is not assigned to this machine."""
     from akshi_mesh.config.listener import ListenerConfig
 
     if MAY_COME_LATE.get():
         return
     sections = config.sections.values()
-    hosts = {one.bind for one in sections if isinstance(one, ListenerConfig) and one.enabled}
+    hosts = {
+        section.bind
+        for section in sections
+        if isinstance(section, ListenerConfig) and section.enabled
+    }
     for host in filter(is_missing, sorted(hosts)):
-        output.note(f"this machine has no address {host}, so the node serves nothing there")
+        output.note(f"this machine has no address {host}, so the node is not listening there")
         output.hint("change `bind` in runtime.toml, or start the node with --await-address")
 
 
 def _try_to_link(session: Session, peers: tuple[str, ...]) -> None:
-    """Print whether each of `peers` is linked, or why not yet."""
+    """Connect to each peer, printing failures instead of raising them."""
     for peer in peers:
         try:
             _link(session, peer)
@@ -230,7 +234,7 @@ def _try_to_link(session: Session, peers: tuple[str, ...]) -> None:
 
 
 def _link(session: Session, peer: str) -> None:
-    """Let the node that runs here connect to `peer`, and print the result."""
+    """Ask the running node to connect to `peer`, and print the result."""
     from akshi_mesh.features.node import operations as node_operations
 
     added: PeerAdded = session.call(node_operations.add_peer, peer)

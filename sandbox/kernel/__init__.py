@@ -1,7 +1,7 @@
-"""The kernel's means of confinement, as Python functions. Begin with `seccomp.py`.
+"""Python wrappers for the kernel's sandboxing primitives.
 
-`libc.py` makes the system calls that Python lacks, `seccomp.py` filters system calls, and
-`landlock.py` restricts files, ports and signals. Workers and the jail of native programs both
-stand on them. macOS has none of these; `processes.py` and `beneath.py` do on both systems what
-workers and an agent's files need. Workers load this package, so this file imports nothing.
+Start with `seccomp.py`, which filters system calls. `landlock.py` restricts files, ports and
+signals, and `libc.py` provides system calls that Python does not expose. The worker jail and the
+native jail both build on them. `processes.py` and `beneath.py` also have macOS fallbacks. Workers
+import this package, so this file must not import anything.
 """

@@ -1,9 +1,10 @@
-"""Find a file beneath a directory: through no symbolic link, and on no other mount.
+"""Resolve a path beneath a directory, without following symlinks or crossing mounts.
 
-On Linux the kernel resolves the path (openat2), and opens it with O_PATH, which neither activates a
-device nor waits for a pipe. On macOS each part is opened relative to the one before, and only if it
-is a directory or a regular file. Its disks ignore case and the form of accents, so there places are
-compared by inode, never by name. On both, the file cannot change between check and use.
+On Linux, openat2 resolves the path and opens it with O_PATH, which neither activates a device nor
+blocks on a FIFO. On macOS, each component is opened relative to its parent, and only if it is a
+directory or a regular file. macOS file systems ignore case and Unicode normalization, so hidden
+paths are compared by inode there. On both systems, the file cannot be swapped between check and
+use.
 """
 
 import ctypes
@@ -23,10 +24,10 @@ _READ: Final = os.O_RDONLY | os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC
 
 
 class FoundPath(Protocol):
-    """What a path leads to.
+    """A resolved file or directory.
 
     Attributes:
-        is_hidden: it is one of the hidden paths, or lies below one.
+        is_hidden: Whether it is, or is inside, a hidden path. If so, it must not be opened.
     """
 
     found: os.stat_result
@@ -40,10 +41,10 @@ class FoundPath(Protocol):
 
 
 def find(root: str, below: str, hidden: Sequence[str]) -> AbstractContextManager[FoundPath]:
-    """Hold the place at the relative path `below`. `hidden` are real paths.
+    """Resolve the path `below` relative to `root`. The `hidden` paths must be canonical.
 
     Raises:
-        OSError: ELOOP for a symbolic link, EXDEV for a way out of `root` or to another mount.
+        OSError: ELOOP for a symlink, or EXDEV if the path escapes `root` or crosses a mount.
     """
     return _resolved(root, below, hidden) if libc.LINUX else _walked(root, below, hidden)
 
@@ -62,9 +63,10 @@ class _ResolvedPlace:
         self._hidden = hidden
         self._real = real = str(Path(self._link).readlink())
         self.found = os.fstat(descriptor)
-        self.is_hidden = any(real == one or real.startswith(f"{one}/") for one in hidden)
+        self.is_hidden = any(real == path or real.startswith(f"{path}/") for path in hidden)
 
     def open(self) -> int:
+        # Reopen through /proc, which yields the file that was checked even if its name has changed.
         return os.open(self._link, _READ)
 
     def hides(self, entry: os.DirEntry[str]) -> bool:
@@ -145,7 +147,7 @@ class _WalkedPlace:
             return True
 
     def _is_one_of_hidden(self, found: os.stat_result) -> bool:
-        return any(os.path.samestat(found, one) for one in self._hidden)
+        return any(os.path.samestat(found, hidden) for hidden in self._hidden)
 
 
 @contextmanager

@@ -1,7 +1,7 @@
-"""Move memory into huge pages, as far as the kernel can and has some.
+"""Collapse memory into huge pages, on a best-effort basis, to make forks cheaper.
 
-The kernel maps, copies and unmaps neighbouring parts of a huge page in one step. With small pages,
-that work is a quarter of a fork's cost. Source: MADV_COLLAPSE in madvise(2), since Linux 6.1.
+With small pages, mapping, copying and unmapping account for a quarter of a fork's cost. The kernel
+batches that work within a huge page. See MADV_COLLAPSE in madvise(2), available since Linux 6.1.
 """
 
 import contextlib
@@ -21,10 +21,11 @@ _MAP_ANONYMOUS = 0x20
 
 
 def gather_file(of: seccomp.Table, descriptor: int) -> None:
-    """Move the content of a memfd. Its mapping for this must begin with a huge page."""
+    """Collapse a memfd's contents into huge pages."""
     size = os.fstat(descriptor).st_size
     map_ = of.numbers["mmap"]
     with contextlib.suppress(OSError):
+        # The mapping must be aligned to a huge page, so reserve extra address space to align in.
         room = libc.syscall(
             map_, 0, size + HUGE_BYTES, _PROT_NONE, _MAP_PRIVATE | _MAP_ANONYMOUS, -1, 0
         )
@@ -37,7 +38,7 @@ def gather_file(of: seccomp.Table, descriptor: int) -> None:
 
 
 def gather_heap(of: seccomp.Table) -> None:
-    """Move the heap of this process."""
+    """Collapse this process's heap into huge pages."""
     with contextlib.suppress(OSError):
         for line in Path("/proc/self/maps").read_bytes().splitlines():
             if line.endswith(b"[heap]"):

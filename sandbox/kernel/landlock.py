@@ -1,9 +1,9 @@
-"""Landlock rules that forbid to open files, use TCP ports and signal other processes.
+"""Landlock rules that deny opening files, using TCP ports and signaling other processes.
 
-A worker has no exceptions; a native program gets the few paths that it needs.
+Workers get no exceptions. A native program is allowed the few paths that it needs.
 
-Source: the kernel's Documentation/userspace-api/landlock.rst. Rights that the running
-kernel does not know are left out; seccomp refuses the calls behind them anyway.
+See the kernel's Documentation/userspace-api/landlock.rst. Access rights that the running kernel
+does not support are omitted, because seccomp blocks the corresponding system calls anyway.
 """
 
 import os
@@ -19,10 +19,10 @@ SYS_ADD_RULE = 445
 SYS_RESTRICT_SELF = 446
 CREATE_RULESET_VERSION = 1
 SCOPES_ABI = 6  # the version that confines signals to the jail; Linux 6.12
-UNIX_ABI = 9  # the version that checks the path of a unix socket at a connection
+UNIX_ABI = 9  # the version that checks a Unix socket's path on connect
 
-# The highest file system right of each ABI version: 13 in the first, then REFER, TRUNCATE,
-# IOCTL_DEV.
+# The number of file system access rights in each ABI version: 13 at first, then REFER, TRUNCATE and
+# IOCTL_DEV were added.
 _FS_RIGHTS_BY_ABI = {1: 13, 2: 14, 3: 15, 4: 15, 5: 16}
 _NET_BIND_AND_CONNECT_TCP = 0b11  # ABI 4
 _SCOPE_ABSTRACT_SOCKETS_AND_SIGNALS = 0b11  # ABI 6
@@ -48,8 +48,8 @@ _OF_FILES = _EXECUTE | _WRITE_FILE | _READ_FILE | _TRUNCATE | _IOCTL_DEV
 
 READ = _READ_FILE | _READ_DIR
 RUN = READ | _EXECUTE
-CONTROL = _READ_FILE | _WRITE_FILE | _IOCTL_DEV  # of a device
-# Without sockets, FIFOs and devices; and written files cannot be executed.
+CONTROL = _READ_FILE | _WRITE_FILE | _IOCTL_DEV  # for devices
+# Write access, excluding execution and the creation of sockets, FIFOs and devices.
 CHANGE = (
     READ
     | _WRITE_FILE
@@ -66,7 +66,7 @@ WORK = CHANGE | _EXECUTE | _MAKE_SOCK | _MAKE_FIFO | _RESOLVE_UNIX  # in a works
 
 
 def abi() -> int:
-    """Return the landlock version of this kernel, or 0."""
+    """Return the kernel's Landlock ABI version, or 0 if Landlock is unavailable."""
     try:
         return libc.syscall(SYS_CREATE_RULESET, None, 0, CREATE_RULESET_VERSION)
     except OSError:  # not built in, or disabled at boot
@@ -74,7 +74,7 @@ def abi() -> int:
 
 
 def failure() -> int:
-    """Return the error with which the kernel refuses landlock, or 0."""
+    """Return the errno that explains why Landlock is unavailable, or 0 if it works."""
     try:
         libc.syscall(SYS_CREATE_RULESET, None, 0, CREATE_RULESET_VERSION)
     except OSError as refusal:
@@ -83,10 +83,9 @@ def failure() -> int:
 
 
 def ruleset(version: int, *, network: bool = False, has_unix: bool = False) -> bytes:
-    """Return a `struct landlock_ruleset_attr` that forbids everything.
+    """Return a `struct landlock_ruleset_attr` that denies everything.
 
-    With `network`, landlock does not restrict TCP. `has_unix` is for a program that can make
-    unix sockets.
+    `network` leaves TCP unrestricted. Set `has_unix` if the program can create Unix sockets.
     """
     fields = [_rights_known(version, has_unix=has_unix)]
     if version >= 4:
@@ -103,9 +102,9 @@ def restrict(
     network: bool = False,
     has_unix: bool = False,
 ) -> None:
-    """Restrict this process permanently, except for the paths in `allowed` with their rights.
+    """Permanently confine this process to the (path, access rights) pairs in `allowed`.
 
-    Needs no_new_privs. Raises OSError, also for a path that cannot be opened.
+    Requires no_new_privs. Raises OSError, including when a path cannot be opened.
     """
     attributes = ruleset(version, network=network, has_unix=has_unix)
     descriptor = libc.syscall(SYS_CREATE_RULESET, attributes, len(attributes), 0)
@@ -121,7 +120,7 @@ def _allow(ruleset_descriptor: int, path: str, rights: int) -> None:
     opened = os.open(path, os.O_PATH | os.O_CLOEXEC)
     try:
         if not stat.S_ISDIR(os.fstat(opened).st_mode):
-            rights &= _OF_FILES  # the kernel refuses other rights for a file
+            rights &= _OF_FILES  # the kernel rejects directory rights on a file
         beneath = struct.pack("=Qi", rights, opened)
         libc.syscall(SYS_ADD_RULE, ruleset_descriptor, _RULE_PATH_BENEATH, beneath, 0)
     finally:

@@ -1,6 +1,7 @@
-"""System calls for which Python has no function.
+"""System calls that Python does not expose.
 
-Builds for old C libraries, such as those of conda and uv, also lack those for memfds and pidfds.
+This includes the memfd and pidfd calls, which are missing from Python builds that target old C
+libraries, such as conda's and uv's.
 """
 
 import contextlib
@@ -13,7 +14,7 @@ from functools import partial
 
 LINUX = sys.platform == "linux"
 MACOS = sys.platform == "darwin"
-DESCRIPTORS = "/proc/self/fd" if LINUX else "/dev/fd"  # has a name for each open descriptor
+DESCRIPTORS = "/proc/self/fd" if LINUX else "/dev/fd"  # lists the open file descriptors
 
 _libc = ctypes.CDLL(None, use_errno=True)
 if LINUX:
@@ -27,7 +28,7 @@ PR_SET_THP_DISABLE = 41
 PR_CAP_AMBIENT = 47
 PR_CAP_AMBIENT_CLEAR_ALL = 4
 
-_ADDRESS_BYTES = 16  # of a struct sockaddr_in
+_ADDRESS_BYTES = 16  # sizeof(struct sockaddr_in)
 
 # The same number on every architecture.
 SYS_PIDFD_SEND_SIGNAL = 424
@@ -47,9 +48,9 @@ def syscall(number: int, *arguments: int | ctypes.Array[ctypes.c_char] | bytes |
 
 
 def prepared(number: int, *arguments: int | ctypes.c_ulong | bytes | None) -> Callable[[], int]:
-    """Return a function that makes this system call, and returns -1 if it fails.
+    """Return a function that makes this system call and returns -1 on failure.
 
-    It touches few objects, so a fork that calls it copies few pages.
+    Calling it touches few Python objects, so it causes few copy-on-write faults after a fork.
     """
     _require_linux()
     plain = [ctypes.c_ulong(a) if isinstance(a, int) else a for a in arguments]
@@ -63,17 +64,17 @@ def memfd_create(name: str) -> int:
 
 
 def pidfd_open(pid: int) -> int:
-    """Return a descriptor of a process. Raises OSError."""
+    """Open a pidfd for a process. Raises OSError."""
     return syscall(SYS_PIDFD_OPEN, pid, 0)
 
 
 def pidfd_send_signal(descriptor: int, number: int) -> None:
-    """Send a signal to the process of a descriptor. Raises OSError."""
+    """Send a signal to the process that a pidfd refers to. Raises OSError."""
     syscall(SYS_PIDFD_SEND_SIGNAL, descriptor, number, None, 0)
 
 
 def has_openat2() -> bool:
-    """Return whether `openat2` reaches the kernel, which then refuses the empty request."""
+    """Return whether `openat2` is available, by checking that an empty call fails with EINVAL."""
     try:
         syscall(SYS_OPENAT2, 0, None, None, 0)
     except OSError as refusal:
@@ -82,8 +83,8 @@ def has_openat2() -> bool:
 
 
 def _require_linux() -> None:
-    if not LINUX:  # other systems lack these functions, and have other calls at these numbers
-        raise OSError(errno.ENOSYS, "this needs Linux")
+    if not LINUX:  # other systems assign these numbers to different system calls
+        raise OSError(errno.ENOSYS, "this system call requires Linux")
 
 
 def _checked(result: int) -> int:
@@ -103,7 +104,7 @@ def prctl(option: int, value: int, third: int = 0) -> None:
 
 
 def disconnect(descriptor: int) -> None:
-    """End the connection of a socket, which can then be connected again. Raises OSError."""
+    """Disconnect a socket so that it can be connected again. Raises OSError."""
     no_address = ctypes.create_string_buffer(_ADDRESS_BYTES)  # AF_UNSPEC
     if _libc.connect(ctypes.c_int(descriptor), no_address, _ADDRESS_BYTES) != 0:
         code = ctypes.get_errno()
@@ -111,7 +112,7 @@ def disconnect(descriptor: int) -> None:
 
 
 def trim_heap() -> None:
-    """Give the free memory of the C library's heaps back to the kernel; only glibc can."""
+    """Return free heap memory to the kernel. This does nothing without glibc."""
     if hasattr(_libc, "malloc_trim"):
         _libc.malloc_trim(ctypes.c_size_t(0))
 
@@ -120,7 +121,7 @@ def open_descriptors() -> set[int]:
     """Return the file descriptors of this process."""
     found: set[int] = set()
     for descriptor in map(int, os.listdir(DESCRIPTORS)):  # noqa: PTH208 - names, not paths
-        with contextlib.suppress(OSError):  # the one that listed the others
+        with contextlib.suppress(OSError):  # skip the descriptor that `listdir` itself used
             os.fstat(descriptor)
             found.add(descriptor)
     return found

@@ -1,12 +1,12 @@
-"""Watch, signal and limit workers, on Linux and on macOS.
+"""Monitor, signal and limit worker processes on Linux and macOS.
 
                            Linux              macOS
-    a child has ended      its pidfd          the end of a pipe that only the child holds
-    signal a child         by its pidfd       by its pid, while that pipe is open
+    detect a child's exit  pidfd              EOF on a pipe that only the child holds
+    signal a child         pidfd              pid, while that pipe is open
     die with the parent    PR_SET_PDEATHSIG   a thread that polls the parent's pid
-    limit memory           RLIMIT_AS          that thread polls the resident size
+    limit memory           RLIMIT_AS          the same thread polls the resident size
 
-On macOS these bound a process that goes wrong, not one that an attacker has taken over.
+The macOS fallbacks contain a buggy process, but not a compromised one.
 """
 
 import _thread
@@ -24,18 +24,19 @@ from typing import Final
 from sandbox.kernel import libc
 
 POLL_S: Final = 0.1
-# Pages that were mapped before the limit, such as the Python runtime, become resident later.
+# Headroom for pages that are mapped before the limit is set but become resident later, such as the
+# Python runtime.
 MAPPED_BYTES_MAX: Final = 256 << 20
 _CONTROL_BYTES_MAX: Final = 256 << 10
 _EXITING_S: Final = 0.002  # a process closes its files a moment before it can be reaped
 
 
 class ChildWatch:
-    """Tells a parent that a child has ended. Make it before the fork, and `begin` after it.
+    """Detects when a child process exits. Create it before forking, and call `begin` afterwards.
 
     Attributes:
-        held: the descriptors that the child must keep open.
-        descriptor: readable once the child has ended; `send_signal` takes a copy of it.
+        held: The descriptors that the child must keep open.
+        descriptor: Becomes readable when the child exits. `send_signal` accepts it, or a duplicate.
     """
 
     def __init__(self) -> None:
@@ -47,12 +48,12 @@ class ChildWatch:
             self.held = frozenset({held})
 
     def begin(self, pid: int, channel: socket.socket) -> None:
-        """Watch the child `pid`. `channel` is about to be passed on to another process."""
+        """Start watching the child `pid`. Call this before sending `channel` to another process."""
         if libc.LINUX:
             self.descriptor = libc.pidfd_open(pid)
             return
         self._let_go()
-        # macOS may disconnect a socket that is under way while no process has it open.
+        # macOS may disconnect a socket that is in transit while no process has it open.
         self._channel = channel.dup()
 
     def close(self) -> None:
@@ -76,34 +77,35 @@ def reap(pid: int) -> int:
         if reaped:
             return status
         time.sleep(_EXITING_S)
-        with contextlib.suppress(ProcessLookupError):  # one that has only closed its pipe
+        # The child may have closed the pipe without exiting.
+        with contextlib.suppress(ProcessLookupError):
             os.kill(pid, signal.SIGKILL)
     return os.waitpid(pid, 0)[1]
 
 
 def send_signal(pid: int, descriptor: int, number: int) -> None:
-    """Signal the process of a `ChildWatch`. Raises ProcessLookupError if it has ended."""
+    """Signal a child that a `ChildWatch` monitors. Raises ProcessLookupError if it has exited."""
     if libc.LINUX:
         libc.pidfd_send_signal(descriptor, number)
         return
     ended = select.poll()
     ended.register(descriptor, select.POLLIN)
-    if ended.poll(0):  # another process may have its pid
+    if ended.poll(0):  # the child has exited, so its pid may have been reused
         raise ProcessLookupError
     os.kill(pid, number)
 
 
 def hang_up(channel: socket.socket) -> None:
-    """Call this before closing the channel of a `ChildWatch`, which may keep a copy of it."""
+    """Shut down `channel` before closing it, because `ChildWatch` holds a duplicate on macOS."""
     if not libc.LINUX:
         with contextlib.suppress(OSError):  # the child has ended
             channel.shutdown(socket.SHUT_RDWR)
 
 
 def control_pair() -> tuple[socket.socket, socket.socket]:
-    """Return connected sockets with room for many short messages that carry descriptors."""
+    """Return a socket pair whose buffers fit many short messages that carry file descriptors."""
     pair = socket.socketpair()
-    if not libc.LINUX:  # it has 8 KiB, and answers EMSGSIZE if descriptors do not fit
+    if not libc.LINUX:  # macOS defaults to 8 KiB, and fails with EMSGSIZE when that is full
         for end in pair:
             end.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _CONTROL_BYTES_MAX)
             end.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _CONTROL_BYTES_MAX)
@@ -111,7 +113,7 @@ def control_pair() -> tuple[socket.socket, socket.socket]:
 
 
 def die_with(parent_pid: int) -> None:
-    """Have this process killed when its parent ends. On macOS, it must not fork after this."""
+    """Arrange for this process to be killed when its parent exits. On macOS, do not fork later."""
     if libc.LINUX:
         libc.prctl(libc.PR_SET_PDEATHSIG, signal.SIGKILL)
         return
@@ -123,23 +125,26 @@ def die_with(parent_pid: int) -> None:
 
 
 def limit_memory(more_bytes: int) -> None:
-    """Allow this much memory in addition to the current one. Call `die_with` before.
+    """Limit this process to its current memory use plus `more_bytes`. Call `die_with` first.
 
-    RLIMIT_AS counts every mapping. RLIMIT_DATA would not count stacks, nor pages that become
-    read-only after a write. macOS ignores or refuses both.
+    RLIMIT_AS counts every mapping, whereas RLIMIT_DATA would miss stacks and pages that are made
+    read-only after a write. macOS ignores or rejects both.
     """
     if not libc.LINUX:
         _keeper.resident_bytes_max = _peak_bytes() + MAPPED_BYTES_MAX + more_bytes
         return
     pages = int(Path("/proc/self/statm").read_text().split()[0])
-    most = pages * resource.getpagesize() + more_bytes
+    limit = pages * resource.getpagesize() + more_bytes
     if (allowed := resource.getrlimit(resource.RLIMIT_AS)[1]) != resource.RLIM_INFINITY:
-        most = min(most, allowed)  # as after `ulimit -v`
-    resource.setrlimit(resource.RLIMIT_AS, (most, most))
+        limit = min(limit, allowed)  # respect an existing `ulimit -v`
+    resource.setrlimit(resource.RLIMIT_AS, (limit, limit))
 
 
 class _Keeper:
-    """The thread that kills its own process. It also runs while a guest or a compiler does."""
+    """A thread that kills this process if its parent exits or it exceeds its memory limit.
+
+    The thread keeps running while a guest or the compiler is executing.
+    """
 
     resident_bytes_max: float = math.inf
 
@@ -159,17 +164,17 @@ def _peak_bytes() -> int:
 
 
 def began_by(pid: int, at_s: int) -> bool:
-    """Return whether `pid` names a process that began no later than `at_s` on the wall clock.
+    """Return whether process `pid` started at or before the Unix time `at_s`.
 
-    Then it is the process that had this pid at that time. This needs neither pidfds nor /proc.
+    If so, the pid has not been reused since then. This works without pidfds or /proc.
     """
-    import calendar  # not in the zygote
+    import calendar  # imported here to keep the zygote small
     import subprocess
 
     argv = ("/bin/ps", "-o", "lstart=", "-p", str(pid))
     try:
-        said = subprocess.check_output(argv, env={"LC_ALL": "C", "TZ": "UTC0"}, text=True)
-        began = time.strptime(said.strip(), "%a %b %d %H:%M:%S %Y")
+        output = subprocess.check_output(argv, env={"LC_ALL": "C", "TZ": "UTC0"}, text=True)
+        began = time.strptime(output.strip(), "%a %b %d %H:%M:%S %Y")
     except (OSError, ValueError, subprocess.CalledProcessError):
         return False
     return calendar.timegm(began) <= at_s

@@ -1,8 +1,9 @@
-"""The system calls that a worker may make; any other call kills it with SIGSYS.
+"""The seccomp filters for workers. Any system call that is not allowed kills with SIGSYS.
 
-The filters are classic BPF, assembled here without a library, so that each line can be reviewed.
-Sources: the kernel's Documentation/userspace-api/seccomp_filter.rst,
-include/uapi/linux/{seccomp,filter,audit}.h and the system call tables of 6.18.
+The filters are classic BPF, assembled without a library so that each instruction can be reviewed. A
+template is a worker that has loaded its agent and forks copies of itself. Sources: the kernel's
+Documentation/userspace-api/seccomp_filter.rst, include/uapi/linux/{seccomp,filter,audit}.h and the
+system call tables of Linux 6.18.
 """
 
 import ctypes
@@ -26,7 +27,7 @@ KILL_PROCESS: Final = 0x8000_0000
 ASK: Final = 0x7FC0_0000  # SECCOMP_RET_USER_NOTIF
 REFUSE: Final = 0x0005_0000 | errno.EPERM  # SECCOMP_RET_ERRNO
 NEW_LISTENER: Final = 8  # a flag of `install`
-# CLONE_PARENT: the zygote is the parent of a template's forks, and so learns how they end.
+# CLONE_PARENT makes the zygote the parent of a template's forks, so it gets their exit status.
 CLONE_FLAGS: Final = 0x8000 | signal.SIGCHLD
 
 _NUMBER_AT = 0
@@ -38,11 +39,12 @@ _MAP_SHARED = 1  # also part of MAP_SHARED_VALIDATE
 SET_MODE_FILTER = 1
 _GET_ACTION_AVAIL = 2
 
+# Each instruction is (opcode, instructions to skip if true, to skip if false, operand).
 Program = list[tuple[int, int, int, int]]
 
 
 class Table(NamedTuple):
-    """An architecture: its audit number, and the numbers of its system calls."""
+    """A CPU architecture's AUDIT_ARCH value and system call numbers."""
 
     audit: int
     numbers: dict[str, int]
@@ -50,7 +52,9 @@ class Table(NamedTuple):
 
 
 class ForkingNumbers(NamedTuple):
-    """The calls that only a template may make."""
+    """The numbers of the system calls that only a template process, which forks workers, may
+    use.
+    """
 
     clone: int
     recvmsg: int
@@ -133,7 +137,7 @@ AARCH64: Final = Table(
 )
 TABLES: Final = {"x86_64": X86_64, "aarch64": AARCH64}
 
-# On x86_64, on aarch64. A process with a database also makes these calls.
+# Extra system calls for database workers, as (x86_64, aarch64) numbers.
 _FILES: Final = {
     "lseek": (8, 62),
     "fstat": (5, 80),
@@ -148,7 +152,7 @@ _FILES: Final = {
     "clock_nanosleep": (230, 115),
 }
 _FCNTL: Final = (72, 25)
-# Locks, copies and flags; not F_SETOWN, which lets the kernel signal other processes.
+# Allow locking, duplication and flags, but not F_SETOWN, which can signal other processes.
 _FCNTL_COMMANDS: Final = (fcntl.F_GETFD, fcntl.F_SETFD, fcntl.F_GETLK, fcntl.F_SETLK,
                           fcntl.F_DUPFD_CLOEXEC)  # fmt: skip
 # Calls that `allowlist` allows only with checked arguments.
@@ -156,12 +160,12 @@ _CHECKED = frozenset({"mmap", "sendto", "recvfrom", "tgkill", "seccomp"})
 
 
 def table() -> Table | None:
-    """Return the table of this machine, or None if it is not supported."""
+    """Return the system call table for this machine, or None if it is unsupported."""
     return TABLES.get(platform.machine()) if libc.LINUX else None
 
 
 def available() -> bool:
-    """Return whether this machine supports the filter."""
+    """Return whether this machine supports seccomp filters that kill the process."""
     found = table()
     if found is None:
         return False
@@ -176,15 +180,15 @@ def available() -> bool:
 def allowlist(of: Table, *, own_pid: int | None, more: Program | None = None) -> Program:
     """Return the filter for a worker that has not loaded its component yet.
 
-    `seccomp` itself is allowed to add a further filter, which can only remove permissions. `more`
-    contains additional permissions; see `file_calls`. Without `own_pid`, which forks do not share,
-    no signal is sent at all: `abort` then ends the process by a fault.
+    `seccomp` itself stays allowed, because additional filters can only remove permissions. `more`
+    adds rules, such as `file_calls`. Pass None for `own_pid` if the process will fork. It then
+    cannot send any signal, so `abort` ends it with a fault instead.
     """
     program = preamble(of)
     for name, number in of.numbers.items():
         if name not in _CHECKED:
             program += [(IF_EQUAL, 0, 1, number), (RETURN, 0, 0, ALLOW)]
-    # Shared memory stays allocated when a part of it is unmapped, and no limit counts that.
+    # Deny shared mappings: they stay allocated when partly unmapped, which evades memory limits.
     program += unless_any_bit(of.numbers["mmap"], 3, _MAP_SHARED)
     for name in ("sendto", "recvfrom"):
         # The address (fifth argument) must be a null pointer, so that only the connected peer is
@@ -199,7 +203,7 @@ def allowlist(of: Table, *, own_pid: int | None, more: Program | None = None) ->
 
 
 def file_calls(of: Table) -> Program:
-    """Return a filter that allows all calls on open files, but none with a file name."""
+    """Return rules that allow I/O on already open files, but no system call that takes a path."""
     which = 0 if of is X86_64 else 1
     program: Program = []
     for numbers in _FILES.values():
@@ -210,6 +214,7 @@ def file_calls(of: Table) -> Program:
             (LOAD, 0, 0, low(1)),
             (IF_EQUAL, 0, 1, command),
             (RETURN, 0, 0, ALLOW),
+            # Restore the call number, which the following rules expect in the accumulator.
             (LOAD, 0, 0, _NUMBER_AT),
         ]
     return program
@@ -220,7 +225,9 @@ def forking_numbers(of: Table) -> ForkingNumbers:
 
 
 def forking_calls(of: Table) -> Program:
-    """Return what a template may do besides: get a channel, fork in one way, and jail the fork."""
+    """Return the extra rules that let a template process receive a socket, fork and jail the
+    fork.
+    """
     numbers = forking_numbers(of)
     dies_with_parent = {low(0): libc.PR_SET_PDEATHSIG, low(1): signal.SIGKILL, high(1): 0}
     return [
@@ -233,7 +240,7 @@ def forking_calls(of: Table) -> Program:
 
 
 def ask_before_fork(of: Table) -> Program:
-    """Return the first filter of a template: its listener decides about forks."""
+    """Return a filter that refers a template's clone and PDEATHSIG calls to a seccomp listener."""
     numbers = forking_numbers(of)
     return [
         *preamble(of),
@@ -247,7 +254,7 @@ def ask_before_fork(of: Table) -> Program:
 
 
 def after_fork(of: Table, *, own_pid: int) -> Program:
-    """Return the last filter of a template's fork, which leaves it no more than any worker has."""
+    """Return the final filter for a forked worker, which revokes the template's extra calls."""
     program = preamble(of)
     for number in (*forking_numbers(of), of.numbers["seccomp"]):
         program += [(IF_EQUAL, 0, 1, number), (RETURN, 0, 0, KILL_PROCESS)]
@@ -265,7 +272,9 @@ def no_new_code(of: Table, *, is_last: bool = True) -> Program:
 
 
 def preamble(of: Table) -> Program:
-    """Return the start of each filter: kill other architectures, then load the call number."""
+    """Return the prefix of every filter: kill on a foreign architecture, then load the call
+    number.
+    """
     # Check the architecture first: the same number means different calls on others.
     program: Program = [
         (LOAD, 0, 0, _ARCHITECTURE_AT),
@@ -273,13 +282,16 @@ def preamble(of: Table) -> Program:
         (RETURN, 0, 0, KILL_PROCESS),
         (LOAD, 0, 0, _NUMBER_AT),
     ]
+    # x32 calls report the x86_64 architecture, but have different numbers that would bypass rules.
     if of.has_x32:
         program += [(IF_AT_LEAST, 0, 1, _X32_BIT), (RETURN, 0, 0, KILL_PROCESS)]
     return program
 
 
 def only_if(number: int, words: dict[int, int]) -> Program:
-    """Allow `number` if the word at each offset has the given value, else kill."""
+    """Return rules that allow call `number` if each offset in `words` has its value, or else
+    kill.
+    """
     block: Program = []
     for offset, value in words.items():
         block += [(LOAD, 0, 0, offset), (IF_EQUAL, 1, 0, value), (RETURN, 0, 0, KILL_PROCESS)]
@@ -309,16 +321,16 @@ def high(argument: int) -> int:
 
 
 def install(of: Table, program: Program, *, flags: int = 0) -> int:
-    """Install `program` permanently in this process. Needs no_new_privs. Raises OSError.
+    """Install a filter permanently in this process. Requires no_new_privs. Raises OSError.
 
-    Returns the descriptor of the listener, if `flags` ask for one.
+    Returns the listener's file descriptor if `flags` includes NEW_LISTENER.
     """
     _code, head = assembled(program)
     return libc.syscall(of.numbers["seccomp"], SET_MODE_FILTER, flags, head)
 
 
 def assembled(program: Program) -> tuple[ctypes.Array[ctypes.c_char], bytes]:
-    """Return the code of `program`, and the argument for `seccomp`, which points into the code."""
+    """Return the BPF bytecode and a `sock_fprog` that points to it. Keep both alive until used."""
     code = ctypes.create_string_buffer(b"".join(struct.pack("=HBBI", *line) for line in program))
     # struct sock_fprog: a u16 count, padding, a pointer.
     return code, struct.pack("@HP", len(program), ctypes.addressof(code))

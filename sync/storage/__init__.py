@@ -1,5 +1,5 @@
-"""The SQLite file of a node. Begin with `database.py`.
+"""The node's SQLite database.
 
-One connection writes, in transactions that survive a crash; pages have checksums. The file of an
-earlier release is brought to today's format by `migrations.py`, which keeps a copy.
+Start with `database.py`, which provides a single writer, crash-safe transactions and page
+checksums. `migrations.py` upgrades databases from earlier releases, after backing them up.
 """

@@ -1,15 +1,16 @@
 """The node's SQLite database: connections, nested transactions, checkpoints and errors.
 
-All writes use one connection in the thread of the event loop: a commit takes 12 µs (WAL, NORMAL,
-checksums; measured), switching to a thread ten times that. Slow work (checkpoints, searches,
-checks) runs in threads with separate connections, so automatic checkpoints are off. If another
-program has locked the file, a write waits for at most `timeout_s`.
+All writes use one connection on the event loop's thread, because a commit takes 12 µs and switching
+threads takes ten times as long. Slow work (checkpoints, searches, integrity checks) runs in threads
+with separate connections, so automatic checkpoints are off. If another program has locked the file,
+a write waits at most `timeout_s`.
 
-A commit outlasts a crash. It outlasts a power cut once the log is flushed: by `fsync=True`, which
-blocks, or by `flush_log` in a thread. Positions in the log are values of `written`.
+A commit survives a process crash. It survives power loss once the write-ahead log (WAL) is flushed,
+either by the blocking `fsync=True` or by `flush_log` in a thread. WAL positions are expressed as
+values of `written`.
 
-Every page carries a checksum (SQLite's "cksmvfs"): a flipped bit on the disk raises
-`DatabaseDamaged` instead of giving wrong data. Measured, it costs less than 1 µs a commit.
+Every page carries a checksum (SQLite's "cksmvfs"), so a flipped bit raises `DatabaseDamaged`
+instead of returning wrong data. This costs less than 1 µs per commit.
 """
 
 import contextlib
@@ -51,16 +52,16 @@ MEMORY = ":memory:"
 # Cksmvfs stores its checksum at the end of each page and requires exactly this size.
 CHECKSUM_BYTES = 8
 BUSY_TIMEOUT_S = 5.0  # the default time that a write waits for another program
-# The same on the event loop; after that, `StorageUnavailable` is raised and the write is retried.
+# The busy timeout on the event loop. It raises `StorageUnavailable`, and the caller retries.
 LOOP_TIMEOUT_S = 0.05
 _BUSY_PAUSE_S = 0.001
 _STEPS_ASKED = 10_000  # instructions of SQLite's virtual machine: about a millisecond
-CACHE_KIB = 8_192  # a node with very many waiting tasks fills it, and should not grow by more
+CACHE_KIB = 8_192  # bounds memory growth on a node with many waiting tasks
 STATEMENTS_CACHED = 400
-# Above this size, a checkpoint starts the log over even while the node writes.
+# Above this size, a checkpoint restarts the WAL even while the node is writing.
 WAL_BYTES_MAX = 64 * 1024 * 1024
 WAL_BYTES_KEPT = 8 * 1024 * 1024  # a longer log is truncated when the node is idle
-_RESTARTS_TRIED = 4  # by one checkpoint; a transaction or a reader may be in the way
+_RESTARTS_TRIED = 4  # WAL restart attempts per checkpoint; a writer or reader can block one
 
 # Each pragma is set alone and read back: a call with several statements only runs as far as its
 # rows are fetched, and SQLite ignores unknown pragmas.
@@ -78,13 +79,13 @@ _ON_DISK: tuple[tuple[str, str | int, str | int], ...] = (
     # A writer truncates the log to this size when it starts over, which takes 1 ms for each MiB.
     ("journal_size_limit", 2 * WAL_BYTES_MAX, 2 * WAL_BYTES_MAX),
     ("mmap_size", 0, 0),  # reads of mapped pages would skip the checksum
-    ("fullfsync", 1, 1),  # on macOS, as `flush_to_disk`; elsewhere it has no effect
+    ("fullfsync", 1, 1),  # matches `flush_to_disk` on macOS; no effect elsewhere
 )
 _SYNCHRONOUS = {"normal": ("NORMAL", 1), "power": ("FULL", 2)}
 
 
 class Rows(apsw.Cursor):
-    """A cursor that raises `StoreError` for failures of the disk, and apsw's errors for bugs."""
+    """A cursor that raises `StoreError` for storage failures, and apsw's own errors for bugs."""
 
     def __next__(self) -> Any:
         try:
@@ -122,8 +123,8 @@ class Database:
         self._depth = 0
         self._has_begun = False  # whether SQLite's transaction has begun within our outermost block
         self._sync_wanted = False
-        self._is_flush_required = self._is_flush_deferred = False  # of the open transaction
-        self._make_room: MakeRoom | None = None  # for the commit, if an urgent act is part of it
+        self._is_flush_required = self._is_flush_deferred = False  # for the open transaction
+        self._make_room: MakeRoom | None = None  # frees disk space if the commit is urgent
         self._failure: Exception | None = None
         # After a failed fsync, Linux may drop the dirty pages and report success the next time. So
         # the failure is permanent: every later flush raises it, which shuts down the node.
@@ -131,16 +132,16 @@ class Database:
         self._flush_lock = threading.Lock()
         self._knows_vectors = False
         self._log: int | None = None  # descriptor of the write-ahead log, if it is open for writing
-        self._is_checkpointing = False  # a checkpoint of this process may keep writers out
+        self._is_checkpointing = False  # our own checkpoint is blocking writers
         self.stops: Callable[[], bool] = bool
         self.migrated: Path | None = None  # the backup of a database that was migrated
         self.commits = 0  # outermost commits since the start
         self.failures = 0  # statements that failed because of the disk or another program
         self.syncs = 0  # commits that have waited for the disk
-        self.flushed = 0  # up to this position, all is on the disk
-        self.required = 0  # peers get no message before `flushed` has reached this position
-        # For tables that keep something in memory. They write it before each commit and savepoint,
-        # so a rollback only has to make them forget it.
+        self.flushed = 0  # everything up to this position is on disk
+        self.required = 0  # messages to peers wait until `flushed` reaches this position
+        # Hooks for tables that buffer state in memory. They write it before each commit and
+        # savepoint, so after a rollback they only need to discard it.
         self.before_commit: list[Callable[[], None]] = []
         self.after_rollback: list[Callable[[], None]] = []
 
@@ -154,16 +155,15 @@ class Database:
         timeout_s: float = BUSY_TIMEOUT_S,
         is_derived: bool = False,
     ) -> Self:
-        """Open or create the database; `schemas` are statements that are safe to repeat.
+        """Open or create the database, and run the idempotent statements in `schemas`.
 
-        A database of an older release is migrated first; `migrated` is then the path of its backup.
-        One that `is_derived` can be built again, and gets no backup.
+        A database from an older release is backed up and migrated first, and `migrated` is set to
+        the backup's path. `is_derived` skips the backup for a database that can be rebuilt.
 
         Raises:
-            NewerFormat: a later release wrote it; nothing was changed.
-            DatabaseDamaged: not a database with checksums, or a table is missing.
-            StorageUnavailable, StoreUnreadable: the file cannot be written, locked
-                or opened.
+            NewerFormat: A later release wrote the database. It is left unchanged.
+            DatabaseDamaged: The file is not a checksummed database, or a table is missing.
+            StorageUnavailable, StoreUnreadable: The file cannot be written, locked or opened.
         """
         connection = _connect(path, writes=True)
         try:
@@ -192,14 +192,14 @@ class Database:
 
     @classmethod
     def read_only(cls, path: str, *, as_found: bool = False) -> Self:
-        """Open an existing database for reading; the node need not run.
+        """Open an existing database for reading, whether or not the node is running.
 
-        With `as_found`, missing tables are not an error: for repairs.
+        `as_found` skips migration and the check for missing tables, for use in repairs.
 
         Raises:
-            NewerFormat: a later release wrote it.
-            StoreUnreadable: it does not exist.
-            DatabaseDamaged: not a database with checksums, or a table is missing.
+            NewerFormat: A later release wrote the database.
+            StoreUnreadable: The file does not exist.
+            DatabaseDamaged: The file is not a checksummed database, or a table is missing.
         """
         connection = _connect(path, writes=False)
         try:
@@ -219,9 +219,9 @@ class Database:
         return database
 
     def create(self, schemas: Sequence[str]) -> None:
-        """Create missing tables; `schemas` are statements that are safe to repeat.
+        """Create missing tables by running the idempotent statements in `schemas`.
 
-        A read-only database opens a second connection for this.
+        A read-only database opens a second, writable connection for this.
         """
         try:
             with self.transaction():
@@ -249,18 +249,17 @@ class Database:
 
     @property
     def in_transaction(self) -> bool:
-        """True while a block of `transaction` is open."""
+        """Whether a `transaction()` block is open."""
         return self._depth > 0
 
     @contextlib.contextmanager
     def transaction(self, *, fsync: bool = False) -> Iterator[None]:
-        """Run the block in a transaction, or in a savepoint if one is open.
+        """Run the block in a transaction, or in a savepoint if a transaction is already open.
 
-        SQLite's transaction begins with the first statement, so a block without statements costs
-        nothing (measured: 13 µs for BEGIN and COMMIT of nothing).
+        BEGIN is deferred until the first statement, which saves 13 µs for an empty block.
 
         Args:
-            fsync: when the outermost block has committed, wait until the disk holds it.
+            fsync: After the outermost block commits, block until the commit is on disk.
         """
         depth = self._depth
         if depth == 0:
@@ -281,7 +280,7 @@ class Database:
             if depth:
                 self.execute(f"RELEASE nested{depth}")
             elif self._has_begun and self._make_room:
-                with self._make_room():  # SQLite writes the pages of a small transaction only now
+                with self._make_room():  # a small transaction only needs disk space at COMMIT
                     self.execute("COMMIT")
             elif self._has_begun:
                 self.execute("COMMIT")
@@ -302,28 +301,31 @@ class Database:
                 self.flush()
 
     def require_flush(self) -> None:
-        """Let messages to peers wait until the open transaction is on the disk."""
+        """Delay messages to peers until the current transaction is on disk."""
         self._is_flush_required = True
 
     def defer_flush(self) -> None:
-        """As `require_flush`, in place of any `fsync=True`: the caller waits for the disk later."""
+        """Like `require_flush`, but also override `fsync=True`.
+
+        The caller awaits the flush later.
+        """
         self._is_flush_required = self._is_flush_deferred = True
 
     @property
     def is_flushed(self) -> bool:
-        """True if all commits are on the disk."""
+        """Whether all commits are known to be on disk."""
         return self.flushed >= self.written and self._flush_failure is None
 
     def flush(self) -> None:
-        """Block until all commits are on the disk. Raises StoreError."""
+        """Block until all commits are on disk. Raises StoreError."""
         self.flush_log()
         self.note_flushed(self.written)
 
     def flush_log(self) -> None:
-        """Block until the commits before this call are on the disk; for any thread.
+        """Block until all earlier commits are on disk. Safe to call from any thread.
 
         Raises:
-            StoreError: the disk has failed.
+            StoreError: This or any earlier fsync failed.
         """
         # The kernel reports an error to only one of two concurrent calls. Without the lock, the
         # other could return before the failure is recorded.
@@ -338,17 +340,19 @@ class Database:
                     raise self._flush_failure from error
 
     def note_flushed(self, position: int) -> None:
-        """Note the end of a `flush_log` that began at `position`."""
+        """Record that everything up to `position` is on disk.
+
+        Raises if an fsync has ever failed.
+        """
         if self._flush_failure is not None:
             raise self._flush_failure
         self.flushed = max(self.flushed, position)
 
     @contextlib.contextmanager
     def joined(self, *, fsync: bool = False) -> Iterator[None]:
-        """Run one statement in a transaction, without a savepoint if one is open.
+        """Run a single-statement block in the current transaction, or in a new one if none is open.
 
-        SQLite runs a single statement completely or not at all, and a savepoint would cost two more
-        statements.
+        A single statement is already atomic, so this avoids the cost of a savepoint.
         """
         if self._depth:
             self._sync_wanted |= fsync
@@ -389,9 +393,9 @@ class Database:
         return None if found is None else found[0]
 
     def has_table(self, name: str) -> bool:
-        """Return False for a table that nobody has created yet; it counts as empty.
+        """Return whether a table exists. Callers should treat a missing table as empty.
 
-        Only a running node creates all tables. A lost one is damage, which `open` finds.
+        Only a running node creates all tables. `open` detects tables that existed and were lost.
         """
         return self.row("SELECT 1 FROM sqlite_schema WHERE name = ?", (name,)) is not None
 
@@ -402,7 +406,7 @@ class Database:
 
     @property
     def last_row(self) -> int:
-        """The number of the row that this connection has inserted last."""
+        """The rowid of this connection's most recent insert."""
         return self._connection.last_insert_rowid()
 
     def changes(self) -> int:
@@ -410,7 +414,7 @@ class Database:
         return self._connection.changes()
 
     def reader(self) -> "Database":
-        """Return a read-only connection for a thread; for a database in memory, a copy of it."""
+        """Return a read-only connection for use in a thread. An in-memory database is copied."""
         if self.in_memory:
             connection = _connect(MEMORY, writes=True)
             connection.deserialize("main", self.image())
@@ -422,7 +426,7 @@ class Database:
     def stop_when(self, stops: Callable[[], bool]) -> None:
         """Interrupt statements with `StoreStopped` as soon as `stops` returns true.
 
-        This is for readers in threads whose caller may have gone.
+        This lets a reader thread stop when its caller has been cancelled.
         """
         self.stops = stops
         self._connection.set_progress_handler(stops, _STEPS_ASKED)
@@ -436,7 +440,7 @@ class Database:
         if self._knows_vectors:
             return
         try:
-            package = find_spec("sqlite_vec")  # an import would load numpy, too, in 150 ms
+            package = find_spec("sqlite_vec")  # importing it would spend 150 ms loading numpy
             if package is None or package.origin is None:
                 raise ImportError("it is not installed")
             self._connection.enable_load_extension(True)
@@ -445,20 +449,20 @@ class Database:
             finally:
                 self._connection.enable_load_extension(False)
         except (ImportError, apsw.Error) as failure:
-            why = f"no search by meaning without sqlite-vec: {str(failure).lower()}"
+            why = f"semantic search requires sqlite-vec: {str(failure).lower()}"
             raise StoreUnreadable(self._path, why) from failure
         self._knows_vectors = True
 
     def checkpoint(self, *, is_idle: bool = False) -> bool:
-        """Copy the write-ahead log into the database. Call this in a thread.
+        """Copy the WAL into the database. Call this in a thread.
 
-        The checkpoint blocks nobody: it copies as much as readers allow; a later call copies the
-        rest. Once all is copied, the next write starts the log over. A node that writes all the
-        time never gets there, so beyond `WAL_BYTES_MAX` writers wait for the last few pages. Only
-        if the node `is_idle`, the file is truncated: that keeps writers out for much longer.
+        Normally this blocks nothing: it copies as much as readers allow, and once everything is
+        copied, the next write restarts the WAL. A node that writes constantly never reaches that
+        point, so above `WAL_BYTES_MAX` writers are blocked for the last few pages. Truncating the
+        file blocks them for much longer, and is only done if `is_idle`.
 
         Returns:
-            True if nothing is left to do: everything is copied, and the log is short.
+            True if no further checkpoint is needed for now.
         """
         if self.in_memory:
             return True
@@ -473,7 +477,7 @@ class Database:
             if frames * connection.pragma("page_size") <= WAL_BYTES_MAX:
                 return True
             for _ in range(_RESTARTS_TRIED):
-                # First copy what was written meanwhile, without the lock.
+                # Catch up without the lock first, to keep the blocking step short.
                 connection.wal_checkpoint("main", apsw.SQLITE_CHECKPOINT_PASSIVE)
                 if self._without_writers(connection, apsw.SQLITE_CHECKPOINT_RESTART):
                     return True
@@ -484,7 +488,7 @@ class Database:
             connection.close()
 
     def _without_writers(self, connection: apsw.Connection, mode: int) -> bool:
-        """Make a checkpoint that keeps writers out; return False at once if the log is in use."""
+        """Run a checkpoint that blocks writers. Return False immediately if the WAL is in use."""
         self._is_checkpointing = True
         try:
             connection.wal_checkpoint("main", mode)
@@ -496,33 +500,33 @@ class Database:
 
     @property
     def log_bytes(self) -> int:
-        """The length of the write-ahead log."""
+        """The size of the write-ahead log file."""
         try:
             return Path(f"{self._path}-wal").stat().st_size
         except FileNotFoundError:
             return 0
 
     def back_up(self, kept: Path) -> None:
-        """Write the last committed state to `kept`, completely or not at all; others may write.
+        """Atomically copy the last committed state to `kept`, without blocking writers.
 
         Raises:
-            DatabaseDamaged: the database, or the copy when it is read back.
+            DatabaseDamaged: The database or the copy is corrupt.
         """
         beside = kept.with_name(f"{kept.name}.part")
         beside.unlink(missing_ok=True)
         source = _connect(self._path, writes=False)
         try:
             source.execute("BEGIN")
-            source.execute("SELECT 1 FROM sqlite_schema").fetchall()  # holds this state
+            source.execute("SELECT 1 FROM sqlite_schema").fetchall()  # pins a read snapshot
             with contextlib.closing(_connect(str(beside), writes=True)) as target:
-                # Pages from the log have no checksums. Cksmvfs adds them only once it has written
-                # a first page with room for one, and a copy writes the first page last.
+                # Pages from the WAL have no checksums. Cksmvfs only adds them after it has written
+                # a page 1 with reserved space, but a backup writes page 1 last. So write it now.
                 target.reserve_bytes("main", CHECKSUM_BYTES)
                 target.pragma("user_version", 0)
                 migrations.copy_into(source, beside, target)
             with contextlib.closing(_connect(str(beside), writes=True)) as written:
                 if written.pragma("quick_check", 1) != "ok":
-                    raise DatabaseDamaged(self._path, "its copy is damaged")
+                    raise DatabaseDamaged(self._path, "the backup copy failed its integrity check")
             beside.replace(kept)
         except apsw.Error as error:
             raise _explained(error, self._path) from error
@@ -531,7 +535,7 @@ class Database:
             beside.unlink(missing_ok=True)
 
     def check(self) -> list[str]:
-        """Check every page and return the faults, one line each. Call this on a thread's reader."""
+        """Run an integrity check and return its error messages. Use a `reader()` in a thread."""
         try:
             found = [str(row[0]) for row in self.rows("PRAGMA integrity_check(100)")]
         except DatabaseDamaged as damage:
@@ -539,12 +543,14 @@ class Database:
         return [] if found == ["ok"] else found
 
     def image(self) -> bytes:
-        """Return the whole database as bytes. Only for a database in memory."""
+        """Serialize an in-memory database."""
         assert self.in_memory, "a file is its own image"
         return self._connection.serialize("main")
 
     def restore(self, image: bytes) -> None:
-        """Replace the content by `image`, as after a power cut: later commits are lost."""
+        """Replace an in-memory database with `image`, to simulate losing commits in a power
+        loss.
+        """
         assert self.in_memory, "a file is restored by copying it"
         assert self._depth == 0, "not inside a transaction"
         self._connection.deserialize("main", image)
@@ -564,8 +570,7 @@ class Database:
             nonlocal began_s
             now_s = time.monotonic()
             began_s = now_s if times == 0 else began_s
-            # A checkpoint of this process ends within milliseconds, so wait for it instead of
-            # failing.
+            # Our own checkpoints finish within milliseconds, so wait for them instead of failing.
             if now_s - began_s >= (BUSY_TIMEOUT_S if self._is_checkpointing else timeout_s):
                 return False
             time.sleep(_BUSY_PAUSE_S)
@@ -596,7 +601,7 @@ class Database:
             self._connection.execute(f"RELEASE nested{depth}")
 
     def _open_log(self) -> None:
-        """Open the log for `flush_log`, and flush what a process that was killed has left in it."""
+        """Open the WAL for `flush_log`, and flush any commits that a killed process left in it."""
         if not self.in_memory:
             try:
                 self._sync_directory()
@@ -608,7 +613,7 @@ class Database:
         self.flush()
 
     def _sync_directory(self) -> None:
-        """Make the names of the database and its log durable."""
+        """Fsync the directory, so that the entries for the database and its WAL are durable."""
         descriptor = os.open(str(Path(self._path).parent), os.O_RDONLY | os.O_CLOEXEC)
         try:
             os.fsync(descriptor)
@@ -664,10 +669,10 @@ def _for_reading(path: str) -> tuple[str, int]:
 
 
 def _is_at_rest(path: Path) -> bool:
-    """Return whether the directory is read-only and the database has no log.
+    """Return whether the database is in a read-only directory and has no WAL content.
 
-    SQLite cannot create there the files with which readers and writers coordinate. If a log lies
-    beside the file, its content would be missing, so such a database is not read.
+    SQLite cannot create its shared-memory file there, so the database must be opened as immutable.
+    That mode ignores the WAL, so it is only safe if the WAL is empty.
     """
     log = path.with_name(f"{path.name}-wal")
     return not os.access(path.parent, os.W_OK) and not (log.exists() and log.stat().st_size)
@@ -683,12 +688,14 @@ def _connect(path: str, *, writes: bool) -> apsw.Connection:
         connection = apsw.Connection(MEMORY, statementcachesize=STATEMENTS_CACHED)
     else:
         if path.encode(errors="replace").decode() != path:
-            why = "SQLite opens no file whose path is not utf-8"
-            raise StoreUnreadable(path, why, hint="move the home to a folder with another name")
+            why = "the path is not utf-8, which SQLite requires"
+            raise StoreUnreadable(
+                path, why, hint="move the home to a directory with a valid UTF-8 path"
+            )
         if writes:
-            # SQLite would create the file readable for everybody; the log inherits its mode. An
-            # existing file is not opened here: closing it would release the locks that SQLite holds
-            # on it in this process (https://www.sqlite.org/howtocorrupt.html, section 2.2).
+            # SQLite would create a world-readable file, and the WAL inherits its mode. O_EXCL
+            # avoids opening an existing file, because closing it would release this process's
+            # SQLite locks (https://www.sqlite.org/howtocorrupt.html, section 2.2).
             flags = os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
             try:
                 os.close(os.open(path, flags, 0o600))
@@ -697,7 +704,7 @@ def _connect(path: str, *, writes: bool) -> apsw.Connection:
             except OSError as error:
                 raise store_error(path, error) from error
         name, flags = (path, apsw.SQLITE_OPEN_READWRITE) if writes else _for_reading(path)
-        # Cksmvfs, which checks the pages; once loaded, it stays.
+        # The checksum VFS stays registered after the connection that loaded it is closed.
         if "cksmvfs" not in apsw.vfs_names():
             loader = apsw.Connection(MEMORY)
             apsw.sqlite_extra.load(loader, "cksumvfs")
@@ -733,7 +740,7 @@ def _refuse_newer(connection: apsw.Connection, path: str) -> int:
 
 
 def _refuse_newer_page(path: str) -> None:
-    """Check the format as `_refuse_newer`, but without verifying checksums."""
+    """Raise `NewerFormat` if a later release wrote the file, without verifying page checksums."""
     name, flags = _for_reading(path)
     plain = apsw.Connection(name, flags=flags, vfs="unix")
     try:
@@ -762,6 +769,6 @@ def _configure(
             got = connection.execute(f"PRAGMA {name}").fetchone()
             assert got == (want,), f"pragma {name} is {got}, not {want}"
         if on_disk and connection.execute("PRAGMA checksum_verification").fetchone() != ("1",):
-            raise DatabaseDamaged(path, "its pages have no checksums, so it is not ours")
+            raise DatabaseDamaged(path, "not a node database: its pages have no checksums")
     except apsw.Error as error:
         raise _explained(error, path) from error

@@ -1,13 +1,13 @@
-"""Migrations of node.db from the formats of earlier releases.
+"""Migrate node.db from the formats of earlier releases.
 
-`PRAGMA user_version` holds the format. A database of an older format is migrated when it is opened:
-first it is copied to `node.db.format-N` (only the newest copy is kept), then all steps run in one
-transaction. A database of a newer format is refused before anything is written.
+`PRAGMA user_version` holds the format. Opening an older database first copies it to
+`node.db.format-N` (only the newest copy is kept), then runs all steps in one transaction. A newer
+database is rejected before anything is written.
 
-To change a table, change its schema for new databases, and append a step for existing ones. The
-table may be missing when a step runs: commands without a node create only the tables that they
-need. A new table needs a new format, too, so that an older release refuses what it would ignore:
-tests/releases/schema.py.
+To change a table, update its schema for new databases and append a step for existing ones. A step
+must tolerate a missing table, because offline commands only create the tables that they need. A new
+table also needs a new format, so that older releases reject the database instead of ignoring the
+table. tests/releases/schema.py enforces this.
 """
 
 from collections.abc import Callable
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 PAGES_A_STEP: Final = 4_096  # copied at a time
 
-# The expected tables, so that a lost table can be told from one that was never created.
+# Records the expected tables, to distinguish a lost table from one that was never created.
 _TABLES: Final = """CREATE TABLE IF NOT EXISTS store_tables (
     name TEXT PRIMARY KEY, columns TEXT NOT NULL
 ) STRICT, WITHOUT ROWID"""
@@ -36,18 +36,18 @@ _FOUND: Final = """
 
 
 def _search_apart(database: "Database") -> None:
-    """Format 1: the database has a format number, and the search index is a separate file."""
+    """Format 1: add a format number, and move the search index to a separate file."""
     for table in ("text", "ids", "vectors", "models", "embedded"):
         database.execute(f"DROP TABLE IF EXISTS journal_{table}")
     database.execute("DROP INDEX IF EXISTS journal_logs_unindexed")
     if "indexed" in _columns(database, "journal_logs"):
         database.execute("ALTER TABLE journal_logs DROP COLUMN indexed")
-    if _columns(database, "task_calls"):  # their hashes have another form: see sandbox/gate.py
+    if _columns(database, "task_calls"):  # mark old-style request hashes; see sandbox/gate.py
         database.execute("UPDATE task_calls SET request_hash = unhex('31' || hex(request_hash))")
 
 
 def _mutual_attestations(database: "Database") -> None:
-    """Format 2: a column says whether the agent's key has signed its attestation."""
+    """Format 2: record whether an agent's key has countersigned its attestation."""
     columns = _columns(database, "journal_attestations")
     if columns and "mutual" not in columns:
         database.execute(
@@ -56,7 +56,7 @@ def _mutual_attestations(database: "Database") -> None:
 
 
 def _kept_bytes(database: "Database") -> None:
-    """Format 3: each peer's account counts the bytes of its stored results."""
+    """Format 3: track the total size of stored results per peer."""
     columns = _columns(database, "tasks_peers")
     if columns and "kept_bytes" not in columns:
         database.execute("ALTER TABLE tasks_peers ADD COLUMN kept_bytes INTEGER NOT NULL DEFAULT 0")
@@ -67,23 +67,23 @@ def _kept_bytes(database: "Database") -> None:
 
 
 def _titles(database: "Database") -> None:
-    """Format 4: tasks have titles, and the index of tasks that a task made has ended ones."""
+    """Format 4: add task titles, and include finished tasks in the subtask index."""
     for table in ("tasks_sent", "tasks_received"):
         columns = _columns(database, table)
         if columns and "title" not in columns:
             database.execute(f"ALTER TABLE {table} ADD COLUMN title TEXT NOT NULL DEFAULT ''")
-    database.execute("DROP INDEX IF EXISTS tasks_sent_made")  # the engine creates it anew
+    database.execute("DROP INDEX IF EXISTS tasks_sent_made")  # the engine recreates it
 
 
 def _clients(database: "Database") -> None:
-    """Format 5: sent tasks have the program that asked for them."""
+    """Format 5: record which API client submitted each sent task."""
     columns = _columns(database, "tasks_sent")
     if columns and "client" not in columns:
         database.execute("ALTER TABLE tasks_sent ADD COLUMN client TEXT")
 
 
 def _progress_count(database: "Database") -> None:
-    """Format 6: sent tasks count their progress updates, which numbers their events."""
+    """Format 6: count each sent task's progress updates, in order to number its events."""
     columns = _columns(database, "tasks_sent")
     if columns and "progress_count" not in columns:
         database.execute(
@@ -104,13 +104,13 @@ def _questions(database: "Database") -> None:
 
 
 def _journal_holes(database: "Database") -> None:
-    """Format 8: a log of a journal may lack old entries."""
+    """Format 8: allow gaps in journal logs where old entries were removed."""
     columns = _columns(database, "journal_logs")
     for name in ("missing", "whole_from", "removed", "removed_bytes", "filled"):
         if columns and name not in columns:
             sql = f"ALTER TABLE journal_logs ADD COLUMN {name} INTEGER NOT NULL DEFAULT 0"
             database.execute(sql)
-    if columns:  # commands that only read create no table
+    if columns:  # read-only commands would not create the table themselves
         database.execute(
             "CREATE TABLE IF NOT EXISTS journal_holes (id INTEGER PRIMARY KEY,"
             " log INTEGER NOT NULL, start INTEGER NOT NULL, start_peaks BLOB NOT NULL,"
@@ -119,7 +119,7 @@ def _journal_holes(database: "Database") -> None:
 
 
 def _pools(database: "Database") -> None:
-    """Format 9: a sent task may be for a pool."""
+    """Format 9: allow a sent task to be addressed to a pool."""
     columns = _columns(database, "tasks_sent")
     if columns and "pool" not in columns:
         database.execute("ALTER TABLE tasks_sent ADD COLUMN pool BLOB")
@@ -131,13 +131,13 @@ def _labels(database: "Database") -> None:
     Releases 0.2 and 0.3 both wrote format 9, but only 0.3 created `kept_defaults`. A start creates
     that table, so each home is marked here, with its agents: akshi_mesh/compat/kept_defaults.py.
     """
-    is_unstarted = not _columns(database, "peer_support")  # then only a command has written it
+    is_unstarted = not _columns(database, "peer_support")  # only offline commands have run
     has_records = is_unstarted and _columns(database, "agent_records")
     is_of_0_3 = has_records or _columns(database, "kept_defaults")
     database.execute(KEPT_DEFAULTS)
     if database.value("SELECT 1 FROM kept_defaults WHERE kind = 'home 0.1'"):
         return
-    # A kind without a release has the one that release 0.3 kept for 0.1.
+    # Rows whose kind has no release number were written by 0.3, and refer to 0.1's defaults.
     home, *agents = (
         ("keys 0.3", "agent=0.1", "agent=0.2 0.3") if is_of_0_3 else ("home 0.2", "agent 0.2")
     )
@@ -147,11 +147,11 @@ def _labels(database: "Database") -> None:
 
 
 def _task_steps(_: "Database") -> None:
-    """Format 11: the steps of tasks, which an older release would not erase with them."""
+    """Format 11: add stored task steps, which an older release would not erase with their task."""
 
 
 def _columns(database: "Database", table: str) -> set[str]:
-    """Return the columns of `table`; none if the table does not exist."""
+    """Return the column names of `table`, or an empty set if it does not exist."""
     return {name for (name,) in database.rows("SELECT name FROM pragma_table_info(?)", (table,))}
 
 
@@ -169,8 +169,8 @@ STEPS: Final[tuple[Callable[["Database"], None], ...]] = (
     _task_steps,
 )
 FORMAT: Final = len(STEPS)
-# Later steps only add tables, so a reader takes this format as it is. A node of the older release
-# may still run, and would refuse its database after a migration.
+# Later steps only add tables, so readers open this format without migrating it. A node of the older
+# release may still be running, and would reject a migrated database.
 READABLE: Final = 9
 
 
@@ -204,7 +204,7 @@ def copy_into(source: apsw.Connection, path: Path, target: apsw.Connection) -> N
 
 
 def forget_older_copies(kept: Path) -> None:
-    """Delete the backups of earlier migrations beside `kept`."""
+    """Delete all pre-migration backups except `kept`."""
     stem = kept.name.rpartition("-")[0]
     for other in kept.parent.glob(f"{stem}-*"):
         if other != kept and other.name.removeprefix(f"{stem}-").isdigit():
@@ -222,10 +222,10 @@ def remember_tables(database: "Database") -> None:
 
 
 def check_tables(database: "Database") -> None:
-    """Check that all tables and columns of `remember_tables` exist.
+    """Check that all tables and columns recorded by `remember_tables` still exist.
 
     Raises:
-        DatabaseDamaged: a table or a column is missing.
+        DatabaseDamaged: A table or column is missing.
     """
     found: dict[str, str] = dict(database.rows(_FOUND))
     if "store_tables" not in found:

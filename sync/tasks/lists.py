@@ -1,7 +1,7 @@
-"""The lists of tasks that people and programs ask for, one page at a time.
+"""Read-only, paginated queries for task lists.
 
-Everything here only reads. Peers choose how many tasks there are and how long their results are, so
-a page looks at some rows, and the caller gives others a turn before the next page.
+Peers control how many tasks exist and how large their results are. So each page scans a bounded
+number of rows, and the caller yields to the event loop between pages.
 """
 # ruff: noqa: S608 - what is put into the statements is a constant of this file
 
@@ -25,37 +25,37 @@ from sync.tasks.rows import (
 
 RecordT = TypeVar("RecordT", bound=Row)
 MS_MAX: Final = (1 << 63) - 1  # the largest time that SQLite can compare
-Place = tuple[int, int]  # of a client's task: the time of its last update, and its row
-# Without the answers, which may be long.
+Place = tuple[int, int]  # pagination cursor: a task's last update time and row number
+# Omits artifacts and history, which can be large.
 _BRIEF: Final = "json_remove(result, '$.artifacts', '$.history')"
 _SENT_BRIEF = RecordRows(SentTask, **SENT_COLUMNS, result=_BRIEF)
 _RECEIVED_BRIEF = RecordRows(ReceivedTask, provenance="chain", result=_BRIEF, message="''")
 _WANTED: Final = """number < ?1 AND number >= ?2 AND created_ms < ?3 AND (?4 = '' OR agent = ?4)
     AND (?5 = '' OR instr(casefold(title), casefold(?5)) OR instr(lower(hex(id)), ?5) = 1)
     AND (?6 = '' OR {state} = ?6) ORDER BY number DESC LIMIT ?7"""
-OPEN: Final = "open"  # in place of a state: any that is not final
+OPEN: Final = "open"  # pseudo-state that matches any unfinished task
 _SENT_WANTED: Final = _WANTED.format(state=f"iif(ended_ms IS NULL, '{OPEN}', {SENT_STATE})")
 _RECEIVED_WANTED: Final = _WANTED.format(
     state=f"iif(finished_ms IS NULL, '{OPEN}', {FINISHED_STATE})"
 )
 _UPDATED: Final = "coalesce(ended_ms, max(created_ms, progress_ms))"  # as in the index
-CLIENT_ROWS: Final = 64  # to look at in one turn; with answers of 46 KB it takes 5 ms
-# The rows to look at in one turn, which takes 1 ms.
+CLIENT_ROWS: Final = 64  # rows scanned per page; takes 5 ms with 46 KB results
+# Rows scanned per page, which takes about 1 ms.
 WINDOW_ROWS: Final = 250
 OPEN_ROWS: Final = 1_000
 
 
 @dataclass(frozen=True, slots=True)
 class Wanted:
-    """The tasks that a list has.
+    """A filter for task lists. Empty strings match everything.
 
     Attributes:
-        before_ms: they were created before.
-        since_ms: the list may end where older ones begin.
-        agent: they are for this agent; empty: for any.
-        text: a part of their title, or the first digits of their id; empty: any.
-        state: a final A2A state, or `OPEN` for tasks that have not ended; empty: any.
-        is_brief: leave out the answers of agents.
+        before_ms: Only include tasks created before this time.
+        since_ms: Paging may stop once it reaches tasks older than this.
+        agent: The name of the target agent.
+        text: A case-insensitive substring of the title, or a prefix of the id.
+        state: A final A2A state, or `OPEN` for unfinished tasks.
+        is_brief: Omit the agents' results.
     """
 
     before_ms: int = MS_MAX
@@ -66,19 +66,19 @@ class Wanted:
     since_ms: int = 0
 
     def params(self, below: int, limit: int) -> tuple[int | str, ...]:
-        """Return the parameters of `_WANTED`."""
+        """Return the SQL parameters for the `_WANTED` clause."""
         window = (below, below - WINDOW_ROWS)
         return (*window, self.before_ms, self.agent, self.text.lower(), self.state, limit)
 
 
 @dataclass(frozen=True, slots=True)
 class OfClient:
-    """The tasks that one client has sent to an agent.
+    """A filter for the tasks that one API client sent to an agent.
 
     Attributes:
-        context_id: only tasks of this A2A context; None: of any.
-        state: only tasks in this A2A state; empty: in any.
-        since_ms: only tasks that were updated since.
+        context_id: The A2A context to match, or None for any.
+        state: The A2A state to match, or empty for any.
+        since_ms: Only include tasks updated at or after this time.
     """
 
     client: str
@@ -91,7 +91,7 @@ class OfClient:
 
 @dataclass(frozen=True, slots=True)
 class ClientTasks:
-    """Ids of tasks, each with its place, and the place behind which to go on; None at the end."""
+    """A page of (task id, cursor) pairs. `below` is the next page's cursor, or None at the end."""
 
     tasks: list[tuple[bytes, Place]]
     below: Place | None
@@ -99,28 +99,30 @@ class ClientTasks:
 
 @dataclass(frozen=True, slots=True)
 class Page(Generic[RecordT]):
-    """Tasks, latest first, and the row below which the next page begins; 0 if there is none."""
+    """A page of tasks, newest first. `below` is the next page's cursor, or 0 at the end."""
 
     tasks: list[RecordT]
     below: int
 
 
 class TaskLists:
-    """The lists of sent and received tasks."""
+    """Paginated queries over sent and received tasks."""
 
     def __init__(self, database: SqlConnection) -> None:
         self._database = database
 
     def sent(self, wanted: Wanted, limit: int, below: int | None = None) -> Page[SentTask]:
-        """Return the wanted tasks among the WINDOW_ROWS latest, or among those below a row."""
+        """Return a page of matching sent tasks, scanning WINDOW_ROWS rows from the cursor
+        `below`.
+        """
         rows = _SENT_BRIEF if wanted.is_brief else SENT
         sql = f"SELECT number, {rows.columns} FROM tasks_sent WHERE {_SENT_WANTED}"
         return _page(self._database, "tasks_sent", sql, rows, wanted, limit=limit, below=below)
 
     def open_of_owner(self, devices: Collection[bytes], limit: int) -> list[bytes]:
-        """Return the ids of the newest open tasks that a person has sent: here, or on `devices`.
+        """Return the ids of the newest unfinished tasks that the owner sent here or from `devices`.
 
-        Cost: it reads the indexes of open tasks, and the OPEN_ROWS latest of those sent.
+        This only reads the indexes of unfinished tasks, and the newest OPEN_ROWS sent tasks.
         """
         rows = self._database.rows(
             "SELECT id FROM tasks_sent WHERE number IN (SELECT number FROM tasks_sent"
@@ -139,7 +141,7 @@ class TaskLists:
         return found
 
     def made_by(self, origin_task: bytes, limit: int) -> list[SentTask]:
-        """Return the tasks that a task of this node has sent, oldest first, without answers."""
+        """Return the subtasks that `origin_task` sent, oldest first and without their results."""
         rows = self._database.rows(
             f"SELECT {_SENT_BRIEF.columns} FROM tasks_sent WHERE origin_task = ?"
             " ORDER BY number LIMIT ?",
@@ -148,9 +150,9 @@ class TaskLists:
         return list(map(_SENT_BRIEF.read, rows))
 
     def of_client(self, wanted: OfClient, before: Place) -> ClientTasks:
-        """Return the ids and places of a client's tasks, the last updated first.
+        """Return a page of a client's task ids, most recently updated first.
 
-        This looks at CLIENT_ROWS tasks: it may have many, and each answer is read for its state.
+        Only CLIENT_ROWS tasks are scanned, because determining a task's state parses its result.
         """
         rows = self._database.rows(
             f"SELECT id, {_UPDATED}, number, coalesce(pool, peer) = ?2 AND agent = ?3"
@@ -169,7 +171,7 @@ class TaskLists:
     def received(
         self, wanted: Wanted, limit: int, below: int | None = None, *, besides: bytes = b""
     ) -> Page[ReceivedTask]:
-        """Return the wanted tasks as `sent`, but none of the peer `besides`."""
+        """Return a page of matching received tasks, excluding those from the peer `besides`."""
         rows = _RECEIVED_BRIEF if wanted.is_brief else RECEIVED
         sql = (
             f"SELECT number, {rows.columns} FROM tasks_received"
@@ -185,9 +187,9 @@ class TaskLists:
         return _next_number(self._database, "tasks_received"), self._database.value(unfinished)
 
     def ended_since(self, since_ms: int, below: int | None = None) -> Page[tuple[str, int, int]]:
-        """Return agents, and how many tasks they have completed, and ended otherwise.
+        """Return a page of (agent, completed count, unsuccessful count) for tasks since `since_ms`.
 
-        This looks at WINDOW_ROWS tasks, as `sent`; the same agent may be in the next page.
+        Each page covers WINDOW_ROWS tasks, so an agent can appear on several pages.
         """
         below = _next_number(self._database, "tasks_received") if below is None else below
         rows = self._database.rows(
@@ -230,10 +232,10 @@ def _page(
 
 
 def find_tasks(database: SqlConnection, prefix: str, *, limit: int = 2) -> list[bytes]:
-    """Return up to `limit` ids of tasks, sent or received, whose hex digits begin with `prefix`.
+    """Return up to `limit` ids of sent or received tasks that start with the hex `prefix`.
 
     Raises:
-        ValueError: not hex digits.
+        ValueError: `prefix` is not hexadecimal.
     """
     is_odd = len(prefix) % 2
     low = bytes.fromhex(prefix + "0" * is_odd).ljust(ID_BYTES, b"\x00")
@@ -247,7 +249,7 @@ def find_tasks(database: SqlConnection, prefix: str, *, limit: int = 2) -> list[
 
 
 def count_unsettled(database: SqlConnection) -> tuple[int, int]:
-    """Count the received tasks that have not ended, and the results that are still offered."""
+    """Count the unfinished received tasks, and the results that are still in the outbox."""
     return (
         database.value("SELECT count(*) FROM tasks_received WHERE finished_ms IS NULL"),
         database.value("SELECT count(*) FROM tasks_outbox WHERE kind = 'result'"),
@@ -255,10 +257,10 @@ def count_unsettled(database: SqlConnection) -> tuple[int, int]:
 
 
 def find_offered(database: SqlConnection, envelope_id: bytes) -> tuple[str, bytes, bytes] | None:
-    """Return kind, task and peer of an envelope that is still being sent.
+    """Return the kind, task id and peer of an envelope in the outbox, or None.
 
-    This scans the whole outbox (at most 10,000 rows per peer), so it is only for commands of
-    people.
+    This scans the whole outbox (up to 10,000 rows per peer), so use it only for interactive
+    commands.
     """
     found = database.row(
         "SELECT kind, task_id, peer FROM tasks_outbox WHERE id = ?", (envelope_id,)

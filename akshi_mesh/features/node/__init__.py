@@ -1,8 +1,6 @@
-"""The node as a whole.
+"""The node as a whole: status, shutdown, reload, diagnostics and backups.
 
-operations.py   status, whoami, peers, add_peer, fsck, stop
-commands.py     how a person types and reads them; they stand without a group: akshi-node status
-doctor.py       checks the machine, the home and the configuration, also where no node runs
-service.py      the status of a running node, and of the links to its peers
-fsck.py         checks and repairs the store of a node, and the databases of its agents
+Start with `operations.py` for the API and `service.py` for its implementation. `commands.py`
+defines top-level commands such as `akshi-node status`. `doctor.py`, `fsck.py` and `backup.py` also
+work while the node is stopped.
 """

@@ -1,13 +1,14 @@
-"""Copy a node into one encrypted file, and create a node from it.
+"""Back up a node to one encrypted file, and restore a node from it.
 
-    akshi backup 1 ⏎ ‖ salt (16) ‖ header (24) ‖ part … ‖ last part
+    akshi backup 1 ⏎ ‖ salt (16) ‖ header (24) ‖ chunk … ‖ final chunk
 
-The parts are a compressed tar archive of the home, without what belongs to one machine: lock,
-token, cache. libsodium's secretstream encrypts them with a key from the passphrase (argon2id), and
-marks the last one. So a file that was changed or cut off is refused.
+The chunks hold a compressed tar archive of the home, without the machine-specific lock, API token
+and cache. libsodium's secretstream encrypts them with a key derived from the passphrase (argon2id)
+and tags the final chunk, so a modified or truncated file is rejected.
 
-A restored node cannot fork a journal: each run writes logs of its own (docs/spec/journal.md, 2).
-But nobody knows what its unfinished tasks did after the backup, so these wait for a person.
+A restored node cannot fork a journal, because each run writes its own logs (docs/spec/journal.md,
+section 2). Unfinished tasks may have made progress after the backup, so they stay paused until the
+owner resumes them.
 """
 
 import gzip
@@ -45,23 +46,23 @@ MAGIC: Final = b"akshi backup 1\n"
 PART_BYTES: Final = 1 << 16
 SALT_BYTES: Final = 16
 FACTS: Final = "backup.json"
-PROGRAMS: Final = "programs"  # agents whose files are not beside runtime.toml
-COPIES_MAX: Final = 10  # of a database that its agent keeps changing
-LEVELS_MAX: Final = 128  # of a path in the backup; `tarfile` recurses, and fails at about 1,000
-STALE_S: Final = 86_400.0  # after which the files of a backup that was killed are deleted
+PROGRAMS: Final = "programs"  # directory for agents that live outside runtime.toml's directory
+COPIES_MAX: Final = 10  # attempts to copy a database that its agent keeps changing
+LEVELS_MAX: Final = 128  # maximum path depth; `tarfile` recurses, and fails at about 1,000
+STALE_S: Final = 86_400.0  # age at which the leftovers of a killed backup are deleted
 _TAG_BYTES: Final = sodium.crypto_secretstream_xchacha20poly1305_ABYTES
 _LAST: Final = sodium.crypto_secretstream_xchacha20poly1305_TAG_FINAL
 _MORE: Final = sodium.crypto_secretstream_xchacha20poly1305_TAG_MESSAGE
-_UNREAD: Final = frozenset({"__pycache__", "node_modules"})  # by the runtime of Python agents
+_UNREAD: Final = frozenset({"__pycache__", "node_modules"})  # unused by the Python agent runtime
 
 
 @dataclass(frozen=True, slots=True)
 class Restored:
-    """A node that was created from a backup.
+    """The result of restoring a backup.
 
     Attributes:
-        tasks_held: wait for a person.
-        without_database: agents whose databases could not be copied.
+        tasks_held: The number of unfinished tasks that are paused until the owner resumes them.
+        without_database: The agents whose databases are missing from the backup.
     """
 
     did: str
@@ -72,10 +73,10 @@ class Restored:
 
 
 def write_backup(session: Session, file: Path) -> int:
-    """Write the node of `session` into the new file `file`, and return its size in bytes.
+    """Back up the session's node to `file`, and return the backup's size in bytes.
 
     Raises:
-        Refused: the file is written, but lacks the database of a busy agent.
+        Refused: The backup was written, but a busy agent's database is missing from it.
     """
     config = session.last_config()
     passphrase = ask_new()
@@ -89,33 +90,33 @@ def write_backup(session: Session, file: Path) -> int:
             busy = _pack(archive, session.home, config)
         sealed.end()
     if any(session.home.workspaces_path.glob("[!.]*/*")):
-        output.note("workspaces are in no backup; keep the patches that you need")
+        output.note("workspaces are not backed up; save any patches that you need")
     if busy:
         raise Refused(
-            f"{file} has everything but the database of {', '.join(busy)}, which kept changing",
+            f"wrote {file} without the database of {', '.join(busy)}, which kept changing",
             hint=f"stop the agent during the next backup: akshi-node agents stop {busy[0]}",
         )
     return file.stat().st_size
 
 
 def read_backup(home: Home, file: Path) -> Restored:
-    """Create the node in `file` at `home`, where none may be.
+    """Restore the backup in `file` into `home`.
 
     Raises:
-        Refused: there is a node, or the one of the backup runs on this machine.
-        UsageError: the file is not a backup or damaged, or the passphrase is wrong.
+        Refused: `home` already contains a node, or the original node is running on this machine.
+        UsageError: The file is not a valid backup, or the passphrase is wrong.
     """
     _refuse_node(home)
     with file.open("rb") as source:
         if source.read(len(MAGIC)) != MAGIC:
-            raise UsageError(f"{file}: not a backup of this release")
+            raise UsageError(f"{file}: not a backup that this release can read")
         opened = _Opened(source, ask_backup(), name=str(file))
         opened.fill()  # checks the passphrase before anything is written
         made = home.make_lockable()
         with home.lock():
             _refuse_node(home)
             staged = home.staged_path
-            shutil.rmtree(staged, ignore_errors=True)  # of a restore that was killed
+            shutil.rmtree(staged, ignore_errors=True)  # left over from a killed restore
             make_private_directory(staged)
             try:
                 with output.progress("restoring the node"):
@@ -123,7 +124,7 @@ def read_backup(home: Home, file: Path) -> Restored:
                 facts = json.loads((staged / FACTS).read_bytes())
                 (staged / FACTS).unlink()
                 waiting = _settle(Home(staged), facts)
-                if home.path in made:  # else it may be a folder of a repository
+                if home.path in made:  # an existing directory may be part of a git repository
                     (staged / ".gitignore").write_text("*\n")
                 _install(staged, home.path)
             finally:
@@ -138,7 +139,7 @@ def _refuse_node(home: Home) -> None:
         raise Refused(f"{home.path} already contains a node", hint=move_away(home.path))
 
 
-# --- what is in it --------------------------------------------------------------------------------
+# --- backing up ---
 
 
 def _pack(archive: tarfile.TarFile, home: Home, config: "Config") -> list[str]:
@@ -146,7 +147,7 @@ def _pack(archive: tarfile.TarFile, home: Home, config: "Config") -> list[str]:
     from sync.storage.database import Database
 
     def without_hard_links(member: tarfile.TarInfo) -> tarfile.TarInfo | None:
-        archive.inodes.clear()  # type: ignore[attr-defined]  # so the next name gets a copy, too
+        archive.inodes.clear()  # type: ignore[attr-defined]  # store hard links as copies
         return _private(member)
 
     def add(path: Path, name: str) -> None:
@@ -159,8 +160,9 @@ def _pack(archive: tarfile.TarFile, home: Home, config: "Config") -> list[str]:
         copies = Path(folder)
         made_ms = time.time_ns() // 1_000_000
         busy = []
-        # The node's database first: a task that ended later than this copy is held after a restore,
-        # but one whose changes are missing in the database of its agent would be lost.
+        # Copy the node's database before the agents' databases. A task that finishes in between is
+        # then paused after a restore. In the opposite order, it would count as finished although
+        # its changes were missing from the agent's database.
         if home.database_path.exists():
             with closing(Database.read_only(str(home.database_path))) as database:
                 code = _code_of_tasks(home, database)
@@ -173,8 +175,9 @@ def _pack(archive: tarfile.TarFile, home: Home, config: "Config") -> list[str]:
         for path in _packages(home, config):
             with suppress(FileNotFoundError):  # an update has just deleted it
                 add(path, str(path.relative_to(home.path)))
-        (of_agents := copies / "agents").mkdir()  # an agent may be called node
-        marks = sorted(home.databases_path.glob("*.kept"))  # a later one would lack its database
+        (of_agents := copies / "agents").mkdir()  # separate, since an agent may be named "node"
+        # List the markers first: a marker created later would have no database in the backup.
+        marks = sorted(home.databases_path.glob("*.kept"))
         for path in sorted(home.databases_path.glob("*.db")):
             copied = _copied(path, of_agents)
             if not copied:
@@ -183,7 +186,8 @@ def _pack(archive: tarfile.TarFile, home: Home, config: "Config") -> list[str]:
                 add(copy, f"agents/{copy.name}")
                 copy.unlink()
         for kept in marks:
-            if kept.stem not in busy:  # else its database would count as lost
+            # A marker without its database would be reported as data loss.
+            if kept.stem not in busy:
                 add(kept, f"agents/{kept.name}")
         of_agents.rmdir()
         _catch_up(home, copies / home.database_path.name)
@@ -205,7 +209,7 @@ def _pack(archive: tarfile.TarFile, home: Home, config: "Config") -> list[str]:
 
 
 def _catch_up(home: Home, copy: Path) -> None:
-    """Let features write into the copy of the node's database what must not be behind."""
+    """Let features refresh the copy of node.db with state that changed during the backup."""
     from sync.storage.database import Database
 
     if not copy.exists():
@@ -219,7 +223,7 @@ def _catch_up(home: Home, copy: Path) -> None:
 
 
 def _code_of_tasks(home: Home, database: "Database") -> list[Path]:
-    """Return the files of the kept code if a task may need them; they have 10 MB or more."""
+    """Return the stored agent code (10 MB or more), but only if a task is still unfinished."""
     unfinished = "SELECT 1 FROM tasks_received WHERE finished_ms IS NULL LIMIT 1"
     is_needed = home.code_path.is_dir() and database.has_table("tasks_received")
     is_needed = is_needed and database.row(unfinished) is not None
@@ -227,20 +231,25 @@ def _code_of_tasks(home: Home, database: "Database") -> list[Path]:
 
 
 def _packages(home: Home, config: "Config") -> list[Path]:
-    """Return the packages that it has deployed, and those of its agents with their signers.
+    """Return the files of the packages that this node deployed or runs, including signer records.
 
-    Release 0.2 kept its records of agents there, also of removed ones.
+    This includes the agent records that release 0.2 stored there, even for removed agents.
     """
-    folders = (home.sent_packages_path, *(home.packages_path / one.name for one in config.agents))
+    folders = (
+        home.sent_packages_path,
+        *(home.packages_path / agent.name for agent in config.agents),
+    )
     found = {path for folder in folders for path in folder.glob("*")}
     return sorted(found.union(home.packages_path.glob("*/*.json")))
 
 
 def _private(member: tarfile.TarInfo) -> tarfile.TarInfo | None:
-    """Leave out links, hidden files and caches, too deep folders, and the names of users."""
+    """Tar filter that drops links, hidden files, caches, overly deep paths and user names."""
     *folders, name = PurePosixPath(member.name).parts
     if len(folders) >= LEVELS_MAX:
-        output.note(escape_text(f"{'/'.join(folders[:3])}: left out what is nested too deep"))
+        output.note(
+            escape_text(f"{'/'.join(folders[:3])}: skipped files that are nested too deeply")
+        )
         return None
     if name.startswith(".") or name in _UNREAD or not (member.isreg() or member.isdir()):
         return None
@@ -250,11 +259,11 @@ def _private(member: tarfile.TarInfo) -> tarfile.TarInfo | None:
 
 
 def _copied(path: Path, folder: Path) -> list[Path]:
-    """Copy an agent's database and its log, which the agent may be changing.
+    """Copy an agent's database and its WAL while the agent may be writing to them.
 
-    The node never opens these files. What SQLite copies from the log into the database is still in
-    the log, until it starts the log over: then the copy is made again. Returns nothing if that
-    happens each time.
+    The node never opens these untrusted files with SQLite. A plain copy is consistent unless a
+    checkpoint or a WAL reset happens during it, in which case the copy is retried. Returns the
+    copies, or an empty list if every attempt was disturbed.
     """
     log = Path(f"{path}-wal")
 
@@ -265,7 +274,7 @@ def _copied(path: Path, folder: Path) -> list[Path]:
     for _ in range(COPIES_MAX):
         before = state()
         copies = [
-            Path(shutil.copyfile(one, folder / one.name)) for one in (path, log) if one.exists()
+            Path(shutil.copyfile(file, folder / file.name)) for file in (path, log) if file.exists()
         ]
         if state() == before:
             return copies
@@ -273,7 +282,7 @@ def _copied(path: Path, folder: Path) -> list[Path]:
 
 
 def _with_agents(home: Home, config: "Config", add: Any) -> str:
-    """Add the files of all agents, and return runtime.toml with the names that they have there."""
+    """Add each agent's files to the backup, and return runtime.toml with its paths adjusted."""
     from akshi_mesh.config.edit import ConfigEdit
     from sandbox.runtimes.python.source import LIBRARIES
 
@@ -289,14 +298,16 @@ def _with_agents(home: Home, config: "Config", add: Any) -> str:
             output.note(f"agent {spec.name}: {path} does not exist")
             continue
         target_path = home.package_path(spec.path)
-        if not spec.command and target_path.startswith(f"{spec.name}/"):  # `_packages` has it
+        if not spec.command and target_path.startswith(f"{spec.name}/"):  # see `_packages`
             key = "source" if spec.source else "wasm_path"
             edit.set((*edit.agent(spec.name), key), f"{home.packages_path.name}/{target_path}")
             continue
-        if spec.command:  # it cannot run in a home, so the copy does not take its place
+        if spec.command:  # native agents cannot run inside a home, so keep the original path
             name = f"{PROGRAMS}/{spec.name}/{path.name}"
             edit.set((*edit.agent(spec.name), "source"), str(path))
-            output.note(f"agent {spec.name}: the backup has only its sources; keep {path}, too")
+            output.note(
+                f"agent {spec.name}: only its sources are backed up; back up {path} separately"
+            )
         elif path.is_relative_to(folder) and path != folder:
             name = str(path.relative_to(folder))
         else:
@@ -313,7 +324,7 @@ def _with_agents(home: Home, config: "Config", add: Any) -> str:
     return edit.text
 
 
-# --- back into a home -----------------------------------------------------------------------------
+# --- restoring ---
 
 
 def _unpack(opened: "_Opened", staged: Path) -> None:
@@ -324,7 +335,9 @@ def _unpack(opened: "_Opened", staged: Path) -> None:
         for member in archive:
             name = PurePosixPath(member.name)
             if name.is_absolute() or ".." in name.parts or not (member.isreg() or member.isdir()):
-                raise UsageError(f"{opened.name}: no backup has {member.name!r}")
+                raise UsageError(
+                    f"{opened.name}: invalid backup: unsafe archive entry {member.name!r}"
+                )
             path = staged / name
             make_private_directory(path if member.isdir() else path.parent)
             if member.isreg():
@@ -338,10 +351,10 @@ def _unpack(opened: "_Opened", staged: Path) -> None:
 
 
 def _settle(staged: Home, facts: dict[str, Any]) -> int:
-    """Hold unfinished tasks, and return their number; withdraw open invitations.
+    """Pause unfinished tasks and run the features' restore hooks; return the number of tasks.
 
     Raises:
-        Refused: the node of the backup runs on this machine.
+        Refused: The original node is running on this machine.
     """
     from akshi_mesh.process.machine_clock import wall_ms
     from akshi_mesh.storage.audit_log import SCHEMA, AuditLog
@@ -354,7 +367,7 @@ def _settle(staged: Home, facts: dict[str, Any]) -> int:
     old = Home(Path(facts["home"]))
     if old.exists and old.is_held() and did_of(old) == did:
         raise Refused(
-            f"this node still runs, at {old.path}",
+            f"the original node is still running at {old.path}",
             hint=f"akshi-node stop --home {shlex.quote(facts['home'])}",
         )
     if not staged.database_path.exists():
@@ -370,7 +383,7 @@ def _settle(staged: Home, facts: dict[str, Any]) -> int:
 
 
 def _install(staged: Path, home: Path) -> None:
-    """Move everything into `home`. There is no node until the last step, which moves the key."""
+    """Move the staged files into `home`. The key goes last, so an interruption leaves no node."""
     stamp = time.time_ns() // 1_000_000
     for folder, _, _ in os.walk(staged):
         _sync(Path(folder))
@@ -378,7 +391,7 @@ def _install(staged: Path, home: Path) -> None:
     for name in sorted(names, key=lambda name: name == "security"):
         if os.path.lexists(home / name):
             (home / name).rename(home / f"{name}.before-{stamp}")
-            output.note(f"{home / name} was there, and is now {name}.before-{stamp}")
+            output.note(f"renamed the existing {home / name} to {name}.before-{stamp}")
         (staged / name).rename(home / name)
         _sync(home)
 
@@ -395,7 +408,7 @@ def _sync(folder: Path) -> None:
 
 
 def _key(passphrase: str, salt: bytes) -> bytes:
-    """Return the key of a backup; this takes 0.4 s and 256 MiB."""
+    """Derive a backup's encryption key. This takes 0.4 s and 256 MiB."""
     key: bytes = argon2id.kdf(
         sodium.crypto_secretstream_xchacha20poly1305_KEYBYTES,
         passphrase.encode("utf-8", "surrogateescape"),
@@ -407,7 +420,7 @@ def _key(passphrase: str, salt: bytes) -> bytes:
 
 
 class _EncryptingFile:
-    """A file to write to, which encrypts."""
+    """A writable file wrapper that encrypts its data."""
 
     def __init__(self, file: IO[bytes], passphrase: str) -> None:
         salt = secrets.token_bytes(SALT_BYTES)
@@ -426,7 +439,7 @@ class _EncryptingFile:
         return len(data)
 
     def end(self) -> None:
-        """Write the last part. A file without one is refused."""
+        """Write the final chunk, without which the backup is rejected as truncated."""
         self._push(_LAST)
 
     def _push(self, tag: int) -> None:
@@ -438,7 +451,7 @@ class _EncryptingFile:
 
 
 class _Opened:
-    """A file to read from, which decrypts. It stands behind MAGIC at first."""
+    """A readable file wrapper that decrypts a backup. `file` must be positioned after MAGIC."""
 
     def __init__(self, file: IO[bytes], passphrase: str, *, name: str) -> None:
         self.name = name
@@ -453,10 +466,10 @@ class _Opened:
             sodium.crypto_secretstream_xchacha20poly1305_init_pull(self._state, header, key)
 
     def read(self, size: int) -> bytes:
-        """Return at most `size` bytes; none at the end.
+        """Return up to `size` decrypted bytes, or b"" at the end of the file.
 
         Raises:
-            UsageError: the file was changed or cut off.
+            UsageError: The file was modified or truncated.
         """
         while len(self._held) < size and not self._is_over:
             self.fill()
@@ -465,12 +478,16 @@ class _Opened:
         return data
 
     def fill(self) -> None:
-        """Decrypt the next part."""
+        """Decrypt the next chunk into the buffer."""
         part = self._file.read(PART_BYTES + _TAG_BYTES)
         try:
             data, tag = sodium.crypto_secretstream_xchacha20poly1305_pull(self._state, part)
         except CryptoError as failure:
-            why = "damaged or cut off" if self._is_begun else "a wrong passphrase, or damaged"
+            why = (
+                "the backup is corrupt or truncated"
+                if self._is_begun
+                else "wrong passphrase, or the backup is corrupt"
+            )
             raise UsageError(f"{self.name}: {why}") from failure
         self._held += data
         self._is_begun = True

@@ -1,4 +1,4 @@
-"""The commands about the node as a whole, such as `status`, `stop` and `backup`."""
+"""Top-level commands that manage the node, such as `status`, `stop` and `backup`."""
 
 import contextlib
 import os
@@ -48,15 +48,15 @@ if TYPE_CHECKING:
     )
 
 MIB = 1 << 20
-# The node answers at once; one that hangs is killed, because stop means stop.
+# `stop` is the kill switch: a node that does not respond promptly is killed.
 STOP_ANSWER_S = 1.0
 STOP_END_S = 1.0
-GIVE_UP_S = 10.0  # even SIGKILL does not end a process that waits for its disk
+GIVE_UP_S = 10.0  # even SIGKILL does not end a process that is blocked on disk I/O
 POLL_S = 0.005
-SECOND_SIGNAL_S = 0.02  # two signals that wait together count as one
-RESTART_S = 300.0  # as for systemd; a person may have to type a passphrase
+SECOND_SIGNAL_S = 0.02  # the kernel merges identical signals that are pending together
+RESTART_S = 300.0  # matches the systemd unit; the user may have to type a passphrase
 _RUN = "to see why: akshi-node run"
-LINES_SHOWN = 200  # of the node's log, before those that follow
+LINES_SHOWN = 200  # existing log lines that `logs` prints
 TAIL_BYTES = 1 << 20
 FOLLOW_S = 0.3
 
@@ -79,7 +79,7 @@ def status(
     session: Session,
     *,
     approvals: Annotated[
-        bool, Option("--approvals", help="Show only approval requests that wait for you.")
+        bool, Option("--approvals", help="Show only pending approval requests.")
     ] = False,
 ) -> None:
     """Show the state of the running node.
@@ -124,7 +124,7 @@ def status(
 def _note_lacks(agents: "list[AgentInfo]") -> None:
     lacks = [(agent["name"], lack) for agent in agents for lack in lacks_of(agent)]
     for name, lack in lacks:
-        output.note(f"{name} cannot work: {lack['why']}")
+        output.note(f"{name} is not ready: {lack['why']}")
     for hint in dict.fromkeys(lack["hint"] for _, lack in lacks if lack["hint"]):
         output.hint(hint)
 
@@ -166,7 +166,7 @@ def _facts(now: "NodeStatus") -> list[tuple[str, str]]:
         # A node that has not been restarted since an upgrade has no such key.
         *([("disk   ", _disk(now["disk"]))] if now.get("disk") else []),
         *(
-            [("log    ", f"{dropped} lines were dropped: standard error did not take them")]
+            [("log    ", f"{dropped} lines were dropped because stderr was blocked or unwritable")]
             if dropped
             else []
         ),
@@ -175,12 +175,12 @@ def _facts(now: "NodeStatus") -> list[tuple[str, str]]:
 
 
 def _held(loop: "LoopInfo") -> str:
-    """Say how often, and where, one step of the node kept all others waiting."""
+    """Describe how often, and where, the event loop was blocked."""
     worst = loop["worst"]
     if worst is None:
-        return "never held up"
+        return "never blocked"
     often = "once, for" if loop["held"] == 1 else f"{loop['held']} times, at most"
-    return f"held up {often} {worst['ms']} ms (in {worst['place']})"
+    return f"blocked {often} {worst['ms']} ms (in {worst['place']})"
 
 
 def _waiting(count: int) -> str:
@@ -210,7 +210,7 @@ def _change_row(change: ConfigChange) -> tuple[str, ...]:
 
 
 def stop(session: Session) -> None:
-    """Stop the node and all its agents at once. Running tasks are interrupted.
+    """Stop the node and all its agents immediately. Running tasks are interrupted.
 
     Example: akshi-node stop
     """
@@ -230,37 +230,37 @@ def stop(session: Session) -> None:
     in_time = replace(operations.stop, timeout_s=STOP_ANSWER_S)
     try:
         note = Client.at(session.home).call(in_time)["note"]
-    except (NoNode, BadToken):  # the file of the token may be damaged
+    except (NoNode, BadToken):  # the token file may be corrupt
         note = ""
-        _end(busy, signal.SIGTERM)  # the watchdog gets it even if the loop hangs
+        _end(busy, signal.SIGTERM)  # the watchdog receives this even if the event loop hangs
         time.sleep(SECOND_SIGNAL_S)
-        _end(busy, signal.SIGTERM)  # so that it waits for no open request
+        _end(busy, signal.SIGTERM)  # a second signal skips the wait for in-flight calls
     killed = False
     while (busy := _busy(session.home)) is not None:
         waited_s = time.monotonic() - began
         if waited_s > GIVE_UP_S:
             if not killed:
                 raise busy
-            why = "the kernel does not let it end; the disk may be broken, or its container paused"
+            why = "SIGKILL had no effect; the disk may be failing, or the container paused"
             node = f"the process that runs the node at {session.home.path}"
-            raise Unreachable(f"{node} does not end: {why}")
+            raise Unreachable(f"{node} did not exit: {why}")
         if waited_s > STOP_END_S and not killed:
-            killed = _end(busy, signal.SIGKILL)  # for certain, zygote and workers with it
+            killed = _end(busy, signal.SIGKILL)  # the zygote and the workers die with the node
         time.sleep(POLL_S)
-    if not note:  # it did not hear that its owner stops it
+    if not note:  # the node never received the request, so it did not pause its tasks
         _hold_interrupted_tasks(session.home)
     how = note or "stopped"
-    if killed and note:  # as on a busy machine
-        how = f"the node answered, and was killed since it had not ended after {STOP_END_S:g} s"
+    if killed and note:  # this can happen on a busy machine
+        how = f"the node responded, but was killed because it had not exited after {STOP_END_S:g} s"
     elif killed:
         how = "killed a node that did not answer"
     session.answer({"stopped": True, "killed": killed, "note": note}, text=how)
 
 
 def restart(session: Session) -> None:
-    """Start the running node again, with its runtime.toml as it is. Running tasks go on then.
+    """Restart the node with the current runtime.toml. Running tasks resume afterwards.
 
-    A coding agent's task gets up to 30 s to end. It goes on only if its agent has `resume`.
+    A coding agent's task gets up to 30 s to finish, and resumes only if the agent sets `resume`.
 
     Example: akshi-node restart
     """
@@ -277,12 +277,12 @@ def restart(session: Session) -> None:
     note_under_way(lambda: node.call(operations.under_way))
     try:
         node.call(operations.restart)
-    except (NotFound, NodeBug) as unknown:  # an upgrade has replaced the modules that it loads
-        why = "the running node is of a release that cannot restart itself"
+    except (NotFound, NodeBug) as unknown:  # the package was upgraded under the running node
+        why = "the running node is from an older release that cannot restart itself"
         why = str(unknown) if isinstance(unknown, NodeBug) else why
         pid = node.call(operations.status)["pid"]  # `stop` would leave its tasks waiting
         raise Refused(why, hint=restart_by_hand(session.home, pid)) from unknown
-    with progress("starting the node again"):
+    with progress("restarting the node"):
         while (waited_s := time.monotonic() - began_s) < RESTART_S:
             with contextlib.suppress(NoNode), contextlib.closing(Client.at(session.home)) as node:
                 now = node.call(operations.status)
@@ -290,20 +290,24 @@ def restart(session: Session) -> None:
                 if is_new and now["start_to_ready_s"]:
                     break
             if holder is not None and not holder.elsewhere and not holder.is_running:
-                raise Unreachable("the node has ended, and did not start again", hint=_RUN)
+                raise Unreachable("the node exited and did not restart", hint=_RUN)
             time.sleep(RETRY_S)
         else:
-            why = f"the node does not answer after {waited_s:.0f} s"
+            why = f"the node did not respond within {waited_s:.0f} s of the restart"
             raise Unreachable(why, hint="akshi-node doctor")
     print_ready(session, now)
     if now["version"] != metadata.version("akshi-mesh"):
-        output.note(f"the node still runs release {now['version']}, from another installation")
-        output.hint(f"to run this one: {restart_by_hand(session.home, now['pid'])}")
+        output.note(
+            f"the node is still running release {now['version']}, from another installation"
+        )
+        output.hint(f"to switch to this installation: {restart_by_hand(session.home, now['pid'])}")
 
 
 def _busy(home: Home) -> HomeBusy | None:
-    """Return the refusal of the lock; None if nobody holds it."""
-    if LINUX and home.is_held():  # a node that restarts has its record, but not yet the lock
+    """Return a `HomeBusy` error that identifies the lock holder, or None if the home is
+    unlocked.
+    """
+    if LINUX and home.is_held():  # a restarting node has a lock record, but briefly no lock
         return HomeBusy(home.path, home.lock_holder())
     try:
         with home.lock():
@@ -313,9 +317,9 @@ def _busy(home: Home) -> HomeBusy | None:
 
 
 def _hold_interrupted_tasks(home: Home) -> None:
-    """Hold the tasks that a killed node was running, until its owner resumes them.
+    """Pause the tasks that a killed node was running, until the owner resumes them.
 
-    Where that cannot be written, it is said: the node has ended all the same.
+    A failure only prints a note, because the node has stopped regardless.
     """
     from identity.errors import NewerFormat
     from sync.errors import StoreError
@@ -337,10 +341,10 @@ def _is_command(busy: HomeBusy) -> bool:
 
 
 def _end(busy: HomeBusy, number: signal.Signals) -> bool:
-    """Signal the node that holds the lock, and nothing else.
+    """Signal the node that holds the lock, and return whether the signal was sent.
 
     Raises:
-        HomeBusy: it runs in another container or on another machine, or is not a node.
+        HomeBusy: The holder is in another container or on another machine, or is not a node.
     """
     if busy.holder is None:  # the node has the lock, but has not written its pid yet
         return False
@@ -354,7 +358,7 @@ def logs(
     *,
     follow: Annotated[bool, Option("--follow", "-f", help="Keep printing new lines.")] = False,
     agent: Annotated[
-        str | None, Option(metavar="NAME", help="Only what this agent says and calls.")
+        str | None, Option(metavar="NAME", help="Show only this agent's log messages and calls.")
     ] = None,
 ) -> None:
     """Print the newest lines of the node's log, or of one agent.
@@ -367,7 +371,7 @@ def logs(
     session.require_home()
     path = session.home.log_path
     if not path.exists():
-        why = "only a node that runs in the background has one; others log to standard error"
+        why = "only a detached node writes a log file; others log to standard error"
         raise Refused(f"no log at {path}: {why}", hint="akshi-node run --detach")
     start = -LINES_SHOWN
     rest = b""
@@ -377,7 +381,8 @@ def logs(
                 file.seek(max(0, path.stat().st_size - TAIL_BYTES))
             is_last = False
             while not is_last:
-                # Ask first: what was written before the node began a new file is then read, too.
+                # Check for rotation before reading, so that the old file's last lines are not
+                # missed.
                 is_last = not follow or _is_replaced(path, file.fileno())
                 *lines, rest = (rest + file.read()).split(b"\n")
                 for line in lines[start:]:
@@ -401,10 +406,10 @@ def fsck(
         bool, Option("--repair", help="Repair the node's database, and list what is lost.")
     ] = False,
 ) -> None:
-    """Check the databases of this node and its agents for damage.
+    """Check the databases of this node and its agents for corruption.
 
-    A repair keeps the damaged file beside the new one. Lost journal entries come back from peers
-    that have them, once the node runs again. Databases of agents are checked, but not repaired.
+    A repair keeps the corrupt file next to the new one. Once the node is running again, it recovers
+    lost journal entries from peers that have them. Agent databases are checked but not repaired.
 
     Example: akshi-node fsck
     """
@@ -421,7 +426,9 @@ def fsck(
     with session.node_or_lock() as node, progress("reading every page"):
         if node is not None:
             if repair:
-                raise Refused("the node is running", hint="akshi-node stop")
+                raise Refused(
+                    "cannot repair the database while the node is running", hint="akshi-node stop"
+                )
             report = node.call(operations.fsck)
         else:
             if repair:
@@ -437,11 +444,11 @@ def fsck(
 def backup(
     session: Session, file: Annotated[Path, Argument("FILE", help="Name for the new file.")]
 ) -> None:
-    """Copy the node into an encrypted file.
+    """Back up the node to an encrypted file.
 
-    It holds keys, secrets, trust, journals, tasks and agents.
+    The backup contains keys, secrets, trust entries, journals, tasks and agents.
 
-    The node may run meanwhile. You choose a passphrase, and need it to restore the copy.
+    The node can keep running. You choose a passphrase, which you will need to restore the backup.
 
     Example: akshi-node backup monday.akshi
     """
@@ -449,18 +456,18 @@ def backup(
 
     session.require_home()
     if file.exists():
-        raise UsageError(f"{file} exists already; choose another name")
+        raise UsageError(f"{file} already exists; choose another name")
     size = write_backup(session, file)
     session.answer({"file": str(file), "size_bytes": size}, text=f"{file}: {size:,} bytes")
 
 
 def restore(
-    session: Session, file: Annotated[Path, Argument("FILE", help="What `backup` has written.")]
+    session: Session, file: Annotated[Path, Argument("FILE", help="A file created by `backup`.")]
 ) -> None:
-    """Create a node from a backup. The old one must not run any more, on whatever machine.
+    """Restore a node from a backup. The original node must never run again, on any machine.
 
-    Tasks that had not ended at the time of the backup wait for you, since nobody knows what they
-    did afterwards.
+    Tasks that were unfinished at backup time stay paused until you resume them, because they may
+    have made progress since.
 
     Example: akshi-node restore monday.akshi
     """
@@ -472,18 +479,19 @@ def restore(
     )
     if made.tasks_held:
         output.note(
-            f"{output.plural(made.tasks_held, 'task')} may have gone on since, and will wait"
+            f"paused {output.plural(made.tasks_held, 'task')} that may have continued after "
+            "the backup"
         )
     for agent in made.without_database:
-        output.note(f"the backup has no database of the agent {agent}; it gets an empty one")
-    output.note("its secrets and budgets are as old as the backup, too")
+        output.note(f"the backup has no database for agent {agent}, which starts with an empty one")
+    output.note("secrets and budgets were also reset to their state at backup time")
     _name_what_is_allowed(session)
     output.note("never run the old home again: peers refuse two nodes with one key")
     output.hint("akshi-node config check")
 
 
 def _name_what_is_allowed(session: Session) -> None:
-    """Name what a restored node allows, since the owner may have ended it after the backup."""
+    """List the restored permissions, because the owner may have revoked some after the backup."""
     from akshi_mesh.features.grant import operations as grant_operations
     from akshi_mesh.features.trust import operations as trust_operations
 
@@ -492,32 +500,37 @@ def _name_what_is_allowed(session: Session) -> None:
             who = peer.name or peer.did
             if peer.kind == "fleet" and peer.tags:
                 who += f" --tag {shlex.quote(peer.tags[0])}"
-            output.note(f"the {peer.kind} {who} is trusted; if you had removed it:")
+            output.note(f"the {peer.kind} {who} is trusted; if you removed it after the backup:")
             output.hint(f"akshi-node trust remove {who}")
             if peer.approves:
-                output.note(f"{who} answers requests for you; if you had ended that:")
+                output.note(
+                    f"{who} can approve requests for you; if you revoked that after the backup:"
+                )
                 output.hint(f"akshi-node trust remove {who} --approves")
     for grant in session.call(grant_operations.list_):
         if grant.side != "held" and grant.state == "in force":
-            output.note(f"a grant of {grant.holder} is in force; if you had withdrawn it:")
+            output.note(f"a grant to {grant.holder} is active; if you revoked it after the backup:")
             output.hint(f"akshi-node grant drop {grant.id[:12]}")
     if has("deploy", "operations"):
         from akshi_mesh.features.deploy import operations as deploy_operations
 
         for right in session.call(deploy_operations.rights):
             who = right.who.replace("*", "'*'")
-            output.note(f"{who} may deploy agents here; if you had ended that:")
+            output.note(f"{who} may deploy agents here; if you revoked that after the backup:")
             output.hint(f"akshi-node deploy deny {who}")
     if has("spend", "operations"):
         from akshi_mesh.features.spend import operations as spend_operations
 
         if not session.call(spend_operations.show).halted:
-            output.note("payments are not stopped; if you had stopped them:")
+            output.note("payments are enabled; if you stopped them after the backup:")
             output.hint("akshi-node spend kill")
     if has("client", "operations"):
         from akshi_mesh.features.client import operations as client_operations
 
         for client in session.call(client_operations.list_):
             if client.until_ms is None or client.until_ms > 1_000 * time.time():
-                output.note(f"the token of {client.name} works; if you had removed or replaced it:")
+                output.note(
+                    f"the token of {client.name} is valid; if you removed or replaced it "
+                    "after the backup:"
+                )
                 output.hint(f"akshi-node client remove {client.name}")

@@ -1,4 +1,4 @@
-"""Measure what takes the disk in the home of a node, and warn of a full disk or a lost file."""
+"""Measure a home's disk usage, and warn about a nearly full disk or a lost database."""
 
 import math
 import os
@@ -18,12 +18,13 @@ from sync.errors import StoreError
 from sync.storage.database import Database
 
 FRESH_S: Final = 5.0
-WAIT_S: Final = 0.5  # for a measurement; a longer one is there for the next question
-CHANGE: Final = 0.02  # of node.db, until its tables are measured again, which reads all pages
+WAIT_S: Final = 0.5  # a slower measurement finishes in the background, for the next request
+# Measuring the tables reads every page, so wait until node.db's size changes by this fraction.
+CHANGE: Final = 0.02
 FREE_BYTES_MIN: Final = 256 << 20
-FREE_SHARE_MIN: Final = 0.25  # of the home: three months for a node that has grown for a year
+FREE_SHARE_MIN: Final = 0.25  # relative to the home's size: three months of growth after a year
 _BLOCK_BYTES: Final = 512
-# The parts of node.db, by the beginning of the names of their tables; the first that fits counts.
+# Usage categories by table name prefix. The first match wins.
 _TABLES: Final = {
     "audit_receipts": "receipts",
     "audit": "audit log",
@@ -41,13 +42,13 @@ _REUSABLE: Final = "free in node.db"
 
 
 def check_presence(home: Home) -> list[Finding]:
-    """Return a finding if the home has lost its database, and its owner has not answered."""
+    """Return a finding if node.db was lost and the owner has not acknowledged the loss."""
     lost: Finding = {"what": "database", "ok": False, "why": DATABASE_LOST, "remedy": LOSS_REMEDY}
     return [lost] if home.has_lost_database else []
 
 
 class DiskUse:
-    """The last measurement of a home. Each is made in a thread, and only when somebody asks."""
+    """A home's disk usage, measured on demand in a thread and cached."""
 
     def __init__(self, home: Home, database: Database) -> None:
         self._home = home
@@ -58,12 +59,12 @@ class DiskUse:
         self._is_measuring = False
 
     def info(self) -> DiskInfo:
-        """Return the free space now, and the parts as last measured, the largest first."""
+        """Return the current free space and the last measured usage by category, largest first."""
         parts = {name: count for name, count in self._parts.most_common() if count > 0}
         return {"used_bytes": sum(parts.values()), "free_bytes": self._free(), "parts": parts}
 
     def warnings(self) -> Iterator[str]:
-        """Tell the owner if little room is left, and what takes the most."""
+        """Yield a warning if disk space is low, naming the category that uses the most."""
         free = self._free()
         parts = self._parts
         if free is None:
@@ -73,10 +74,10 @@ class DiskUse:
                 f"; the largest part here is {name}, {size(count)}{_REMEDIES.get(name, '')}"
                 for name, count in parts.most_common(1)
             )
-            yield f"the disk is nearly full: {size(free)} are free{largest}"
+            yield f"the disk is nearly full: {size(free)} free{largest}"
 
     async def measure(self) -> None:
-        """Measure again unless the figures are fresh; wait for that at most WAIT_S."""
+        """Refresh the measurement if it is stale, waiting at most WAIT_S for the result."""
         if self._is_measuring or trio.current_time() - self._measured_at < FRESH_S:
             return
         self._measured_at = trio.current_time()
@@ -126,7 +127,7 @@ class DiskUse:
 
 
 def _table_bytes(reader: Database) -> Counter[str]:
-    """Return the bytes of each part of node.db; each tree is read in a transaction of its own."""
+    """Return node.db's size in bytes by category. Each b-tree is read in its own transaction."""
     found = Counter[str]()
     trees = reader.rows("SELECT name, tbl_name FROM sqlite_schema WHERE rootpage")
     for tree, table in (*trees, ("sqlite_schema", "")):

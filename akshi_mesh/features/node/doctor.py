@@ -1,6 +1,6 @@
-"""`doctor`: check the machine, the home and the configuration of a node.
+"""The `doctor` command, which checks the machine, the home and the configuration.
 
-The command also works without a running node, and without a home.
+It works even without a running node or a home.
 """
 
 import os
@@ -45,11 +45,12 @@ if TYPE_CHECKING:
 
 
 def doctor(session: Session) -> None:
-    """Find problems of the machine and the node, with remedies.
+    """Diagnose problems with the machine and the node, and suggest fixes.
 
     Example: akshi-node doctor
     """
     findings = list(_findings(session))
+    # If a peer's clock disagrees with ours, do not also report the clock as fine.
     if any(found["what"] == "clock" and not found["ok"] for found in findings):
         findings = [found for found in findings if found["what"] != "clock" or not found["ok"]]
     report: CheckReport = {"ok": all(found["ok"] for found in findings), "findings": findings}
@@ -60,10 +61,12 @@ def microvm(
     session: Session,
     packages: Annotated[
         list[Path] | None,
-        Argument("PACKAGE", help="Debian's kernel and busybox-static; else apt fetches them."),
+        Argument(
+            "PACKAGE", help="Debian kernel and busybox-static packages. Default: download with apt."
+        ),
     ] = None,
 ) -> None:
-    """Build the image for agents of tier 3, and try to boot it.
+    """Build the microVM image for tier 3 agents, and try to boot it.
 
     Example: akshi-node microvm
     """
@@ -93,7 +96,7 @@ def apparmor(session: Session) -> None:
 
     program = installed_command()
     if program is None:
-        why = "the profile is for the program akshi-node, which this installation lacks"
+        why = "could not find the akshi-node executable, which the AppArmor profile applies to"
         raise Refused(why, hint="install the package with pipx or uv")
     folder = re.sub(r'[][*?{}^"\\@,]', r"\\\g<0>", str(program.parent))
     template = Path(__file__).with_name("apparmor.profile").read_text(encoding="utf-8")
@@ -122,7 +125,7 @@ def _findings(session: Session) -> "Iterator[Finding]":
         yield from home_hooks().service_findings(session.home)
     yield from _running(session, config)
     if session.home.exists:
-        with suppress(OperatorError, AkshiError, OSError):  # a line above has the reason
+        with suppress(OperatorError, AkshiError, OSError):  # an earlier finding reports the cause
             yield from command_hooks().fleet_findings(session)
 
 
@@ -131,13 +134,13 @@ def _labels(session: Session, config: "Config") -> "Iterator[Finding]":
     from akshi_mesh.features.secrets.operations import list_
     from sandbox.rules.endpoint import EndpointRule
 
-    places = [(one.binding.agent or None, one.binding.place) for one in config.secrets]
-    if session.home.exists and session.home.is_held():  # else the vault may want a passphrase
+    places = [(secret.binding.agent or None, secret.binding.place) for secret in config.secrets]
+    if session.home.exists and session.home.is_held():  # offline, the vault may prompt for input
         with suppress(OperatorError):
-            places += [(one.agent, one.endpoint) for one in session.call(list_)]
+            places += [(secret.agent, secret.endpoint) for secret in session.call(list_)]
     hosts = []
     for agent, place in places:
-        with suppress(AkshiError):  # the secret of a program has no host
+        with suppress(AkshiError):  # a secret that is passed to a program has no host
             hosts.append((agent, EndpointRule.parse(place).host))
     return label_findings(config.agents, hosts)
 
@@ -160,7 +163,7 @@ def _isolation(config: "Config | None") -> "Iterator[Finding]":
 
 
 def _self_test(config: "Config", host: "HostReport") -> "Iterator[Finding]":
-    """Yield whether an agent and its database really work."""
+    """Run a test agent and a test database, and yield the results."""
     import tempfile
 
     import structlog
@@ -172,20 +175,22 @@ def _self_test(config: "Config", host: "HostReport") -> "Iterator[Finding]":
     minimum = config.sandbox.for_workers
     try:
         host.require(minimum)
-    except JailMissing:  # the finding about isolation says why
+    except JailMissing:  # already reported by the isolation finding
         return
     try:
         tempfile.gettempdir()
-    except FileNotFoundError:  # as in a read-only container; a node needs none
+    except FileNotFoundError:  # for example in a read-only container; the node itself needs none
         yield passed("test agent", "not tried: no temporary directory is writable; set TMPDIR")
         return
     before = structlog.get_config()
-    structlog.configure(logger_factory=structlog.ReturnLoggerFactory())  # a command has no log
+    structlog.configure(logger_factory=structlog.ReturnLoggerFactory())  # silence the log
     try:
         errors = trio.run(partial(self_test, jail_required=minimum == "jail"))
     finally:
         structlog.configure(**before)
-    remedy = "if the machine has free memory and disk space, report this with the line `system`"
+    remedy = (
+        "if the machine has free memory and disk space, report a bug and include the `system` line"
+    )
     if errors.agent:
         yield failed("test agent", errors.agent, remedy)
         return
@@ -197,27 +202,29 @@ def _self_test(config: "Config", host: "HostReport") -> "Iterator[Finding]":
 
 
 def _workspaces(config: "Config", host: "HostReport") -> "Iterator[Finding]":
-    """Yield whether the wider jail works, if an agent needs it or only it is refused."""
-    if host.programs.level != "full":  # the finding about programs says why
+    """Check the workspace jail. Success is reported only if an agent has a workspace."""
+    if host.programs.level != "full":  # already reported by the "programs" finding
         return
     from sandbox.runtimes.native import wider
 
     is_needed = any(agent.workspace for agent in config.agents)
     if obstacle := wider.probe():
         text = f"agents with a workspace cannot run: {obstacle.why}"
-        more = f"{text}; to get them: {obstacle.remedy}"
+        more = f"{text}; to enable them: {obstacle.remedy}"
         yield (
             failed("workspaces", text, obstacle.remedy) if is_needed else passed("workspaces", more)
         )
     elif is_needed:
-        yield passed("workspaces", "the wider jail works, which is weaker than a virtual machine")
+        yield passed(
+            "workspaces", "the workspace jail works, but isolates less than a virtual machine"
+        )
 
 
 def _tier_findings(tiers: "Sequence[IsolationInfo]") -> "Iterator[Finding]":
-    for what, one in zip(("isolation", "programs", "microvms"), tiers, strict=False):
-        text = f"{one['level'] or 'none'}: {one['why']}"
-        more = f"; to get more: {one['remedy']}" if one["remedy"] else ""
-        yield passed(what, text + more) if one["ok"] else failed(what, text, one["remedy"])
+    for what, tier in zip(("isolation", "programs", "microvms"), tiers, strict=False):
+        text = f"{tier['level'] or 'none'}: {tier['why']}"
+        more = f"; for stronger isolation: {tier['remedy']}" if tier["remedy"] else ""
+        yield passed(what, text + more) if tier["ok"] else failed(what, text, tier["remedy"])
 
 
 def _running(session: Session, config: "Config | None") -> "Iterator[Finding]":
@@ -228,14 +235,14 @@ def _running(session: Session, config: "Config | None") -> "Iterator[Finding]":
     try:
         status = session.call(operations.status)
     except NoNode:
-        yield passed("node", "does not run")
+        yield passed("node", "not running")
         if config is not None and config.mesh.listen is not None:
             yield network_checks.port_finding(config.mesh.listen.host, config.mesh.listen.port)
         return
     except OperatorError as failure:
         yield failed("node", str(failure), failure.hint)
         return
-    yield passed("node", f"runs as process {status['pid']}, {network_checks.listens(status)}")
+    yield passed("node", f"running as process {status['pid']}, {network_checks.listens(status)}")
     yield from network_checks.address_findings(status, config)
     yield from _inside_node(session)
     if config is not None and config.mesh.brokers:
@@ -246,7 +253,7 @@ def _running(session: Session, config: "Config | None") -> "Iterator[Finding]":
         name = peer["name"] or peer["did"]
         if peer.get("clock_ahead_ms"):
             why = f"{time.strftime(TIME_FORMAT)}, which differs from the clock of {name}"
-            yield failed("clock", why, "if it is wrong: timedatectl set-ntp true")
+            yield failed("clock", why, "if this machine's clock is wrong: timedatectl set-ntp true")
         if not peer["why"]:
             older = older_release(peer)
             state = f"{peer['state']} through {peer['via']}" if peer["via"] else peer["state"]
@@ -267,8 +274,8 @@ def _agent(agent: "AgentInfo") -> "Iterator[Finding]":
         why = f"{agent['state']}: {agent['why']}"
         yield failed(what, why, agent["hint"] or "akshi-node agents list")
     elif lacks := lacks_of(agent):
-        yield from (failed(what, f"{one['state']}: {one['why']}", one["hint"]) for one in lacks)
-    else:  # tasks may fail by their own fault
+        yield from (failed(what, f"{lack['state']}: {lack['why']}", lack["hint"]) for lack in lacks)
+    else:  # failing tasks do not necessarily mean that the agent is broken
         yield passed(what, f"ready, but {in_words(state)}" if state == FAILING else state)
 
 
@@ -284,15 +291,17 @@ def _brokers(session: Session) -> "Iterator[Finding]":
     except OperatorError as failure:
         yield failed("broker", str(failure), failure.hint)
         return
-    for one in found:
-        if one.why:
-            yield failed("broker", one.why, one.hint)
+    for broker in found:
+        if broker.why:
+            yield failed("broker", broker.why, broker.hint)
         else:
-            yield network_checks.broker_finding(one.url, one.version, is_unsafe=one.is_unsafe)
+            yield network_checks.broker_finding(
+                broker.url, broker.version, is_unsafe=broker.is_unsafe
+            )
 
 
 def _mail(session: Session) -> "Iterator[Finding]":
-    """Yield whether each broker keeps mail. One that does not is no fault if another does."""
+    """Check whether each broker stores mail. The check passes if at least one broker does."""
     from akshi_mesh.feature import has
 
     if not has("mail", "operations"):
@@ -301,16 +310,16 @@ def _mail(session: Session) -> "Iterator[Finding]":
 
     try:
         found = session.call(status)
-    except OperatorError:  # a node of an earlier release still runs
+    except OperatorError:  # the running node is from an older release
         return
     works = any(not box.why for box in found.boxes)
     for box in found.boxes:
-        why = f"no mail at {box.url}: {box.why}"
+        why = f"mail is unavailable at {box.url}: {box.why}"
         yield passed("mail", box.words) if works else failed("mail", why, box.hint)
 
 
 def _inside_node(session: Session) -> "Iterator[Finding]":
-    """Yield the problems that the running node finds: systemd may restrict it more."""
+    """Run checks inside the node's process, which systemd may restrict more than this command."""
     try:
         report = session.call(operations.machine, again=True)
     except OperatorError as failure:

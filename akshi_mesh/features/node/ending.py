@@ -1,8 +1,8 @@
-"""End a running node.
+"""Shut down a running node, either immediately or after draining in-flight calls.
 
 `stop` ───────────────────────────────────────────────┐
                                                       ▼
-`restart`, a signal ──▶ drain ── all has arrived ──▶ kill the agents, and store why
+`restart`, a signal ──▶ drain ── calls finished ───▶ kill the agents, and record why
                           └─ DRAIN_S, a second signal ─┘
 """
 
@@ -17,17 +17,18 @@ from sandbox.agents.supervisor import Supervisor
 from sandbox.pacing import drain
 
 log = structlog.get_logger()
-SETTLED_S = 0.2  # for the calls that were cut off to store that; each takes a commit
+SETTLED_S = 0.2  # time for aborted calls to record their outcome, with one commit each
 
 
 class NodeEnding:
-    """The ways in which a node ends.
+    """Coordinates the immediate or graceful shutdown of a node.
 
     Args:
-        supervisor: of its agents.
-        interrupt_tasks: stores that no task ends the node; its argument says if the owner stops it.
-        stopping: called with the seconds after which the node must end, whatever its loop does.
-        stopped_s: how long to wait for the killed agents.
+        supervisor: Runs the node's agents.
+        interrupt_tasks: Records that the shutdown is planned, so that it does not count as a crash
+            against running tasks. Its argument is True for `stop`.
+        stopping: Arms the watchdog with the number of seconds left for the shutdown.
+        stopped_s: How long to wait for killed agents to exit.
     """
 
     def __init__(
@@ -43,7 +44,7 @@ class NodeEnding:
         self._interrupt_tasks = interrupt_tasks
         self._stopping = stopping
         self._stopped_s = stopped_s
-        self._until_s = math.inf  # the end of the drain; finite once the node ends
+        self._until_s = math.inf  # the drain deadline; infinite until shutdown starts
         self._has_killed = False
         self._drains: set[trio.CancelScope] = set()
 
@@ -52,34 +53,37 @@ class NodeEnding:
         return self._until_s != math.inf
 
     def warnings(self) -> Iterator[str]:
-        """Yield a line while the node waits for its end, for `akshi-node status`."""
+        """Yield a warning for `akshi-node status` while the node is draining."""
         if self._drains and (what := self._acts.describe()):
-            yield f"the node ends, and waits for: {what}; to end it at once: akshi-node stop"
+            yield (
+                f"the node is shutting down, and waiting for: {what}; to stop it now: akshi-node "
+                "stop"
+            )
 
     async def at_once(self) -> Done:
-        """Kill the agents, and hold their tasks for the owner."""
+        """Kill the agents immediately, and pause their tasks until the owner resumes them."""
         self._kill(by_owner=True)
         return await self._wait_killed()
 
     async def in_order(self) -> Done:
-        """Let the open acts arrive, and then kill the agents; their tasks go on after a start."""
+        """Drain in-flight calls, then kill the agents. Their tasks resume at the next start."""
         self._until_s = min(self._until_s, trio.current_time() + drain.DRAIN_S)
         left_s = self._until_s - trio.current_time()
         self._acts.close()
         if left_s > 0 and (what := self._acts.describe()):
             log.info("node.draining", waits_for=what, seconds=round(left_s))
             self._stopping(left_s)
-            self._interrupt_tasks(False)  # a service manager may not wait that long
+            self._interrupt_tasks(False)  # do this first, in case a service manager kills us early
             await self._drain()
         if not self._has_killed:
             self._kill(by_owner=False)
         done = await self._wait_killed()
-        with trio.move_on_after(SETTLED_S):  # so that a prompt that has not left is not booked
+        with trio.move_on_after(SETTLED_S):  # so that unsent prompts are not charged to a budget
             await self._acts.wait_none()
         return done
 
     def hurry(self) -> None:
-        """Wait no longer for the open acts."""
+        """Stop waiting for in-flight calls."""
         self._until_s = -math.inf
         for scope in self._drains:
             scope.cancel()
@@ -105,5 +109,5 @@ class NodeEnding:
         agents = "every agent was killed"
         with trio.move_on_after(self._stopped_s):
             await self._supervisor.wait_stopped()
-            agents = "every agent has ended"
-        return {"note": f"{agents}; the node ends now"}
+            agents = "all agents have exited"
+        return {"note": f"{agents}; the node is shutting down"}

@@ -1,13 +1,13 @@
-"""Check and repair the store of a node; check the databases of its agents.
+"""Check and repair the node's database, and check its agents' databases.
 
-`repair_store` does what the damage needs:
+`repair_store` has two strategies:
 
-    damaged pages,    everything readable is copied into a fresh file, row by row; journals
-    a lost table      only as far as their signatures prove them; the old file stays beside it
-    sound pages       a log that does not hold is cut back to what its signatures prove
+- If pages are corrupt or a table is missing, it copies every readable row into a new file and keeps
+  the old file next to it. Journals are copied only as far as their signatures verify.
+- If all pages are intact, it truncates each invalid journal log to its verified prefix.
 
-Each finding says how much is lost. Lost journal entries come back from peers that hold them, and
-the senders of lost tasks offer them again.
+The findings report how much was lost. Peers resend the journal entries and tasks that they still
+have.
 """
 
 import contextlib
@@ -33,15 +33,15 @@ from sync.storage.database import Database
 
 REPAIR = "akshi-node fsck --repair"
 PAGES_SHOWN_MAX = 5
-# A database of release 0.1.0 lacks these tables; its journals are proven without them.
+# Release 0.1.0 did not have these tables, and journals can be verified without them.
 _OPTIONAL_TABLES = ("journal_handed_over", "journal_members")
 
 
 def check_store(path: Path, *, network: str) -> CheckReport:
-    """Check the store at `path`, and change nothing.
+    """Check the node database at `path` without repairing it.
 
     Raises:
-        StoreError: the file cannot be opened, for a reason that is not damage.
+        StoreError: The file cannot be opened, for a reason other than corruption.
     """
     if not path.exists():
         return report_of([_passed("store", "none yet")])
@@ -56,21 +56,21 @@ def check_store(path: Path, *, network: str) -> CheckReport:
 
 
 def find_in_store(reader: Database, *, network: str) -> Iterator[Finding]:
-    """Read every page, journal, audit record and approval, and yield what is found.
+    """Check every page, journal, audit record and approval, and yield the findings.
 
     Raises:
-        DatabaseDamaged: the rest cannot be read.
+        DatabaseDamaged: Corruption prevents the remaining checks.
     """
     pages = reader.check()
     yield from (_bad("pages", why) for why in pages[:PAGES_SHOWN_MAX])
     if not pages:
-        yield _passed("pages", "every checksum holds")
+        yield _passed("pages", "all checksums match")
     yield from map(_journal, check_journals(reader, network=network).logs)
     wrong = home_hooks().check_audit(reader)
-    # No repair brings a record back, and none may hide that it is gone.
+    # Offer no repair: it could not restore an audit record, and must not hide the loss.
     yield from (_bad("audit", why, remedy="") for why in wrong[:PAGES_SHOWN_MAX])
     if not wrong:
-        yield _passed("audit", "every record holds")
+        yield _passed("audit", "all records verified")
     # An unreadable row approves nothing; the agent asks again.
     lost = home_hooks().check_approvals(reader)
     yield from (_bad("approvals", why, remedy="") for why in lost[:PAGES_SHOWN_MAX])
@@ -79,10 +79,10 @@ def find_in_store(reader: Database, *, network: str) -> Iterator[Finding]:
 
 
 def repair_store(path: Path, *, network: str, now_ms: int) -> CheckReport:
-    """Keep the intact data. The caller holds the home's lock; `now_ms` names the old file.
+    """Repair the node database, keeping all intact data. The caller must hold the home's lock.
 
-    Returns:
-        What was found, and what became of it. `ok` is true: what is left now is sound.
+    `now_ms` goes into the name under which a corrupt file is kept. The report lists what was kept
+    and lost. Its `ok` is always true, because the remaining data is consistent.
     """
     if not path.exists():
         return report_of([_passed("store", "none yet")])
@@ -97,12 +97,12 @@ def repair_store(path: Path, *, network: str, now_ms: int) -> CheckReport:
                     [_finding_of(log) for log in found.logs] or [_passed("store", "sound")]
                 )
     except DatabaseDamaged:
-        pass  # then only copying helps
+        pass  # fall back to salvaging rows into a new file
     return _salvage(path, network=network, now_ms=now_ms)
 
 
 def _salvage(path: Path, *, network: str, now_ms: int) -> CheckReport:
-    from akshi_mesh.storage.tables import TABLES  # those of all services, also of this feature's
+    from akshi_mesh.storage.tables import TABLES  # imports every service, which would be a cycle
 
     fresh_path = path.with_name(f"{path.name}.fresh")
     for stale in _with_logs(fresh_path):
@@ -135,23 +135,28 @@ def _salvage(path: Path, *, network: str, now_ms: int) -> CheckReport:
 
 
 def _tables(database: Database) -> list[str]:
-    """Return the tables that are copied by row; journals are copied by proof instead."""
+    """Return the tables to copy row by row. Journal tables are verified and copied separately."""
     names = database.rows("SELECT name FROM sqlite_schema WHERE type = 'table' ORDER BY rowid")
     return [name for (name,) in names if not name.startswith(("journal_", "sqlite_", "store_"))]
 
 
 def _copied(damaged: Database, fresh: Database, table: str) -> tuple[bool, str]:
-    """Copy the rows of one table that can be read: from the front, and then from the end.
+    """Copy a table's readable rows, scanning from both ends to get past a corrupt page.
 
     Returns:
-        True if these are all, and the same for people.
+        Whether all rows were copied, and a human-readable summary.
     """
     quoted = f'"{table}"'
     there = {column[1] for column in damaged.rows(f"PRAGMA table_info({quoted})")}
-    columns = [one for one in fresh.rows(f"PRAGMA table_info({quoted})") if one[1] in there]
+    columns = [
+        column for column in fresh.rows(f"PRAGMA table_info({quoted})") if column[1] in there
+    ]
     if not columns:
         return False, "lost"
-    key = [f'"{column[1]}"' for column in sorted(columns, key=lambda one: one[5]) if column[5]]
+    # In `table_info`, field 1 is the column's name and field 5 its position in the primary key.
+    key = [
+        f'"{column[1]}"' for column in sorted(columns, key=lambda column: column[5]) if column[5]
+    ]
     names = ", ".join(f'"{column[1]}"' for column in columns)
     marks = ", ".join("?" * len(columns))
     insert = f"INSERT OR IGNORE INTO {quoted} ({names}) VALUES ({marks})"  # noqa: S608
@@ -166,20 +171,20 @@ def _copied(damaged: Database, fresh: Database, table: str) -> tuple[bool, str]:
         is_whole = True
         break
     kept = fresh.value(f"SELECT count(*) FROM {quoted}")  # noqa: S608
-    if is_whole:  # skip a row that violates a constraint
+    if is_whole:  # INSERT OR IGNORE silently skips rows that violate a constraint
         is_whole = kept >= damaged.value(f"SELECT count(*) FROM {quoted}")  # noqa: S608
     return is_whole, f"{kept} rows kept" + ("" if is_whole else ", others are lost")
 
 
 def _refuse_cut_journals(damaged: Database, fresh: Database) -> None:
-    """Raise `DatabaseDamaged` if a table of the journals lacks a column."""
+    """Raise `DatabaseDamaged` if a journal table is missing a column."""
     columns = (
         "SELECT t.name, c.name FROM sqlite_schema t, pragma_table_info(t.name) c"
         " WHERE t.type = 'table' AND t.name LIKE 'journal~_%' ESCAPE '~'"
     )
     lacking = set(fresh.rows(columns)) - set(damaged.rows(columns))
     there = {table for table, _ in damaged.rows(columns)}
-    lacking = {one for one in lacking if one[0] in there or one[0] not in _OPTIONAL_TABLES}
+    lacking = {pair for pair in lacking if pair[0] in there or pair[0] not in _OPTIONAL_TABLES}
     if lacking:
         table, column = min(lacking)
         raise DatabaseDamaged(damaged.path, f"table {table} has no column {column}")
@@ -205,15 +210,15 @@ def _as_found(path: Path) -> Iterator[Database]:
 
 
 def _with_logs(path: Path) -> list[Path]:
-    """Return the file, and those that SQLite keeps beside it."""
+    """Return the paths of a database and its WAL and shared-memory files."""
     return [path, path.with_name(f"{path.name}-wal"), path.with_name(f"{path.name}-shm")]
 
 
 def _journal(log: LogCheck) -> Finding:
     what = f"journal {log.journal}, log of {Did(log.author)}"
     if log.why is None:
-        return _passed(what, f"{log.proven} entries proven")
-    return _bad(what, f"{log.proven} of {log.size} entries proven: {log.why}")
+        return _passed(what, f"{log.proven} entries verified")
+    return _bad(what, f"{log.proven} of {log.size} entries verified: {log.why}")
 
 
 def _finding_of(log: LogCheck) -> Finding:
@@ -234,12 +239,12 @@ def _bad(what: str, why: str, *, remedy: str = REPAIR) -> Finding:
 
 
 def report_of(findings: list[Finding]) -> CheckReport:
-    """Return the report with these findings."""
+    """Build a report that is `ok` only if every finding is."""
     return {"ok": all(finding["ok"] for finding in findings), "findings": findings}
 
 
 def check_databases_offline(home: Home, *, minimum: Level) -> list[Finding]:
-    """Return a finding for each agent's database of a node that does not run."""
+    """Check each agent's database while the node is stopped."""
     if not agents_with_database(home.databases_path):
         return []
     try:
@@ -263,7 +268,7 @@ async def _check_alone(home: Home, minimum: Level) -> list[Finding]:
 
 
 async def check_databases(databases: Databases, home: Home) -> list[Finding]:
-    """Return a finding for each database, those of agents that are configured no more included."""
+    """Check every agent database, including those of agents that are no longer configured."""
     findings: list[Finding] = []
     for agent in databases.agents():
         try:
@@ -281,15 +286,15 @@ async def check_databases(databases: Databases, home: Home) -> list[Finding]:
 
 
 def _start_empty(home: Home, agent: str) -> str:
-    """Return the remedy: a copy, or the commands that put the damaged file aside."""
+    """Return a hint on how to restore a corrupt agent database or move it aside."""
     file = shlex.quote(str(home.databases_path / f"{agent}.db"))
     names = [f"{file}*"] if any(home.databases_path.glob(f"{agent}.db*")) else []
     if (kept := home.databases_path / f"{agent}.kept").exists():
         names.append(shlex.quote(str(kept)))
     aside = shlex.quote(str(home.databases_path / f"{agent}.aside"))
     return (
-        f"put a copy of {file} back, or start with an empty one:"
-        f" akshi-node stop; mkdir {aside} && mv {' '.join(names)} {aside}"
+        f"restore a copy of {file}, or start with an empty database: akshi-node stop; mkdir "
+        f"{aside} && mv {' '.join(names)} {aside}"
     )
 
 

@@ -1,4 +1,4 @@
-"""Let the command of another feature restart the node."""
+"""A hook that lets other features' commands restart the node."""
 
 from __future__ import annotations
 

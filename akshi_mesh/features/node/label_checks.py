@@ -1,4 +1,4 @@
-"""Find the agents that hostile text can turn against their owner's data."""
+"""Find agents that prompt injection could trick into exfiltrating private data."""
 
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
@@ -14,10 +14,10 @@ if TYPE_CHECKING:
 def label_findings(
     agents: Sequence["AgentSpec"], secrets: Sequence[tuple[str | None, str]]
 ) -> Iterator["Finding"]:
-    """Name each agent without labels that can read outside text, read private data, and send.
+    """Report each agent without labels that reads untrusted text and private data, and can send.
 
-    That is the owner's choice, so it is no failure. `secrets` has the agent, if it is only one,
-    and the host of each secret.
+    This is the owner's choice, so the finding still passes. `secrets` holds an (agent, host) pair
+    for each secret, where the agent is None if every agent may use the secret.
     """
     for spec in agents:
         for warning in unbound_warnings(spec.labels.allow if spec.labels else ()):
@@ -27,15 +27,15 @@ def label_findings(
         outside, private, sends = _ways(spec, hosts)
         if spec.labels is None and not spec.url and outside and private and sends:
             why = (
-                f"none, so text from {', '.join(outside)} can make it send private data"
-                f" from {', '.join(private)} by {', '.join(sends)}; to be asked first:"
-                f" akshi-node agents labels {spec.name} --on"
+                f"none, so untrusted text from {', '.join(outside)} can make the agent send "
+                f"private data from {', '.join(private)} via {', '.join(sends)}; to require "
+                f"approval: akshi-node agents labels {spec.name} --on"
             )
             yield {"what": f"labels of {spec.name}", "ok": True, "why": why, "remedy": ""}
 
 
 def _ways(spec: "AgentSpec", secret_hosts: Sequence[str]) -> tuple[list[str], ...]:
-    """Return the capabilities by which an agent reads outside text, private data, and sends."""
+    """Return three capability lists: reads untrusted text, reads private data, and sends data."""
     rules = spec.endpoints
     servers = spec.mcp_servers
     has_peers = bool(spec.peers_allowed)
@@ -58,7 +58,7 @@ def _ways(spec: "AgentSpec", secret_hosts: Sequence[str]) -> tuple[list[str], ..
         Capability.DATABASE: (False, True, False),
         Capability.SPEND: (False, False, True),
     }
-    held = {str(one): ways[one] for one in ways if one in spec.capabilities}
+    held = {str(name): ways[name] for name in ways if name in spec.capabilities}
     if spec.workspace:
         held["workspace"] = (True, True, False)
     return tuple([name for name, way in held.items() if way[column]] for column in range(3))

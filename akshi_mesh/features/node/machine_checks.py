@@ -22,14 +22,14 @@ if TYPE_CHECKING:
     from sandbox.agent_spec import AgentSpec
     from sandbox.runtimes.scan import HostReport
 
-DISK_FREE_BYTES_MIN = 64 << 20  # 16 MiB stay reserved for stop and revocation, and room to breathe
-# Certificates and expiries are of no use to a clock that stands before this program was made.
+DISK_FREE_BYTES_MIN = 64 << 20  # the 16 MiB disk reserve, plus headroom
+# Earlier times predate this software. Such a clock breaks certificate and expiry checks.
 CLOCK_MS_MIN = 1_790_000_000_000
 TIME_FORMAT = "%Y-%m-%d %H:%M:%S %Z"
 
 
 def examined(home: "Home", config: "Config", *, at_ms: int) -> "MachineReport":
-    """Return what this process finds out about its machine. Blocks for about 50 ms."""
+    """Check the machine, the home and the configuration. Blocks for about 50 ms."""
     from sandbox.runtimes.scan import scan
 
     host = scan()
@@ -49,7 +49,7 @@ def examined(home: "Home", config: "Config", *, at_ms: int) -> "MachineReport":
 def isolation_at_start(
     config: "Config", host: "HostReport", *, may_boot: bool = False
 ) -> "list[IsolationInfo]":
-    """Return the three tiers. Only with `may_boot` is a microVM tried."""
+    """Return the isolation available for each tier. A test microVM boots only if `may_boot`."""
     programs = _programs(config.agents, host)
     microvms = _microvms(config, programs, may_boot=may_boot)
     return [_components(config, host), programs, microvms]
@@ -63,7 +63,7 @@ def check_program() -> "Iterator[Finding]":
 
 
 def check_config(config: "Config") -> "Finding":
-    notes = f", {len(config.notes)} to know: akshi-node config check" if config.notes else ""
+    notes = f", {len(config.notes)} note(s): akshi-node config check" if config.notes else ""
     return passed("configuration", (config.source or "none, all defaults") + notes)
 
 
@@ -93,23 +93,23 @@ def check_home(home: "Home") -> "Iterator[Finding]":
 def _clock() -> "Finding":
     now_ms = time.time_ns() // 1_000_000
     if now_ms < CLOCK_MS_MIN:
-        return failed("clock", "it shows a time before this program existed", "set the clock")
+        return failed("clock", "the system time is too far in the past", "set the clock")
     return passed("clock", time.strftime(TIME_FORMAT))
 
 
 def _control_group() -> "Iterator[Finding]":
-    """Yield whether this process can give a control group to each agent with a workspace."""
+    """Report whether this process can create a cgroup for each agent with a workspace."""
     from sandbox.jail.group import own_unit
     from sandbox.kernel import libc
 
     if not libc.LINUX:
         return
     if unit := own_unit():
-        why = f"each agent with a workspace gets its own, in {Path(unit).name}"
+        why = f"each agent with a workspace gets its own cgroup, in {Path(unit).name}"
     else:
         why = (
-            "none, so only the node enforces memory_mb of an agent with a workspace;"
-            " to get one: akshi-node service install, with cgroup v2"
+            "none, so memory_mb of agents with a workspace is enforced by the node instead of "
+            "the kernel; to get a cgroup (requires cgroup v2): akshi-node service install"
         )
     yield passed("control group", why)
 
@@ -133,16 +133,16 @@ def check_advisories(home: "Home", config: "Config | None") -> "Iterator[Finding
 
 
 def check_files() -> "Iterator[Finding]":
-    """Yield a problem if this process cannot open files in the way that it does for agents."""
+    """Yield a failure if openat2, which agents' file access depends on, is unavailable."""
     from sandbox.kernel import libc
 
     if libc.LINUX and not libc.has_openat2():
         why = "agents cannot read files: the kernel is older than 5.6, or a filter denies openat2"
-        yield failed("files", why, "under systemd, renew the unit: akshi-node service install")
+        yield failed("files", why, "under systemd, regenerate the unit: akshi-node service install")
 
 
 def _components(config: "Config", host: "HostReport") -> "IsolationInfo":
-    """Return the isolation of agents."""
+    """Return the isolation available for WebAssembly components (tier 1)."""
     from sandbox.errors import JailMissing
     from sandbox.kernel import libc
     from sandbox.runtimes import obstacles
@@ -181,14 +181,14 @@ def _components(config: "Config", host: "HostReport") -> "IsolationInfo":
 
 
 def _programs(agents: "Sequence[AgentSpec]", host: "HostReport") -> "IsolationInfo":
-    """Return the isolation of native programs, and whether it is enough for those of `agents`."""
+    """Return the isolation available for native programs (tier 2), and whether `agents` can run."""
     found = host.programs
     remedies = [found.remedy] if found.remedy else []
     has_servers = any(server.argv for agent in agents for server in agent.mcp_servers)
     has_programs = any(agent.command for agent in agents)
     why = f"{found.why}; {_verdict(2, works=found.level == 'full', is_needed=has_programs)}"
     if found.level is None:
-        remedies.append("run MCP servers elsewhere, and give their url")
+        remedies.append("run MCP servers on another machine, and configure them by url")
         why += "; local MCP servers cannot run" * has_servers
     return {
         "tier": 2,
@@ -202,12 +202,12 @@ def _programs(agents: "Sequence[AgentSpec]", host: "HostReport") -> "IsolationIn
 
 def _verdict(tier: int, *, works: bool, is_needed: bool) -> str:
     if works or is_needed:
-        return f"agents of tier {tier} {'can' if works else 'cannot'} run"
+        return f"tier {tier} agents {'can' if works else 'cannot'} run"
     return f"tier {tier} is not available, and no agent needs it"
 
 
 def _microvms(config: "Config", programs: "IsolationInfo", *, may_boot: bool) -> "IsolationInfo":
-    """Return the isolation of tier 3. A guest boots only for a configuration that needs one."""
+    """Return the isolation available for microVMs (tier 3). Boots a guest only if one is needed."""
     import trio
 
     from sandbox.runtimes.native.microvm import MicrovmHost, MicrovmSupport
@@ -215,7 +215,7 @@ def _microvms(config: "Config", programs: "IsolationInfo", *, may_boot: bool) ->
     is_needed = any(agent.tier == 3 for agent in config.agents)
     host = MicrovmHost(shared_cache(os.environ), allow_emulation=config.sandbox.allow_emulation)
     if programs["level"] != "full":
-        found = MicrovmSupport(None, "QEMU needs the jail of tier 2", "get tier 2 first")
+        found = MicrovmSupport(None, "QEMU needs the tier 2 jail", "fix tier 2 first")
     else:
         found = trio.run(host.probe) if may_boot and is_needed else host.known()
     works = found.accelerator is not None

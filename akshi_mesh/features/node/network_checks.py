@@ -1,4 +1,4 @@
-"""The checks of `doctor` for the addresses at which a node listens."""
+"""`doctor` checks for listen addresses, TLS certificates and brokers."""
 
 import ipaddress
 import socket
@@ -11,43 +11,46 @@ if TYPE_CHECKING:
     from akshi_mesh.api.shapes import Finding, NodeStatus
     from akshi_mesh.config.model import Config
 
-_ONLY_HERE: Final = ", which only this machine reaches"
+_ONLY_HERE: Final = ", which is only reachable from this machine"
 _ANOTHER: Final = "akshi-node run --listen HOST:PORT --keep"
 _NEWER_BROKER: Final = "install nats-server 2.11.14, 2.12.5 or newer; see docs/howto/anywhere.md"
 
 
 def port_finding(host: str, port: int) -> "Finding":
-    """Return whether a node could listen at this address."""
+    """Check whether the node could bind this address."""
     from akshi_mesh.transport.address import Address
 
-    if not host:  # both families; a machine need not have IPv6
+    if not host:  # all interfaces: try IPv4, and IPv6 if the machine has it
         hosts = ("0.0.0.0", "::") if socket.has_dualstack_ipv6() else ("0.0.0.0",)  # noqa: S104
-        for one in hosts:
-            if not (found := port_finding(one, port))["ok"]:
+        for wildcard in hosts:
+            if not (found := port_finding(wildcard, port))["ok"]:
                 return found
         return {"what": "port", "ok": True, "why": f":{port} is free", "remedy": ""}
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     with socket.socket(family, socket.SOCK_STREAM) as trial:
-        # As the node does: an old connection in its last minutes is not in the way.
+        # Match the node's own listener, so that connections in TIME_WAIT do not block the port.
         trial.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
             trial.bind((host, port))
         except OSError as failure:
             why = f"{host}:{port}: {(failure.strerror or 'unusable').lower()}"
             return {"what": "port", "ok": False, "why": why, "remedy": _ANOTHER}
-    why = f"{host}:{port} is free" + "; only this machine reaches it" * Address(host, port).is_local
+    why = (
+        f"{host}:{port} is free"
+        + "; it is only reachable from this machine" * Address(host, port).is_local
+    )
     return {"what": "port", "ok": True, "why": why, "remedy": ""}
 
 
 def listens(status: "NodeStatus") -> str:
-    """Return where a running node listens, in words."""
+    """Describe the address that a running node listens on."""
     if not status["listen"]:
         return "does not listen"
     return f"listens on {status['listen']}" + _ONLY_HERE * _is_only_here(status)
 
 
 def locked_out(status: "NodeStatus", config: "Config | None") -> list[str]:
-    """Return the DIDs of the peers that must dial this node, if no other machine can do that."""
+    """Return the DIDs of peers that must connect to this node but cannot reach it."""
     if not _is_only_here(status) or (config is not None and config.mesh.brokers):
         return []
     away = [peer for peer in status["peers"] if peer["state"] != "linked" and peer["why"]]
@@ -55,7 +58,7 @@ def locked_out(status: "NodeStatus", config: "Config | None") -> list[str]:
 
 
 def opening(status: "NodeStatus") -> str:
-    """Return the commands that let other machines reach a node."""
+    """Return a hint with the commands that make the node reachable from other machines."""
     from akshi_mesh.transport.errors import ELSEWHERE
 
     port = status["listen"].rpartition(":")[2] if status["listen"] else "4820"
@@ -63,19 +66,23 @@ def opening(status: "NodeStatus") -> str:
 
 
 def address_findings(status: "NodeStatus", config: "Config | None") -> "Iterator[Finding]":
-    """Yield the reasons why others cannot reach a running node."""
+    """Yield a failure for each address problem that makes the running node unreachable."""
     from akshi_mesh.config.listener import ListenerConfig
     from akshi_mesh.transport.address import parse_listening
 
     if locked_out(status, config):
-        why = f"peers must connect to this node, and it {listens(status)}"
+        why = f"peers must connect to this node, but it {listens(status)}"
         yield {"what": "listen", "ok": False, "why": why, "remedy": opening(status)}
     hosts = [parse_listening(status["listen"]).host] if status["listen"] else []
     sections = config.sections.values() if config else ()
-    hosts += [one.bind for one in sections if isinstance(one, ListenerConfig) and one.enabled]
+    hosts += [
+        section.bind
+        for section in sections
+        if isinstance(section, ListenerConfig) and section.enabled
+    ]
     for host in filter(is_missing, dict.fromkeys(filter(None, hosts))):
-        why = f"this machine has no address {host}, so nobody reaches the node there"
-        remedy = "start the network that has this address, or write another one in runtime.toml"
+        why = f"this machine has no address {host}, so the node is unreachable there"
+        remedy = "bring up the network that has this address, or change the address in runtime.toml"
         yield {"what": "address", "ok": False, "why": why, "remedy": remedy}
 
 
@@ -93,7 +100,7 @@ def certificate_findings(config: "Config") -> "Iterator[Finding]":
 
 
 def broker_finding(url: str, version: str, *, is_unsafe: bool) -> "Finding":
-    """Return the version of a connected broker. An unsafe one is a fault unless it is private."""
+    """Report a broker's version. A vulnerable version fails unless its address is private."""
     from akshi_mesh.transport.broker_url import BrokerUrl
 
     why = url + (version and f", nats-server {version}")

@@ -1,4 +1,4 @@
-"""Ask a running node for its state, its peers and its store, and end it."""
+"""API operations that inspect, check, reload, restart and stop a running node."""
 
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Literal, TypedDict
@@ -9,21 +9,21 @@ from akshi_mesh.api.shapes import CheckReport, Done, Finding, NodeStatus, PeerAd
 if TYPE_CHECKING:
     from akshi_mesh.features.node.service import NodeService
 
-PATIENT_S = 3_600.0  # the time limit of operations that read all stored data
-DIAL_S = 30.0  # the node tries for half of it
-RELOAD_S = 60.0  # reads the files of new agents, on a busy machine
+PATIENT_S = 3_600.0  # timeout for operations that read all stored data
+DIAL_S = 30.0  # twice as long as the node waits for a link
+RELOAD_S = 60.0  # long enough to read new agents' files on a busy machine
 
 
 @dataclass(frozen=True, slots=True)
 class ConfigChange:
-    """One difference between the running configuration and its file.
+    """One difference between the running configuration and runtime.toml.
 
     Attributes:
-        subject: what has changed: ``agent clerk``, ``journal notes``, ``peer did:key:…``,
+        subject: What changed: ``agent clerk``, ``journal notes``, ``peer did:key:…``,
             ``secret weather``, ``mcp server clerk/files``, or a section such as ``[spend]``.
-        setting: the changed key; empty if the whole subject was added or removed.
-        lost: the values that are gone; of a removed agent its capabilities.
-        gained: the new values; of an added agent its capabilities.
+        setting: The changed key, or empty if the whole subject was added or removed.
+        lost: The removed values. For a removed agent, its capabilities.
+        gained: The added values. For an added agent, its capabilities.
     """
 
     subject: str
@@ -35,16 +35,18 @@ class ConfigChange:
 
 @dataclass(frozen=True, slots=True)
 class Reloaded:
-    """The changes of a reload, and remarks about the file that may surprise its owner."""
+    """The changes that a reload applied, and warnings about the configuration."""
 
     changes: tuple[ConfigChange, ...]
     notes: tuple[str, ...]
 
 
 class IsolationInfo(TypedDict):
-    """The isolation of one tier: components, native programs and MCP servers, or microVMs.
+    """The isolation available for one tier: components, native programs, or microVMs.
 
-    Without `ok`, none starts. `level` is empty if there is none. `remedy` says how to get more.
+    If `ok` is false, agents of this tier cannot start. `level` is empty if no isolation is
+    available. `remedy` explains how to get stronger isolation. Local MCP servers count as native
+    programs.
     """
 
     tier: int
@@ -75,52 +77,52 @@ async def status(node: "NodeService") -> NodeStatus:
 
 @operations.changes(urgent=True)
 async def stop(node: "NodeService") -> Done:
-    """Kill every agent, then end the node. Nothing in flight is waited for."""
+    """Kill all agents and stop the node, without waiting for in-flight calls."""
     return await node.stop()
 
 
 @operations.changes(timeout_s=2 * RELOAD_S)
 async def restart(node: "NodeService") -> Done:
-    """End the node, and start it again with its runtime.toml as it is. Running tasks go on then.
+    """Restart the node with the current runtime.toml. Running tasks resume afterwards.
 
-    A coding agent's task gets up to 30 s to end. It goes on only if its agent has `resume`.
-    Open prompts, requests and tools get up to 30 s to arrive first.
+    In-flight prompts, requests and tool calls get up to 30 s to finish. So does a coding agent's
+    task, which resumes only if the agent sets `resume`.
     """
     return await node.restart()
 
 
 @operations.reads()
 async def under_way(node: "NodeService", agent: str | None = None) -> str:
-    """Return the open prompts, requests and tools that a restart would wait for, in words."""
+    """Describe the in-flight prompts, requests and tool calls that a restart would wait for."""
     return node.under_way(agent)
 
 
 @operations.reads()
 async def whoami(node: "NodeService") -> str:
-    """Return the DID of the node."""
+    """Return the node's DID."""
     return str(node.did)
 
 
 @operations.reads()
 async def peers(node: "NodeService") -> list[PeerInfo]:
-    """List the peers of the node and the state of each link."""
+    """List the node's peers and the state of each link."""
     return node.peers.all()
 
 
 @operations.changes(timeout_s=DIAL_S)
 async def add_peer(node: "NodeService", peer: str) -> PeerAdded:
-    """Dial `peer`, as ``did:key:…[@HOST:PORT]``, until the node stops. It must be trusted.
+    """Stay connected to a trusted `peer` (``did:key:…[@HOST:PORT]``) until the node stops.
 
-    The answer comes once there is a link, or with the reason why the first attempt has failed.
+    Returns once the link is up, or fails with the error of the first connection attempt.
     """
     return await node.peers.dial(peer)
 
 
 @operations.changes(timeout_s=RELOAD_S, urgent=True)
 async def reload(node: "NodeService") -> Reloaded:
-    """Apply all changes of runtime.toml, or none, to the node.
+    """Apply changes in runtime.toml to the running node, atomically.
 
-    Running tasks finish under the old configuration, but lose the rights that were taken away.
+    Running tasks finish under the old configuration, but lose any revoked permissions.
 
     Example: akshi-node reload
     """
@@ -129,11 +131,14 @@ async def reload(node: "NodeService") -> Reloaded:
 
 @operations.reads(timeout_s=PATIENT_S)
 async def fsck(node: "NodeService") -> CheckReport:
-    """Read the whole store and check it."""
+    """Check the databases of the node and its agents for corruption."""
     return await node.fsck()
 
 
 @operations.reads()
 async def machine(node: "NodeService", *, again: bool = False) -> MachineReport:
-    """Check the machine, the home and the configuration; or return the last check of this run."""
+    """Check the machine, the home and the configuration.
+
+    Set `again` to bypass the cached result.
+    """
     return await node.examine(again=again)

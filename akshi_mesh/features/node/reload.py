@@ -1,9 +1,9 @@
-"""Compare the configuration of a running node with its file, and apply the difference.
+"""Compare the running configuration with runtime.toml, and apply the difference.
 
-    the file ── invalid, or needs a new start ──▶ refused: nothing has changed
-        └─ valid ──▶ recorded ──▶ applied in one turn of the loop ──▶ new agents start
+    runtime.toml ── invalid, or needs a restart ──▶ rejected, nothing is applied
+        └─ valid ──▶ audited ──▶ applied in one event loop step ──▶ new agents start
 
-Running tasks finish under the old configuration, but never use a right that is gone: `gate.decide`.
+Running tasks finish under the old configuration, but `gate.decide` denies revoked permissions.
 """
 
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
@@ -27,9 +27,9 @@ from sandbox.rules.secrets import SecretSource
 log = structlog.get_logger()
 
 Texts = tuple[str, ...]
-# Sections and settings that a running node can change. Of other sections it has services, such as
-# listeners and the log, that begin with the node. Agents, journals, peers, MCP servers and secrets
-# can always change.
+# Sections and settings that can change without a restart. The others configure services that are
+# set up once, such as listeners and logging. Agents, journals, peers, MCP servers and secrets can
+# always change.
 CHANGES_LIVE: Final = frozenset(
     {
         "[mesh] relay",
@@ -51,28 +51,28 @@ CHANGES_LIVE: Final = frozenset(
 
 @dataclass(eq=False, repr=False)
 class ConfigReload:
-    """Applies the file of the configuration to the running node, whole or not at all."""
+    """Applies runtime.toml to the running node, either completely or not at all."""
 
-    read: Callable[[], Config]  # returns the configuration as the file is now; blocks
-    running: Callable[[], Config]  # returns the one that is in force
-    check: Callable[[Config], None]  # raises Denied if the node cannot run with it now
-    apply: Callable[[Config], Awaitable[None]]  # replaces it
+    read: Callable[[], Config]  # reads the file; blocking
+    running: Callable[[], Config]  # returns the active configuration
+    check: Callable[[Config], None]  # raises Denied if the node cannot use the configuration
+    apply: Callable[[Config], Awaitable[None]]  # activates a configuration
     audit: AuditLog
     _one_at_a_time: trio.Lock = field(default_factory=trio.Lock, init=False)
 
     async def run(self) -> Reloaded:
-        """Apply the file, and return what has changed.
+        """Apply runtime.toml, and return the changes.
 
         Raises:
-            BadRequest: the file is missing, or no valid configuration.
-            Denied: a part of it can only change at a start, or a peer in it was never trusted.
-            AuditUnavailable: the changes could not be recorded.
+            BadRequest: The file is missing or invalid.
+            Denied: A change requires a restart, or the file lists an untrusted peer.
+            AuditUnavailable: The changes could not be written to the audit log.
         """
         async with self._one_at_a_time:
             before = self.running()
             after = await self._file()
             found = changes(before, after)
-            late = [f"{one.subject} {one.setting}" for one in found if _is_late(one)]
+            late = [f"{change.subject} {change.setting}" for change in found if _is_late(change)]
             if late:
                 why = f"{', '.join(late)} can only change when the node starts"
                 raise Denied(f"nothing has changed: {why}", hint="akshi-node restart")
@@ -83,7 +83,7 @@ class ConfigReload:
             return Reloaded(tuple(found), tuple(map(str, after.notes)))
 
     async def checked(self) -> Config:
-        """Return the file if the node could start with it. Raises BadRequest or Denied."""
+        """Read and validate runtime.toml without applying it. Raises BadRequest or Denied."""
         config = await self._file()
         self.check(config)
         return config
@@ -96,7 +96,7 @@ class ConfigReload:
         return config
 
     async def on_signal(self) -> None:
-        """Do the same as `run` for a SIGHUP, and write the reason of a refusal into the log."""
+        """Reload in response to SIGHUP, logging a rejection instead of raising it."""
         try:
             await self.run()
         except (OperatorError, AuditUnavailable) as refusal:
@@ -110,28 +110,28 @@ class ConfigReload:
             raise BadRequest(why, hint="akshi-node config check") from wrong
 
     def _record(self, found: Collection[ConfigChange]) -> None:
-        for one in found:
+        for change in found:
             facts = {
-                "setting": one.setting,
-                "lost": " ".join(one.lost),
-                "gained": " ".join(one.gained),
+                "setting": change.setting,
+                "lost": " ".join(change.lost),
+                "gained": " ".join(change.gained),
             }
             self.audit.note(
                 AuditEvent.CONFIG,
-                subject=one.subject,
-                code=one.how,
+                subject=change.subject,
+                code=change.how,
                 facts=[(name, text) for name, text in facts.items() if text],
             )
 
 
 def _is_late(change: ConfigChange) -> bool:
-    """Return whether the change needs a new start of the node."""
+    """Return whether the change requires a restart."""
     names = {change.subject, f"{change.subject} {change.setting}"}
     return change.subject.startswith("[") and names.isdisjoint(CHANGES_LIVE)
 
 
 def changes(before: Config, after: Config) -> list[ConfigChange]:
-    """Return the differences. Like the file, they have only names and endpoints of secrets."""
+    """Return the differences between two configurations. They never include secret values."""
     were = _subjects(before)
     are = _subjects(after)
     found: list[ConfigChange] = []
@@ -149,7 +149,8 @@ def changes(before: Config, after: Config) -> list[ConfigChange]:
     return found
 
 
-# These fields are no keys of the file. Each tells by its value that another setting is written.
+# These fields are not keys in runtime.toml. Each records whether another setting was given
+# explicitly, and maps to that setting's key and the field value that means "given".
 _WRITTEN_IF: Mapping[str, tuple[str, str]] = {
     "has_workers": ("workers", "true"),
     "renews_fuel": ("fuel", "false"),
@@ -178,8 +179,8 @@ def _changed(
 
 
 def _subjects(config: Config) -> dict[str, dict[str, Texts]]:
-    """Return all that can be added, removed or changed, each with its settings as texts."""
-    found = {f"[{name}]": _settings(one, but=("peers",)) for name, one in _sections(config)}
+    """Flatten `config` to {subject: {setting: values}}, for comparison."""
+    found = {f"[{name}]": _settings(section, but=("peers",)) for name, section in _sections(config)}
     found["[risk]"] = {
         name: (f"{tier.value} {weight}",) for name, tier, weight in config.risks.items()
     }
@@ -217,17 +218,17 @@ def _shapes(table: str) -> Iterator[tuple[str, type]]:
 def _settings(value: Any, *, but: Collection[str] = ()) -> dict[str, Texts]:
     if value is None:
         return {}
-    names = [one.name for one in fields(value) if one.name not in but]
+    names = [setting.name for setting in fields(value) if setting.name not in but]
     return {name: _texts(getattr(value, name)) for name in names}
 
 
 def _texts(value: object) -> Texts:
-    """Return a setting as texts, one for each item of a list."""
+    """Render a setting as strings, one per item if it is a collection."""
     match value:
         case None | "":
             return ()
         case Mapping():
-            return tuple(f"{key}: {_text(one)}" for key, one in value.items())
+            return tuple(f"{key}: {_text(item)}" for key, item in value.items())
         case frozenset():
             return tuple(sorted(map(_text, value)))
         case tuple():

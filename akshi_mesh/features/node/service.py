@@ -1,4 +1,4 @@
-"""Tell the status of a running node and of the links to its peers, check its files, and stop it."""
+"""The service behind the node operations: status, peer links, checks and shutdown."""
 
 import os
 import sys
@@ -70,15 +70,16 @@ _STATES: Final[dict[LinkState, Literal["linked", "dialling", "down"]]] = {
     "waiting": "down",
 }
 FOUND_BY: Final[tuple[Literal["lan", "peers"], ...]] = ("lan", "peers")
-REACH_S: Final = 15.0  # the local network and common peers are asked every 10 s
-HELD_SHOWN_MAX: Final = 20  # tasks that the status names
+REACH_S: Final = 15.0  # LAN discovery and mutual peers are queried every 10 s
+HELD_SHOWN_MAX: Final = 20  # paused tasks that `status` lists individually
 TABLES = ()
 log = structlog.get_logger()
-STOPPED_S = 0.5  # the kernel needs some ms to take 20 processes down; `stop` waits 1 s for us
+# Killing 20 processes takes milliseconds, and `stop` only waits 1 s for the response.
+STOPPED_S = 0.5
 
 
 class Peers:
-    """All nodes that are trusted or have a link; `has_discovery` if discovery may find them."""
+    """Reports on, and connects to, the nodes that are trusted or currently linked."""
 
     def __init__(
         self,
@@ -115,12 +116,14 @@ class Peers:
         return {"name": name, "fleet": fleet, "tags": sorted(own.tags), "until_ms": own.until_ms}
 
     async def dial(self, peer: str) -> PeerAdded:
-        """Keep a link to `peer` from now on, and return once there is one. Dialling never trusts.
+        """Connect to `peer` and stay connected.
+
+        Returns once the link is up, and never grants trust.
 
         Raises:
-            Denied: this node does not trust `peer`.
-            BadRequest: no address of `peer` is known, and nobody can be asked.
-            PeerSilent: the first attempt has failed, and the node goes on.
+            Denied: This node does not trust `peer`.
+            BadRequest: The peer's address is unknown and cannot be discovered.
+            PeerSilent: The first attempt failed. The node keeps retrying.
         """
         wanted = PeerAddress.parse(peer)
         key = wanted.peer.public_key
@@ -132,7 +135,7 @@ class Peers:
         if not is_known and not self._has_discovery() and not self._links.has_neighbours:
             self._links.need(key)
             raise BadRequest(
-                f"no address of {wanted.peer} is known",
+                f"no known address for {wanted.peer}",
                 hint=f"akshi-node --peer {wanted.peer}@HOST:PORT; {ELSEWHERE}",
             )
         why = f"no answer within {REACH_S:g} s"
@@ -145,10 +148,10 @@ class Peers:
                 hint = failure.hint or hint
             else:
                 self._links.keep(key)
-                info = next(one for one in self.all() if one["did"] == str(wanted.peer))
+                info = next(known for known in self.all() if known["did"] == str(wanted.peer))
                 return {"did": info["did"], "name": info["name"], "address": info["address"]}
         name = self._name_of(key)
-        raise PeerSilent(f"no link to {name} yet, and this node goes on trying: {why}", hint=hint)
+        raise PeerSilent(f"no link to {name} yet (still retrying): {why}", hint=hint)
 
     def _info(self, key: bytes, link: LinkInfo | None) -> PeerInfo:
         trusted = self._trust.store.get(key)
@@ -182,13 +185,13 @@ class Peers:
         }
 
     def _via(self, link: LinkInfo | None) -> str | None:
-        """Return the neighbour or the broker that carries a link."""
+        """Return the peer or broker that relays a link, or None if the link is direct."""
         if link is None or link.is_direct_over_iroh or not (link.address or "").startswith(THROUGH):
             return None
         return self._name_of(link.via) if link.via else (link.address or "").removeprefix(THROUGH)
 
     def _address(self, key: bytes, link: LinkInfo | None, trusted: Trusted | None) -> str | None:
-        """Return ``through NAME`` for a link that is not direct, else where the peer is dialled."""
+        """Return the peer's address for display, or ``through NAME`` for a relayed link."""
         if link is not None and link.is_direct_over_iroh:
             return "direct (iroh)"
         if via := self._via(link):
@@ -201,13 +204,13 @@ class Peers:
         return (trusted.address if trusted else None) or (link.address if link else None)
 
     def _why_down(self, key: bytes, link: LinkInfo | None) -> tuple[str, str]:
-        """Return why there is no link or it does not work, and what helps; both may be empty."""
+        """Return why a link is down or unhealthy, and a hint. Both may be empty."""
         is_up = link is not None and link.state == "up"
         is_on_file = self._trust.store.is_on_file(key)
         if not is_up and not (self._trust.is_trusted if is_on_file else self._trust.may_dial)(key):
             return "the trust has expired", ""
         if link is not None and link.last_failure:
-            return link.last_failure, link.hint or ""  # also while up: a shared key, or stalls
+            return link.last_failure, link.hint or ""  # a live link can stall or share its key
         if ahead_ms := self._mesh.clocks.ahead_ms(key):
             return clocks_differ(self._name_of(key), ahead_ms), CLOCK_HINT
         if is_up or self._links.brokers.urls or self._addresses.addresses(key, trio.current_time()):
@@ -217,7 +220,7 @@ class Peers:
 
 
 def task_counts(mesh: SyncEngine, peer: bytes | None) -> TaskCounts:
-    """Return the number of tasks sent to `peer`, by status; None: to all there ever were."""
+    """Count the tasks sent to `peer` by status. With None, count those sent to any node."""
     ledger = mesh.tasks.views.ledger(peer)
     return {
         "sent": ledger.sent,
@@ -229,36 +232,14 @@ def task_counts(mesh: SyncEngine, peer: bytes | None) -> TaskCounts:
 
 
 class NodeService:
-    """The running node.
-
-    Args:
-        home: of the node.
-        did: of the node.
-        config: what its owner wrote.
-        isolation: of its agents.
-        database: of the node.
-        mesh: knows its tasks.
-        peers: of the node.
-        supervisor: of its agents.
-        databases: of its agents.
-        running: the tasks that run, and those that wait for a person.
-        not_begun: returns the tasks that are stored as running, but that no worker has begun.
-        agents: returns what is known of each agent.
-        journals: returns what is known of each journal.
-        approvals_waiting: returns the number of questions that wait for a person.
-        refusals: how often messages of peers were refused, by reason.
-        warnings: returns what the owner of the node should know.
-        reload: applies a changed configuration.
-        started: when the node began to start.
-        clock: of the node.
-        stopping: called with the seconds after which the node must end, whatever its loop does.
+    """Implements the node operations for a running node.
 
     Attributes:
-        turns: of the node's event loop.
-        bound: the address at which the node listens, if it does.
-        ready_s: how long the start took.
-        ending: ends the node.
-        new_start: tells the process to start again after its end.
+        turns: Statistics on event loop stalls.
+        bound: The address that the node listens on, if any.
+        ready_s: How long startup took.
+        ending: Shuts down the node.
+        new_start: Tracks whether the process restarts after the shutdown.
     """
 
     def __init__(
@@ -302,7 +283,7 @@ class NodeService:
         self._supervisor = supervisor
         self._databases = databases
         self._running = running
-        self._not_begun = not_begun
+        self._not_begun = not_begun  # tasks stored as running that no worker has started
         self._agents = agents
         self._journals = journals
         self._approvals_waiting = approvals_waiting
@@ -310,7 +291,7 @@ class NodeService:
         self._warnings = warnings
         self._started = started
         self._clock = clock
-        self._not_held = ""  # for the answer to `stop`, if even the reserve has no room
+        self._not_held = ""  # appended to the `stop` response if tasks could not be paused
         self.ending = NodeEnding(
             supervisor,
             interrupt_tasks=lambda by_owner: self.interrupt_tasks(by_owner=by_owner),
@@ -321,7 +302,6 @@ class NodeService:
         self._version = metadata.version("akshi-mesh")  # reads and parses files
 
     def status(self) -> NodeStatus:
-        """Return the state of the whole node."""
         now = self._clock()
         up_s = now.mono_s - self._started.mono_s
         return {
@@ -333,7 +313,8 @@ class NodeService:
             "network": self.config.mesh.network,
             "listen": str(self.bound) if self.bound else None,
             "durability": self.config.mesh.durability,
-            "started_ms": now.wall_ms - round(up_s * 1_000),  # by the clock as it is set now
+            # Stays correct if the clock was changed.
+            "started_ms": now.wall_ms - round(up_s * 1_000),
             "up_s": up_s,
             "start_to_ready_s": self.ready_s,
             "sandbox": self._isolation,
@@ -353,37 +334,41 @@ class NodeService:
         }
 
     async def measure_disk(self) -> None:
-        """Bring the figures of the disk in `status` up to date."""
+        """Refresh the disk usage that `status` reports."""
         await self._disk.measure()
 
     def _own_warnings(self) -> Iterator[str]:
         yield from crash_warnings(self._last_crash)
         yield from self._disk.warnings()
-        yield from (f"{one['why']}: {one['remedy']}" for one in check_presence(self._home))
+        yield from (
+            f"{finding['why']}: {finding['remedy']}" for finding in check_presence(self._home)
+        )
         for agent, why in self._databases.errors().items():
             yield f"the database of agent {agent}: {why}: akshi-node fsck"
         yield from self.ending.warnings()
         held = self._running.waiting()
         if len(held) > 1:
-            yield f"{len(held)} tasks were interrupted; to run all: akshi-node task resume --all"
+            yield (
+                f"{len(held)} tasks were interrupted; to resume them: akshi-node task resume --all"
+            )
         for task_id in held[:HELD_SHOWN_MAX]:
             task = task_id.hex()[:8]
             yield (
-                f"task {task} waits for a person: {self._running.why_held(task_id)}; to run it:"
-                f" akshi-node task resume {task}; to drop it: akshi-node task cancel {task}"
+                f"task {task} is paused: {self._running.why_held(task_id)}; to run it: "
+                f"akshi-node task resume {task}; to drop it: akshi-node task cancel {task}"
             )
 
     async def stop(self) -> Done:
-        """Kill every agent; the node ends when the answer is out."""
+        """Kill all agents. The node exits once the response has been sent."""
         self.new_start.cancel()
         done = await self.ending.at_once()
         return {"note": done["note"] + self._not_held}
 
     async def restart(self) -> Done:
-        """End in order, and start again.
+        """Shut down gracefully, then restart.
 
         Raises:
-            BadRequest, Denied: the start would fail; the node goes on.
+            BadRequest, Denied: The restart would fail, so the node keeps running.
         """
         from akshi_mesh.features.node.network_checks import port_finding
 
@@ -394,26 +379,31 @@ class NodeService:
                 raise Denied(f"nothing has changed: {found['why']}", hint="akshi-node config check")
         if why := self.new_start.refusal():
             remedy = restart_by_hand(self._home, os.getpid())
-            raise Denied(f"the node cannot start itself again: {why}", hint=remedy)
-        if not self.ending.has_begun:  # `stop` and a signal win
+            raise Denied(f"the node cannot restart itself: {why}", hint=remedy)
+        if not self.ending.has_begun:  # `stop` and signals take precedence
             self.new_start.is_wanted = True
         return await self.ending.in_order()
 
     def under_way(self, agent: str | None) -> str:
-        """Return the acts that an orderly end would wait for, in words; None: of all agents."""
+        """Describe the in-flight calls of `agent` (None: all agents) that a shutdown would
+        drain.
+        """
         return self._supervisor.acts.describe(agent)
 
     def interrupt_tasks(self, *, by_owner: bool) -> None:
-        """Record that no task ends this node; if `by_owner`, the running ones wait for a person."""
+        """Record a planned shutdown, so that running tasks are not blamed for a crash.
+
+        With `by_owner`, they also stay paused until the owner resumes them.
+        """
         try:
             with DiskReserve(self._home.reserve_path).urgent():
                 self._running.interrupt(by_owner=by_owner, not_begun=self._not_begun())
-        except StorageUnavailable as error:  # the next start counts one crash
+        except StorageUnavailable as error:  # the next start treats this shutdown as a crash
             log.error("store.trouble", why=str(error), hint=error.hint)
-            self._not_held = f"; its tasks are not held ({error.why}): start it with --hold"
+            self._not_held = f"; could not pause its tasks ({error.why}): start it with --hold"
 
     async def examine(self, *, again: bool) -> MachineReport:
-        """Return the check of the machine; without `again`, the last one if there is one."""
+        """Check the machine. Unless `again` is set, return the cached report if there is one."""
         if self._examined is not None and not again:
             return self._examined
         from akshi_mesh.features.node.machine_checks import examined
@@ -423,10 +413,10 @@ class NodeService:
         return report
 
     async def fsck(self) -> CheckReport:
-        """Check the node's store and the databases of its agents, and return the findings.
+        """Check the databases of the node and its agents.
 
         Raises:
-            DatabaseDamaged: a part of the store cannot be read. The node must end.
+            DatabaseDamaged: Part of the node's database is unreadable, so the node must stop.
         """
         findings = await trio.to_thread.run_sync(self._check_store)
         findings += await check_databases(self._databases, self._home)
@@ -445,7 +435,7 @@ class NodeService:
 
 
 class RunningAgents(Protocol):
-    """The agents of the node, for its status and for a changed configuration."""
+    """The part of the agents service that `status` and `reload` need."""
 
     def all(self) -> list[AgentInfo]: ...
 
@@ -468,7 +458,7 @@ def build(
     check_config: Callable[[Config], None],
     stopping: Callable[[float], None],
 ) -> NodeService:
-    """Construct the service of a running node, after all other features."""
+    """Create the node service. Call this after all other features have been built."""
 
     def in_force() -> Config:
         return replace(node.config, agents=agents.of_file())  # `agents reload` may have changed one
@@ -514,9 +504,9 @@ def build(
 
 
 async def _apply(node: NodeContext, agents: RunningAgents, config: Config) -> None:
-    """Give each service its part of another configuration.
+    """Switch every service to a new configuration.
 
-    Until the new agents start, nothing here waits: no task meets a half of it.
+    Nothing yields to the event loop until new agents start, so no task sees a partial update.
     """
     node.use_config(config)
     await agents.change(config.agents)
@@ -525,11 +515,11 @@ async def _apply(node: NodeContext, agents: RunningAgents, config: Config) -> No
 
 
 def _hint_if_moved(node: NodeContext, peer: bytes, failure: HostUnreachable) -> str | None:
-    """Return the ways to a peer at whose address nobody answers any more."""
-    if node.trust.store.get(peer) is None:  # a member: its fleet tells its addresses
+    """Return a troubleshooting hint for a peer whose address no longer responds."""
+    if node.trust.store.get(peer) is None:  # a fleet member, whose address comes from the fleet
         return failure.hint
     command = f"akshi-node trust add {node.name_of(peer)} --address HOST:PORT"
-    ways = ["see that the other machine is on, and lets the port in"]
+    ways = ["check that the other machine is on and that its firewall allows the port"]
     ways.append(f"if its address has changed: {command}")
     if failure.is_private:
         if sys.platform == "darwin":

@@ -1,1 +1,5 @@
-"""Start the node with the machine, under systemd."""
+"""Start the node at boot, as a systemd service.
+
+`commands.py` writes and installs the unit. `lingering.py` keeps a user's service running while that
+user is logged out.
+"""

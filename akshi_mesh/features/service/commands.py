@@ -1,6 +1,6 @@
-"""`service install` and `service remove`: a systemd unit for the node of a home.
+"""The `service install` and `service remove` commands, which manage a node's systemd unit.
 
-Root gets a unit of the system, everybody else a unit of their own service manager.
+Root gets a system unit, and other users get a user unit.
 """
 
 import hashlib
@@ -29,8 +29,9 @@ if TYPE_CHECKING:
     from akshi_mesh.api.shapes import Finding
     from akshi_mesh.config.model import Config
 
-# Nothing here creates a namespace: the jail of the agents needs to create its own.
-# RestrictSUIDSGID would deny openat2, with which the node opens the files of agents.
+# The unit avoids directives that create namespaces, because the agents' jail has to create its own.
+# It also omits RestrictSUIDSGID, which would block the openat2 calls that serve agents' file
+# access.
 UNIT: Final = """\
 # To remove it: akshi-node service remove
 [Unit]
@@ -44,15 +45,15 @@ ExecStart={command}
 ExecReload=/bin/kill -HUP $MAINPID
 Restart=on-failure
 RestartSec=2
-# A wrong configuration or a refused start does not mend itself.
+# Restarting does not fix an invalid configuration or a refused start.
 RestartPreventExitStatus=2 3
 KillMode=mixed
-# If the kernel kills an agent for lack of memory, the node goes on.
+# If the kernel kills an agent for lack of memory, the node keeps running.
 OOMPolicy=continue
-# Each agent with a workspace gets a control group of its own.
+# Each agent with a workspace gets its own cgroup.
 Delegate=memory pids
 TimeoutStartSec=300
-# Open prompts and requests get 30 s to arrive.
+# In-flight prompts and requests get 30 s to finish.
 TimeoutStopSec=45
 PassEnvironment=AKSHI_SPEND_KILL_SWITCH AKSHI_PASSPHRASE_FILE
 UMask=0077
@@ -66,7 +67,7 @@ SystemCallArchitectures=native
 WantedBy={target}
 """
 
-# Variables with paths that a start needs. None of them is a secret.
+# Environment variables that the unit inherits. They hold paths, never secrets.
 _KEPT_PATHS: Final = ("AKSHI_PASSPHRASE_FILE", "SSL_CERT_FILE", "SSL_CERT_DIR")
 _ESCAPES: Final = {"\\": "\\\\", '"': '\\"', "\n": "\\n", "%": "%%", "$": "$$"}
 
@@ -80,23 +81,25 @@ def install(
     session: Session,
     *,
     only_print: Annotated[
-        bool, Option("--print", help="Print the unit, and install nothing.")
+        bool, Option("--print", help="Print the unit instead of installing it.")
     ] = False,
     listen: Annotated[
         str | None,
         Option(
-            "--listen", metavar="HOST:PORT", help="Write this address, or `off`, into the file."
+            "--listen",
+            metavar="HOST:PORT",
+            help="Save this listen address, or `off`, in runtime.toml.",
         ),
     ] = None,
 ) -> None:
-    """Start the node now and whenever the machine starts.
+    """Install a systemd service that starts the node now and at every boot.
 
     Example: akshi-node service install
     """
     session.require_home()
     if only_print and listen is not None:
-        raise UsageError("--print changes nothing, so it takes no --listen")
-    # A mistake is better found here than in the journal of systemd.
+        raise UsageError("--listen cannot be combined with --print, which changes nothing")
+    # Validate the configuration now, so that errors do not end up hidden in systemd's journal.
     config = session.config().with_command_line(listen=listen, peers=())
     text = unit(session.home, config.source if session.config_path else None, _variables(config))
     _note_differences(session, config)
@@ -105,7 +108,7 @@ def install(
         return
     _require_systemd()
     if session.home.is_held() and not unit_path(session.home).exists():
-        raise Refused("the node runs already, outside systemd", hint="akshi-node stop")
+        raise Refused("the node is already running outside systemd", hint="akshi-node stop")
     keep(session, listen=listen)
     path = unit_path(session.home)
     path.parent.mkdir(parents=True, exist_ok=True)
@@ -116,16 +119,16 @@ def install(
     _systemctl("restart", path.name)
     state = "and starts with the machine" if starts else f"but {lingering.CONSEQUENCE}"
     session.answer(
-        {"unit": str(path), "starts_with_machine": starts}, text=f"{path.name} runs, {state}"
+        {"unit": str(path), "starts_with_machine": starts}, text=f"{path.name} is running, {state}"
     )
     options = " ".join(_scope())
-    output.note(f"its log: journalctl {options} -u {path.name} -f".replace("  ", " "))
+    output.note(f"to follow the log: journalctl {options} -u {path.name} -f".replace("  ", " "))
     if not starts:
         output.hint(lingering.remedy())
 
 
 def remove(session: Session) -> None:
-    """Stop the node, and remove its systemd unit. Its home stays.
+    """Stop the node and remove its systemd unit. The node's data is kept.
 
     Example: akshi-node service remove
     """
@@ -136,11 +139,11 @@ def remove(session: Session) -> None:
     _systemctl("disable", "--now", path.name)
     path.unlink()
     _systemctl("daemon-reload")
-    session.answer({"unit": str(path)}, text=f"{path.name} is removed")
+    session.answer({"unit": str(path)}, text=f"removed {path.name}")
 
 
 def findings(home: Home) -> "list[Finding]":
-    """Return whether the unit of `home` starts with the machine; nothing if it has no unit."""
+    """Report whether the systemd unit for `home` starts at boot. Empty if there is no unit."""
     path = unit_path(home)
     if not os.path.exists(path):  # noqa: PTH110 - it never raises
         return []
@@ -148,22 +151,25 @@ def findings(home: Home) -> "list[Finding]":
     if not os.path.lexists(path.with_name(f"{_target()}.wants") / path.name):
         why = f"{path.name} is disabled, and does not start with the machine"
     elif _scope() and not lingering.is_enabled():
-        why = f"{path.name} lacks lingering, so {lingering.CONSEQUENCE}; run: {lingering.remedy()}"
+        why = (
+            f"{path.name} needs lingering, or else {lingering.CONSEQUENCE}; run: "
+            f"{lingering.remedy()}"
+        )
     # Either may be the owner's choice, so `doctor` does not fail for it.
     return [{"what": "service", "ok": True, "why": why, "remedy": ""}]
 
 
 def unit(home: Home, config: str | None, variables: Mapping[str, str] | None = None) -> str:
-    """Return the text of the unit that runs the node of `home`, with these `variables`."""
+    """Render the systemd unit for `home`, with `variables` in its environment."""
     from sandbox.runtimes.obstacles import has_apparmor_restriction
 
-    # The AppArmor profile belongs to the program akshi-node, not to Python.
+    # The AppArmor profile applies to the akshi-node executable, not to Python.
     program = installed_command() if has_apparmor_restriction() else None
     argv = [str(program)] if program else [sys.executable, "-I", "-m", "akshi_mesh"]
     argv += ["run", "--await-address", "--home", str(home.path)]
     if config is not None:
         argv += ["-c", config]
-    environment = "".join(  # systemd expands no $ in these lines
+    environment = "".join(  # systemd does not expand $ in Environment= lines
         f"Environment={_quoted(f'{name}={value}').replace('$$', '$')}\n"
         for name, value in (variables or {}).items()
     )
@@ -173,31 +179,40 @@ def unit(home: Home, config: str | None, variables: Mapping[str, str] | None = N
 
 
 def _variables(config: "Config") -> dict[str, str]:
-    """Return the variables of this shell without which the node would not start as it does here."""
+    """Return the environment variables that the service needs to inherit from this shell."""
     found = {
         name: str(Path(os.environ[name]).absolute()) for name in _KEPT_PATHS if os.getenv(name)
     }
     servers = [server for agent in config.agents for server in agent.mcp_servers]
-    if "PATH" in os.environ and any(one.argv and "/" not in one.argv[0] for one in servers):
+    if "PATH" in os.environ and any(
+        server.argv and "/" not in server.argv[0] for server in servers
+    ):
         found["PATH"] = os.environ["PATH"]
     return found
 
 
 def _note_differences(session: Session, config: "Config") -> None:
-    """Say what a node has in this shell, or may have had, and lacks as a service."""
+    """Warn about settings and environment variables that the service will not inherit."""
     note_other_config(session)
     listen = config.mesh.listen
     if listen is not None and listen.is_local and not config.mesh.brokers:
-        output.note(f"only this machine reaches {listen}; for others, add --listen :4820")
+        output.note(
+            f"{listen} is only reachable from this machine; to accept remote connections, "
+            "add --listen :4820"
+        )
     needed = {source.variable for source in config.secrets if source.variable}
-    needed |= {name for agent in config.agents for one in agent.mcp_servers for name in one.env}
+    needed |= {
+        name for agent in config.agents for server in agent.mcp_servers for name in server.env
+    }
     if names := ", ".join(sorted(needed - _variables(config).keys())):
-        output.note(f"the service does not get {names} from this shell")
-        output.hint("keep each value in the vault (docs/howto/secrets.md), or in a drop-in unit")
+        output.note(f"the service does not inherit {names} from this shell")
+        output.hint(
+            "store each value in the vault (docs/howto/secrets.md), or in a systemd drop-in file"
+        )
 
 
 def unit_path(home: Home) -> Path:
-    """Return the path of the unit of `home`. Only the default home has a name without a suffix."""
+    """Return the unit file's path. Its name has a unique suffix unless `home` is the default."""
     is_default = home.path == Home.find(None, {**os.environ, "AKSHI_HOME_DIR": ""}).path
     name = re.sub(r"[^A-Za-z0-9_.-]", "_", home.path.name)
     digest = hashlib.blake2b(os.fsencode(home.path), digest_size=3).hexdigest()
@@ -217,13 +232,13 @@ def _target() -> str:
 
 
 def _quoted(word: str) -> str:
-    """Return `word` for an ExecStart line: systemd expands % and $, and reads C escapes."""
+    """Quote `word` for an ExecStart line, where systemd expands %, $ and C escapes."""
     return '"' + "".join(_ESCAPES.get(character, character) for character in word) + '"'
 
 
 def _require_systemd() -> None:
     if shutil.which("systemctl") is None or not Path("/run/systemd/system").exists():
-        raise Refused("systemd does not run on this machine", hint="akshi-node run --detach")
+        raise Refused("systemd is not running on this machine", hint="akshi-node run --detach")
 
 
 def _systemctl(*argv: str) -> None:
@@ -235,7 +250,7 @@ def _systemctl(*argv: str) -> None:
         check=False,
     )
     if done.returncode:
-        first_line = (done.stderr.strip().splitlines() or ["it said nothing"])[0]
+        first_line = (done.stderr.strip().splitlines() or ["no error output"])[0]
         raise Refused(f"systemctl {' '.join(argv)} failed: {first_line}", hint=_remedy())
 
 

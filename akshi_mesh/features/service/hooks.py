@@ -1,4 +1,4 @@
-"""The service's part in `doctor`."""
+"""A hook that adds the systemd unit's state to `doctor`."""
 
 from __future__ import annotations
 
@@ -11,7 +11,6 @@ if TYPE_CHECKING:
 
 
 def fill(hooks: HomeHooks) -> None:
-    """Offer the function below."""
     hooks.service_findings.fill(_findings)
 
 

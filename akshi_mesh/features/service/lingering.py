@@ -1,4 +1,4 @@
-"""Lingering: only with it does systemd run the services of a user who is not logged in."""
+"""Manage systemd lingering, which keeps a user's services running while they are logged out."""
 
 import os
 import pwd
@@ -7,17 +7,17 @@ import shutil
 import subprocess
 from typing import Final
 
-CONSEQUENCE: Final = "it ends when you log out, and does not start with the machine"
-TIMEOUT_S: Final = 30.0  # longer than that of D-Bus
+CONSEQUENCE: Final = "it stops when you log out, and does not start with the machine"
+TIMEOUT_S: Final = 30.0  # longer than D-Bus's own timeout
 
 
 def is_enabled() -> bool:
-    """Return whether this user lingers."""
+    """Return whether systemd lingering is enabled for the current user."""
     return _loginctl("show-user", str(os.geteuid()), "--property=Linger") == "Linger=yes"
 
 
 def enable() -> bool:
-    """Let this user linger if the system allows it without a password; return `is_enabled`."""
+    """Try to enable lingering without a password prompt, and return whether it is now enabled."""
     if is_enabled():
         return True
     _loginctl("--no-ask-password", "enable-linger", str(os.geteuid()))
@@ -25,7 +25,7 @@ def enable() -> bool:
 
 
 def remedy() -> str:
-    """Return the command with which an administrator lets this user linger."""
+    """Return the sudo command that enables lingering for the current user."""
     try:
         user = pwd.getpwuid(os.geteuid()).pw_name
     except KeyError:
@@ -34,7 +34,7 @@ def remedy() -> str:
 
 
 def _loginctl(*arguments: str) -> str:
-    """Return the output of loginctl; nothing if it is missing or fails."""
+    """Return loginctl's output, or an empty string if it is missing or fails."""
     try:
         done = subprocess.run(
             [shutil.which("loginctl") or "loginctl", *arguments],
