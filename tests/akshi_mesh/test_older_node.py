@@ -74,7 +74,7 @@ def test_a_restart_that_brings_the_old_release_back_says_so(
     monkeypatch.setattr(Client, "call", lambda _, op, **__: status if op is nodes.status else "")
     assert main(["restart", "--home", str(tmp_path / "h")]) == 0
     said = capsys.readouterr().err
-    assert ("still runs release 0.2.0" in said and "kill 7, then: " in said) == bool(release)
+    assert ("still running release 0.2.0" in said and "kill 7, then: " in said) == bool(release)
 
 
 @pytest.mark.parametrize(("release", "exit_code"), [("0.2.0", 2), (None, 1)])

@@ -71,7 +71,7 @@ def test_stop_reports_a_paused_node_in_a_container(
     try:
         stopped = stop(node)
         assert stopped.returncode == 4
-        assert f"the node at {node.home.path} runs in another container" in stopped.stderr
+        assert f"the node at {node.home.path} is running in another container" in stopped.stderr
         assert "on that machine or in that container, run: akshi-node stop" in stopped.stderr
         assert processes(node) == inside
     finally:

@@ -130,7 +130,7 @@ def test_a_damaged_database_of_an_agent_is_found_and_put_aside_as_told(tmp_path:
         damaged = findings["database of agent ann"]
         assert not damaged["ok"]
         assert damaged["why"] in said
-        commands = said.partition("an empty one: ")[2].replace("akshi-node", str(PROGRAM))
+        commands = said.partition("an empty database: ")[2].replace("akshi-node", str(PROGRAM))
         subprocess.run(commands, shell=True, check=True, timeout=LIMIT_S)
         assert _akshi(node, "fsck")[0] == 0
         assert not path.exists()
@@ -167,7 +167,7 @@ def test_an_operator_is_told_of_an_agents_database_that_is_gone(tmp_path: Path) 
         assert any(record["code"] == "database" for record in records)
         code, said = _akshi(node, "fsck")
         assert code == 5
-        commands = said.partition("an empty one: ")[2].replace("akshi-node", str(PROGRAM))
+        commands = said.partition("an empty database: ")[2].replace("akshi-node", str(PROGRAM))
         subprocess.run(commands, shell=True, check=True, timeout=LIMIT_S)
         node.stop()
         node.launch()

@@ -42,7 +42,9 @@ def install(server):
     said = machine.run("akshi-node service install")
     before = SimpleNamespace(said=said, findings=server.doctor())
     machine.run("loginctl enable-linger user", user="root")
-    assert f"{UNIT} runs, and starts with the machine" in machine.run("akshi-node service install")
+    assert f"{UNIT} is running, and starts with the machine" in machine.run(
+        "akshi-node service install"
+    )
     server.ask("shop", "order first")
     server.add_documents()
     return before
@@ -73,7 +75,7 @@ def test_agents_answer_after_a_reboot_with_nobody_logged_in(server):
 def test_doctor_shows_lingering_and_the_control_group(server):
     findings = server.doctor()
     assert findings["service"]["why"] == f"{UNIT} starts with the machine"
-    assert findings["control group"]["why"].endswith(f"gets its own, in {UNIT}")
+    assert findings["control group"]["why"].endswith(f"gets its own cgroup, in {UNIT}")
     assert [one for one in findings.values() if not one["ok"]] == []
 
 

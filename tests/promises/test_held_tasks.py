@@ -45,10 +45,7 @@ def test_task_interrupted_by_stop_waits_for_resume(node: Node) -> None:
     assert node.ask("self/echo", "hi")["text"] == "hi"
     assert running(node) == 0
     told = node.must("status").err
-    assert (
-        f"task {task_id[:8]} waits for a person: it was running when its owner stopped the node"
-        in told
-    )
+    assert f"task {task_id[:8]} is paused: it was running when its owner stopped the node" in told
     command = told.partition("to run it: akshi-node ")[2].partition(";")[0]
     (task,) = node.must("task", "get", task_id, "--json").objects
     assert "its owner stopped the node" in task["why"]

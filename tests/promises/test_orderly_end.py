@@ -162,7 +162,7 @@ def test_a_signal_lets_twenty_calls_arrive_and_begins_none(server, number, code)
         ids = send_twenty(node, server)
         os.kill(node.pid, number)
         node.wait_event("node.draining")
-        assert "the node ends, and waits for: POST" in node.must("status").err
+        assert "the node is shutting down, and waiting for: POST" in node.must("status").err
         server.may_answer.set()
         assert node.process.process.wait(WAIT_S) == code
         assert len(server.asked) == 20
@@ -187,7 +187,7 @@ def second_signal(node):
 def stop_and_resume(node):
     node.must("stop")
     start_again(node)
-    assert "20 tasks were interrupted; to run all: " in node.must("status").err
+    assert "20 tasks were interrupted; to resume them: " in node.must("status").err
     assert node.must("task", "resume", "--all").out == "resumed 20 tasks\n"
 
 

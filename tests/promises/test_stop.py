@@ -50,7 +50,7 @@ def test_no_agent_runs_after_stop_returns(host: Node) -> None:
     note = host.process.client.call(node_api.stop)["note"]
     survivors = [worker for worker in workers if runs(worker)]
     assert survivors == []
-    assert "every agent has ended" in note
+    assert "all agents have exited" in note
     assert host.process.process is not None
     assert host.process.process.wait(world.WAIT_S) == 0
 
@@ -58,7 +58,7 @@ def test_no_agent_runs_after_stop_returns(host: Node) -> None:
 def test_stop_ends_all_processes_and_keeps_tasks(host: Node) -> None:
     """Promises 3 and 5: no process is left, and what ran waits for its owner's word."""
     family = descendants(host.pid)
-    assert host.must("stop").out.startswith("every agent has ended")
+    assert host.must("stop").out.startswith("all agents have exited")
     assert [one for one in family if runs(one)] == []
     assert host.process.process is not None
     assert host.process.process.wait(world.WAIT_S) == 0

@@ -156,7 +156,7 @@ def test_peer_option_uses_the_running_node(alice: Node, bob: Node) -> None:
     alice.must("trust", "add", bob.did, "--name", "bob")
     assert not alice.is_linked(bob.did)
     unknown = alice.type("--peer", bob.did)
-    assert (unknown.code, "no address of" in unknown.err) == (2, True)
+    assert (unknown.code, "no known address for" in unknown.err) == (2, True)
     dials = alice.must("--peer", f"{bob.did}@{bob.address}")
     assert dials.out == f"linked: bob, {bob.address}\n"
     assert alice.is_linked(bob.did)

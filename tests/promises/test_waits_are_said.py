@@ -52,7 +52,7 @@ def hints(text: str) -> list[list[str]]:
 
 def test_config_check_shows_how_to_approve_a_changed_agent(changed: Node) -> None:
     checked = changed.must("config", "check")
-    assert "agent echo does not run: its file has changed" in checked.err
+    assert "agent echo cannot run: its file has changed" in checked.err
     (command,) = hints(checked.err)
     approved = changed.must(*command)
     assert "is approved" in approved.out
@@ -112,7 +112,7 @@ def test_a_peer_without_an_address_is_said_when_the_node_is_ready() -> None:
         with Fork([*COMMAND, *options], stderr=subprocess.PIPE) as node:
             assert node.stderr is not None
             try:
-                assert any(b"no address of there is known" in line for line in node.stderr)
+                assert any(b"no known address for there" in line for line in node.stderr)
                 assert f"trust add {other} --address HOST:PORT" in next(node.stderr).decode()
             finally:
                 node.terminate()

@@ -180,7 +180,7 @@ def test_both_kill_switches(host, server):  # noqa: F811
     switches.spins(host, server)
     family, workers = switches.family(host), host.workers()
     assert workers
-    assert "every agent has ended" in host.process.client.call(node_operations.stop)["note"]
+    assert "all agents have exited" in host.process.client.call(node_operations.stop)["note"]
     assert not [one for one in family if one[0] in workers and switches.runs(one)]
     switches.assert_gone(family)
 

@@ -169,7 +169,11 @@ def test_a_broker_without_jetstream_carries_links_and_doctor_says_that_there_is_
                 assert ann.ask("bob/echo", "hello")["text"] == "hello"
                 doctor = ann.type("doctor")
                 (line,) = (one for one in doctor.out.splitlines() if "no mail" in one)
-                assert line.split(None, 2) == ["bad", "mail", f"no mail at {nats.url}: {NO_JS}"]
+                assert line.split(None, 2) == [
+                    "bad",
+                    "mail",
+                    f"mail is unavailable at {nats.url}: {NO_JS}",
+                ]
                 assert "nats-server -js" in doctor.err
                 bob.process.stop()
                 wait_until(lambda: not ann.is_linked(bob.did), "end of the link")

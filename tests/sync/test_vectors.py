@@ -135,7 +135,7 @@ def test_empty_query_finds_nothing() -> None:
 def test_missing_extension_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "sqlite_vec", None)
     node = filled(*TEXTS)
-    with pytest.raises(StoreUnreadable, match="without sqlite-vec"):
+    with pytest.raises(StoreUnreadable, match="requires sqlite-vec"):
         found(node, indexed(node), "bread")
 
 

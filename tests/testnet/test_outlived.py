@@ -67,7 +67,7 @@ def test_a_node_that_does_not_start_says_why_and_what_helps(tmp_path: Path) -> N
         first.wait_ready()
         second.launch()
         with pytest.raises(
-            CommandFailed, match=r"second did not start: process .* runs the node"
+            CommandFailed, match=r"second did not start: process .* is already running the node"
         ) as no:
             second.wait_ready()
     finally:

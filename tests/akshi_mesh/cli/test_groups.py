@@ -40,7 +40,7 @@ def test_help_the_readme_and_the_manual_begin_with_the_same_commands(capsys):
     for page in ("README.md", "docs/index.md"):
         text = (Path(__file__).parents[3] / page).read_text()
         assert re.findall(r"^(akshi-node [^#\n]*?) *#", text, re.M)[:4] == first
-    assert re.search(r"^Begin:\n(  .*\n)*  models add  .*\n  agents add  ", shown, re.M)
+    assert re.search(r"^Getting started:\n(  .*\n)*  models add  .*\n  agents add  ", shown, re.M)
 
 
 def test_headings_and_tried_words_name_commands_that_exist():

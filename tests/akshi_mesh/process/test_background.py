@@ -37,7 +37,7 @@ def test_detached_node_runs_on_and_logs_to_its_home(tmp_path: Path) -> None:
         assert "ready in" in started.stdout
         assert typed("status", home=home).returncode == 0
         again = typed("run", "--detach", "--listen", "off", home=home)
-        assert "runs the node at" in again.stderr
+        assert "is already running the node at" in again.stderr
         assert again.returncode == 4
     finally:
         assert typed("stop", home=home).returncode == 0

@@ -183,7 +183,7 @@ def test_lock_record_of_an_earlier_boot_is_ignored(home: Home) -> None:
     with home.lock():
         home.lock_path.write_text(record)
         assert home.is_held()
-        with pytest.raises(HomeBusy, match=r"runs on another machine \(nas\)"), home.lock():
+        with pytest.raises(HomeBusy, match=r"is running on another machine \(nas\)"), home.lock():
             pass
 
 
@@ -233,7 +233,7 @@ def test_a_lock_that_is_a_link_is_not_followed(home: Home, tmp_path: Path) -> No
     victim.write_text("precious")
     home.lock_path.unlink()
     home.lock_path.symlink_to(victim)
-    with pytest.raises(UsageError, match="in its place"), home.lock():
+    with pytest.raises(UsageError, match="wrong type of file"), home.lock():
         pass
     assert victim.read_text() == "precious"
 

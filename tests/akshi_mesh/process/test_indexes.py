@@ -43,9 +43,9 @@ async def test_indexes_and_their_files_are_found_without_the_login(monkeypatch) 
     assert found.environment["NPM_CONFIG_REGISTRY"] == f"{index.url}/npm/"
     assert f"GET {index.files_url}" in found.scopes
     login, left_out, empty = found.notes
-    assert "has a login" in login
+    assert "the credentials for" in login
     assert "file:///srv/wheels" in left_out
-    assert "does not say where its files are" in empty
+    assert "could not find the download host" in empty
     assert "hunter2" not in repr(found)
 
 
@@ -58,7 +58,7 @@ async def test_uv_is_asked_where_there_is_no_pip(monkeypatch, tmp_path: Path) ->
         monkeypatch.setenv("UV_DEFAULT_INDEX", f"{index.url}/simple")
         found = await trio.to_thread.run_sync(find_indexes)
     assert found.environment["PIP_INDEX_URL"] == f"{index.url}/simple/"
-    assert found.notes == ["no npm here names an index, so the agent gets none for it"]
+    assert found.notes == ["found no npm index on this machine, so the agent gets none"]
 
 
 @pytest.fixture

@@ -12,7 +12,7 @@ pytestmark = pytest.mark.slow("processes")
 
 def test_an_installer_that_hangs_is_ended(tmp_path):
     argv = (sys.executable, "-c", "import signal; signal.pause()")
-    with pytest.raises(CommandFailed, match=r"^pip was not done in 0\.1 s$"):
+    with pytest.raises(CommandFailed, match=r"^pip timed out after 0\.1 s$"):
         run_installer("pip", argv, folder=tmp_path, timeout_s=0.1)
 
 
@@ -24,5 +24,5 @@ def test_a_setting_replaces_its_variable_in_capitals(tmp_path, monkeypatch):
 
 
 def test_a_missing_installer_is_named(tmp_path):
-    with pytest.raises(CommandFailed, match="uv does not start"):
+    with pytest.raises(CommandFailed, match="could not start uv"):
         run_installer("uv", (str(tmp_path / "uv"),), folder=tmp_path)

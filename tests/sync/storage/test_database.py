@@ -532,6 +532,6 @@ def test_a_copy_that_cannot_be_read_is_not_kept(
             file.write(b"damage")
 
     monkeypatch.setattr(migrations, "copy_into", copy_badly)
-    with pytest.raises(errors.DatabaseDamaged, match=r"node\.db: its copy is damaged"):
+    with pytest.raises(errors.DatabaseDamaged, match=r"node\.db: the backup copy failed"):
         long_log.back_up(tmp_path / "copy.db")
     assert not list(tmp_path.glob("copy*"))

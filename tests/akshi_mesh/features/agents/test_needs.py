@@ -63,14 +63,14 @@ def test_each_lack_is_named_with_its_remedy_and_ends_with_it(tmp_path):
             assert f"no-folder: its folder {folder} does not exist" in listed.out
             assert "akshi-node secrets set weather" in listed.err
             status = node.must("status")
-            assert f"reader cannot work: its folder {folder} does not exist" in status.err
+            assert f"reader is not ready: its folder {folder} does not exist" in status.err
             assert "akshi-node secrets set weather" in status.err
             model.listen()
             folder.mkdir()
             assert not node.type("secrets", "set", "weather", stdin=b"k-9f8e7d6c5b4a3210").code
             wanted |= {"thinker": [], "reader": [], "fetcher": [], "strict": []}
             world.wait_until(lambda: lacks() == wanted, "the remedies")
-            assert "reader cannot work" not in node.must("status").err
+            assert "reader is not ready" not in node.must("status").err
 
 
 def test_a_package_lacks_the_folder_and_the_server_that_only_the_owner_gives(tmp_path):

@@ -83,7 +83,7 @@ def test_restored_node_is_the_same_and_its_unfinished_tasks_wait(
 ) -> None:
     assert b"clerk" not in file.read_bytes()
     assert run("new", "restore", str(file)) == 0
-    assert "1 task may have gone on since" in capsys.readouterr().err
+    assert "paused 1 task that may have continued" in capsys.readouterr().err
     old, new = Home(tmp_path / "old"), Home(tmp_path / "new")
     key = Path("security", "node_key.pem")
     assert (new.path / key).read_bytes() == (old.path / key).read_bytes()
@@ -156,7 +156,7 @@ def test_a_database_that_keeps_changing_spoils_nothing_else(
     assert run("old", "backup", f"{file}2") != 0
     assert " agents stop clerk" in capsys.readouterr().err
     assert run("new", "restore", f"{file}2") == 0
-    assert "no database of the agent clerk" in capsys.readouterr().err
+    assert "no database for agent clerk" in capsys.readouterr().err
     assert (tmp_path / "new" / "tasks.py").read_text() == AGENT
     assert not list(Home(tmp_path / "new").databases_path.glob("clerk.*"))
 
@@ -235,7 +235,9 @@ def test_a_backup_leaves_out_folders_that_nest_too_deep(
     agent = 'name = "clerk"\nsource = "../clerk"\ntier = 2\ncommand = ["python3", "agent.py"]\n'
     Home(tmp_path / "old").config_path.write_text(f"[[agents]]\n{agent}")
     assert run("old", "backup", str(tmp_path / "file")) == 0
-    assert "programs/clerk/clerk: left out what is nested too deep" in capsys.readouterr().err
+    assert (
+        "programs/clerk/clerk: skipped files that are nested too deeply" in capsys.readouterr().err
+    )
 
 
 def test_a_backup_has_every_agent_that_the_node_can_read(tmp_path: Path, run: Run) -> None:
@@ -285,7 +287,7 @@ def test_copy_of_a_node_that_runs_here_is_refused(
     with Home(tmp_path / "old").lock("node"):
         assert run("new", "restore", str(file)) == 3
     told = capsys.readouterr().err
-    assert f"this node still runs, at {tmp_path / 'old'}" in told
+    assert f"the original node is still running at {tmp_path / 'old'}" in told
     assert f"akshi-node stop --home {tmp_path / 'old'}\n" in told
     assert run("old", "stop") == 0
     assert not Home(tmp_path / "new").exists
@@ -356,7 +358,7 @@ def test_nothing_is_written_outside_the_home(tmp_path: Path, kind: str) -> None:
     packed.seek(0)
     opened = cast("backup._Opened", packed)
     opened.name = "file"
-    with pytest.raises(backup.UsageError, match="no backup has"):
+    with pytest.raises(backup.UsageError, match="unsafe archive entry"):
         backup._unpack(opened, tmp_path / "staged")
     assert not (tmp_path / "up").exists()
 

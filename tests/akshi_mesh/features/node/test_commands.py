@@ -32,7 +32,7 @@ def test_a_node_that_answers_and_ends_slowly_is_not_called_mute(tmp_path, capsys
     monkeypatch.setattr(Client, "at", lambda _: SimpleNamespace(call=lambda _: {"note": "ends"}))
     assert main(["stop", "--home", str(home.path)]) == 0
     assert signals == [signal.SIGKILL]
-    assert capsys.readouterr().out.startswith("the node answered, and was killed")
+    assert capsys.readouterr().out.startswith("the node responded, but was killed")
 
 
 def test_log_is_followed_into_the_next_file(

@@ -29,6 +29,6 @@ async def test_the_largest_part_is_named_with_its_remedy(
     assert not list(use.warnings())
     free = 200_000_000
     (warning,) = use.warnings()
-    assert "200 MB are free; the largest part here is journals, 3." in warning
+    assert "200 MB free; the largest part here is journals, 3." in warning
     assert warning.endswith("akshi-node journal drop JOURNAL")
     database.close()

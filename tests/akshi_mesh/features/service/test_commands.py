@@ -97,7 +97,7 @@ def test_install_without_lingering_says_what_follows_and_what_helps(
     (logind / "denied").touch()
     assert main(["service", "install", "--home", str(home.path)]) == 0
     out, err = capsys.readouterr()
-    assert "runs, but it ends when you log out, and does not start with the machine" in out
+    assert "is running, but it stops when you log out, and does not start with the machine" in out
     assert f"hint: sudo loginctl enable-linger {pwd.getpwuid(os.geteuid()).pw_name}\n" in err
 
 
@@ -177,4 +177,4 @@ def test_service_keeps_the_address_and_the_paths_of_the_shell(
     assert "\nOOMPolicy=continue\n" in unit
     assert '"--await-address"' in unit
     assert "not for the unit" not in unit
-    assert "does not get MODEL_KEY" in capsys.readouterr().err
+    assert "does not inherit MODEL_KEY" in capsys.readouterr().err

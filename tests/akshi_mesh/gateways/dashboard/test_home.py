@@ -90,7 +90,7 @@ async def test_home_says_what_the_node_does_and_for_whom() -> None:
 
 async def test_an_interrupted_task_waits_for_a_person() -> None:
     held = TASK_INFO | {"title": "milk", "is_held": True}
-    warning = "task abab waits for a person: akshi-node task resume abab"
+    warning = "task abab is paused: akshi-node task resume abab"
     status = STATUS | {"agents": [AGENT], "tasks_held": 1, "warnings": [warning]}
     text = await page({node_operations.status: status, task_operations.list_: [held]})
     assert "1 item is waiting for you" in text
