@@ -133,11 +133,11 @@ class EndpointRule:
     False
 
     Attributes:
-        host: as in `Url`, or `*.` and a name: everything below that name, not itself.
+        host: as in `Url`, or `*.NAME` for all subdomains of NAME, excluding NAME itself.
         path: a prefix in whole segments.
-        is_private: addresses that are not public (loopback, private, …) are allowed, too.
+        is_private: non-public addresses (loopback, private, …) are also allowed.
         follows: redirects are followed; each hop is checked against all rules again.
-        is_index: a package index. A native program gets its answers as streams, at any length.
+        is_index: a package index. Its responses are streamed to native agents, at any size.
     """
 
     host: str

@@ -48,7 +48,7 @@ async def test_approval_resumes_the_call_and_is_used_once(
     await settle()
     assert asking.decision == Approved(row.id)
     approvals.consume(row.id, row.subject.hash, now_ms=world.wall_ms)
-    with pytest.raises(PortRefused, match="approval_denied: it is used"):
+    with pytest.raises(PortRefused, match="approval_denied: the approval is used"):
         approvals.consume(row.id, row.subject.hash, now_ms=world.wall_ms)
     assert [r.event for r in world.records] == [
         AuditEvent.ASKED,
