@@ -1,4 +1,4 @@
-"""Send files with a task, and read its answer, for the commands that talk with agents."""
+"""Attach files to tasks, and print or save task results. Shared by `task` and `chat`."""
 
 import json
 import os
@@ -17,7 +17,7 @@ from akshi_mesh.errors import CommandFailed, OperatorError, Refused, UsageError
 from identity.blobs import BLOB_BYTES_MAX, SCHEME, kind_of
 from sync.tasks.states import TaskState
 
-_PLAIN_NAME = re.compile(r"\w[\w .-]{0,59}")  # no path, no hidden file, no option
+_PLAIN_NAME = re.compile(r"\w[\w .-]{0,59}")  # excludes paths, hidden files and options
 
 
 IfExists = Literal["rename", "replace", "fail"]
@@ -39,23 +39,25 @@ def save_options(folder: Path | None, if_exists: IfExists) -> SaveOptions | None
 
 
 def file_part(session: Session, path: Path) -> dict[str, Any]:
-    """Give a file to the node, and return it as a part of a message."""
+    """Upload a file to the node, and return a message part that refers to it."""
     import mimetypes
 
     data = given_file(path, bytes_max=BLOB_BYTES_MAX + 1)
     if len(data) > BLOB_BYTES_MAX:
-        raise UsageError(f"{path} has more than {BLOB_BYTES_MAX >> 20} MiB: split it")
+        raise UsageError(
+            f"{path} exceeds the limit of {BLOB_BYTES_MAX >> 20} MiB; split it into smaller files"
+        )
     media = mimetypes.guess_type(path)[0] or "application/octet-stream"
     return session.node().upload(data) | {"filename": path.name, "mediaType": media}
 
 
 def shown_id(task: Mapping[str, Any]) -> str:
-    """Return the id of a task for a message: its first digits for a person, all for a script."""
+    """Return a task's id for display: shortened on a terminal, complete for scripts."""
     return str(task["id"][:8] if sys.stdout.isatty() and sys.stderr.isatty() else task["id"])
 
 
 def failure_of(task: Mapping[str, Any]) -> OperatorError:
-    """Return the error for a task that has ended, and was not completed."""
+    """Return the error to report for a task that ended without completing."""
     if task["state"] == TaskState.CANCELED:
         why = f": {task['why']}" if task["why"] else ""
         return CommandFailed(f"task {shown_id(task)} was cancelled{why}")
@@ -67,30 +69,30 @@ def failure_of(task: Mapping[str, Any]) -> OperatorError:
 
 
 def text_of(session: Session, task: Mapping[str, Any]) -> str:
-    """Return the text of the answer, or of the open question."""
-    is_elsewhere = task.get("question") or SCHEME in str(task["result"])
-    return session.node().text_of(task) if is_elsewhere else str(task["text"])
+    """Return the text of a task's result, or of its pending question."""
+    needs_lookup = task.get("question") or SCHEME in str(task["result"])
+    return session.node().text_of(task) if needs_lookup else str(task["text"])
 
 
 def data_of(task: Mapping[str, Any]) -> str:
-    """Return the data of an answer as JSON, one line for each part."""
+    """Return the data parts of a task's result as JSON, one per line."""
     from akshi_mesh.client import parts_of
 
     data = (part["data"] for part in parts_of(task) if "data" in part)
-    return "\n".join(json.dumps(one, ensure_ascii=False) for one in data)
+    return "\n".join(json.dumps(value, ensure_ascii=False) for value in data)
 
 
 def require_folder(folder: Path | None) -> None:
-    """Raise UsageError if files cannot be saved in `folder`, which need not exist yet.
+    """Raise UsageError if files could not be saved in `folder`, which need not exist yet.
 
-    A script is not refused: its answer may have no file.
+    This only checks on a terminal. A script's task is always sent, as its result may have no files.
     """
     if folder is None or not (sys.stdin.isatty() and sys.stdout.isatty()):
         return
-    there = next(one for one in (folder, *folder.absolute().parents) if os.path.lexists(one))
-    if not (there.is_dir() and os.access(there, os.W_OK | os.X_OK)):
-        why = "cannot be written" if there.is_dir() else "is no directory"
-        raise UsageError(f"--save {folder}: {there} {why}; nothing was sent")
+    nearest = next(path for path in (folder, *folder.absolute().parents) if os.path.lexists(path))
+    if not (nearest.is_dir() and os.access(nearest, os.W_OK | os.X_OK)):
+        why = "is not writable" if nearest.is_dir() else "is not a directory"
+        raise UsageError(f"--save {folder}: {nearest} {why}; nothing was sent")
 
 
 def save_and_report(session: Session, task: Mapping[str, Any], save: SaveOptions | None) -> None:
@@ -125,14 +127,16 @@ def save_files(
         has_files = any("data" not in part for part in parts)
         if not session.as_json and (has_files or (parts and text_of(session, task))):
             what = "files" if has_files else "data"
-            output.hint(f"the answer has {what}: akshi-node task get {task['id'][:8]} --save DIR")
+            output.hint(
+                f"to save the answer's {what}: akshi-node task get {task['id'][:8]} --save DIR"
+            )
         return
     if not parts and task["state"] == TaskState.COMPLETED:
         output.note("the answer has no file to save")
     names = set[str]()
     failures = list[OperatorError]()
     for number, part in enumerate(parts, start=1):
-        name = part.get("filename", "")  # the agent chooses it
+        name = part.get("filename", "")  # untrusted: chosen by the agent
         if name in names or not _PLAIN_NAME.fullmatch(name):
             name = f"part-{number}"
         while name in names:  # the agent may have named an earlier file "part-N"
@@ -191,7 +195,10 @@ def _has(path: Path, data: bytes) -> bool:
 
 
 def ends_without_answer(turns: Sequence[Mapping[str, Any]]) -> list[str]:
-    """Return for each message how its task has ended behind it without an answer, or nothing."""
+    """Return one string per message: the outcome if it is the last of an unsuccessful task.
+
+    The string is empty for all other messages.
+    """
     last = {turn["task_id"]: turn for turn in turns}
 
     def end(turn: Mapping[str, Any]) -> str:

@@ -1,15 +1,14 @@
-"""The tables of questions and of conversations. Every method runs in the caller's transaction.
+"""Store agents' questions and conversations. Every method runs in the caller's transaction.
 
-    task_questions         the questions of each task, with their replies
-    conversations          one row for each caller, agent and context
-    conversation_messages  their latest messages
+    task_questions         each task's questions and their replies
+    conversations          one row per caller, agent and context id
+    conversation_messages  each conversation's most recent messages
 
-Both nodes of a task keep its rows, each on its `Side`; a node that asks itself has both. A
-conversation is found only by its key, which has its caller in it: knowing a context id gives no
-right, but among the owner's devices (`own_devices.py`). Conversations outlive their tasks, and old
-ones make room for new ones.
+The sender and the receiver each store their own rows (see `Side`), so a local task has both. A
+conversation's key includes its caller, so knowing a context id grants no access, except among the
+owner's devices (`own_devices.py`). Conversations outlive their tasks, within age and size limits.
 """
-# ruff: noqa: S608 - what is put into the statements is a constant of this file
+# ruff: noqa: S608 - only constants from this file are interpolated into SQL
 
 import enum
 import hashlib
@@ -69,12 +68,12 @@ SCHEMA: Final = (
     """,
     "CREATE INDEX IF NOT EXISTS conversation_messages_of ON conversation_messages (key, number)",
 )
-MESSAGES_MAX: Final = 200  # of one conversation; beyond this, its oldest go
-CONVERSATION_BYTES_MAX: Final = 512 << 10  # likewise; all of it fits the answer to a host call
-ACCOUNT_BYTES_MAX: Final = 32 << 20  # of one peer or client; beyond this, its oldest ones go
-ROW_BYTES: Final = 256  # counted for each message beside its text
+MESSAGES_MAX: Final = 200  # per conversation; older messages are deleted
+CONVERSATION_BYTES_MAX: Final = 512 << 10  # a whole history fits in one host call response
+ACCOUNT_BYTES_MAX: Final = 32 << 20  # per peer or API client; the oldest are evicted
+ROW_BYTES: Final = 256  # overhead counted for each message
 KEPT_MS: Final = 90 * DAY_MS  # after the last message
-OF_DEVICES: Final = "of devices"  # the account of what the owner has begun on other nodes
+OF_DEVICES: Final = "of devices"  # the account for conversations from the owner's other nodes
 TASK_ID: Final = re.compile(r"[0-9a-f]{64}")  # the context id of an unnamed conversation
 _SCANNED_AT_ONCE: Final = 256
 _RESCAN_MS: Final = 3_600_000  # how often `purge` reconsiders the conversations that it has kept
@@ -82,31 +81,31 @@ _PURGED_AT_ONCE: Final = 16  # conversations; up to 8 MB
 
 
 class Side(enum.IntEnum):
-    """The node of a task that keeps a row. The numbers are on disk."""
+    """Whether a row belongs to a task's sender or receiver. The values are stored on disk."""
 
     SENDER = 0
     RECEIVER = 1
 
 
 class StoredQuestion(NamedTuple):
-    """A question of an agent to the sender of its task."""
+    """A question from an agent to the sender of its task."""
 
     number: int
-    id: str  # of its message
+    id: str  # the message id
     call: int | None  # the host call that asked it; only the receiver knows it
-    outbox: int | None  # the row of the question, or at the sender of its reply, until it arrived
+    outbox: int | None  # outbox row of the unacknowledged question (at the sender: reply)
     message: str  # A2A Message, JSON
     reply: str | None  # A2A Message, JSON
 
 
 class QuestionTable:
-    """The questions of tasks on one side. The receiver drops them when the task ends."""
+    """Stores questions for one `Side`. The receiver deletes them when the task ends."""
 
     def __init__(self, database: SqlConnection, side: Side) -> None:
         self._db = database
         self._of_task = f"task_id = ? AND side = {side.value}"
         self._side = side
-        self._is_used: bool | None = None  # a node whose agents never ask saves a statement a task
+        self._is_used: bool | None = None  # saves a query per task while the table is empty
 
     def _where(self, task_id: bytes, condition: str, *params: object) -> list[StoredQuestion]:
         columns = ", ".join(StoredQuestion._fields)
@@ -121,7 +120,7 @@ class QuestionTable:
         return self._one(task_id, "")
 
     def open(self, task_id: bytes) -> StoredQuestion | None:
-        """Return the question that waits for its reply, or None."""
+        """Return the task's unanswered question, or None."""
         latest = self.latest(task_id)
         return latest if latest is not None and latest.reply is None else None
 
@@ -135,7 +134,7 @@ class QuestionTable:
         return self._one(task_id, "AND call = ?", call)
 
     def by_reply_id(self, task_id: bytes, message_id: str) -> StoredQuestion | None:
-        """Return the question whose reply, as this node writes it, has the message id."""
+        """Return the question whose locally serialized reply has this message id, or None."""
         head = f'{{"messageId":{json.dumps(message_id, ensure_ascii=False)},'
         return self._one(task_id, "AND substr(reply, 1, length(?2)) = ?2", head)
 
@@ -152,7 +151,7 @@ class QuestionTable:
         return self._where(task_id, "AND outbox IS NOT NULL")
 
     def names(self, task_id: bytes, text: str) -> bool:
-        """Return whether the latest question of a task has `text` in it."""
+        """Return whether a task's latest question contains `text`."""
         latest = self.latest(task_id)
         return latest is not None and text in latest.message
 
@@ -168,16 +167,16 @@ class QuestionTable:
         self._db.execute(sql, (task_id, outbox))
 
     def drop_from(self, task_id: bytes, number: int) -> None:
-        """Delete the questions from `number` on, and an earlier one without a reply."""
+        """Delete a task's questions from `number` onward, and any unanswered one."""
         sql = f"DELETE FROM task_questions WHERE {self._of_task} AND (number >= ? OR reply IS NULL)"
         self._db.execute(sql, (task_id, number))
 
 
 class Conversation(NamedTuple):
-    """The tasks of one caller for one agent that have the same context id.
+    """The tasks from one caller to one agent that share a context id.
 
     Attributes:
-        account: whose room it takes, as `account_of_client` or `account_of_peer` returns it.
+        account: the storage quota that it counts against, such as `account_of_peer` returns.
         peer: the other node.
     """
 
@@ -218,7 +217,7 @@ class OwnerRetention(NamedTuple):
 
 
 class StoredMessage(NamedTuple):
-    """A message of a conversation; `kind` is task, question, reply or answer."""
+    """A message in a conversation. `kind` is task, question, reply or answer."""
 
     task_id: bytes
     kind: str
@@ -227,7 +226,7 @@ class StoredMessage(NamedTuple):
 
 
 def account_of_client(client: str | None) -> str:
-    """Return the account of what a program with a token, or the owner, has sent."""
+    """Return the quota account for an API client's conversations, or the owner's for None."""
     return f"by {client or ''}"
 
 
@@ -236,7 +235,7 @@ def account_of_peer(sponsor: bytes) -> str:
 
 
 def sent_conversation(peer: bytes, agent: str, context_id: str, client: str | None) -> Conversation:
-    """Return the conversation of a program with a token, or of the owner, with an agent."""
+    """Identify the sender's side of a conversation. `client` is None for the owner."""
     key = _key(Side.SENDER, peer, agent, context_id, [client or ""])
     is_of_device = client is None and DeviceContext.parse(context_id) is not None
     account = OF_DEVICES if is_of_device else account_of_client(client)
@@ -244,7 +243,7 @@ def sent_conversation(peer: bytes, agent: str, context_id: str, client: str | No
 
 
 def received_key(peer: bytes, agent: str, context_id: str, chain: Sequence[str] = ()) -> bytes:
-    """Return the key of the conversation of an agent here with the caller at the end of `chain`."""
+    """Return the key for the receiver's side of a conversation with the last caller in `chain`."""
     return _key(Side.RECEIVER, peer, agent, context_id, chain)
 
 
@@ -257,11 +256,11 @@ _COLUMNS: Final = ", ".join(Conversation._fields)
 
 
 class ConversationTable:
-    """The conversations of both sides."""
+    """Stores sent and received conversations, and enforces their age and size limits."""
 
     def __init__(self, database: SqlConnection) -> None:
         self._db = database
-        self._sizes: dict[str, int] = {}  # of accounts; they are trusted peers and clients
+        self._sizes: dict[str, int] = {}  # bytes per account; only trusted callers have one
         self.owner_retention: OwnerRetention | None = None
         self._scanned_to = (0, b"")  # the `updated_ms` and key of the last row that `purge` saw
         self._scan_started_ms = 0
@@ -278,7 +277,7 @@ class ConversationTable:
     def of_account(
         self, account: str, to: tuple[bytes, str] | None, *, before_ms: int, limit: int
     ) -> list[Conversation]:
-        """Return the conversations of an account, or those `to` an agent; the latest first."""
+        """Return an account's conversations, newest first, optionally only with the agent `to`."""
         rows = self._db.rows(
             f"SELECT {_COLUMNS} FROM conversations WHERE account = ?1 AND updated_ms < ?2"
             " AND NOT is_closed AND (?3 IS NULL OR (peer = ?3 AND agent = ?4))"
@@ -297,7 +296,7 @@ class ConversationTable:
         return [StoredMessage(*row) for row in reversed(rows)]
 
     def task_with(self, key: bytes, text: str) -> bytes | None:
-        """Return the task of the last message that has `text` in it, or None."""
+        """Return the task id of the last message that contains `text`, or None."""
         task_id: bytes | None = self._db.value(
             "SELECT task_id FROM conversation_messages WHERE key = ? AND instr(message, ?)"
             " ORDER BY number DESC LIMIT 1",
@@ -310,13 +309,13 @@ class ConversationTable:
         return self._db.value(sql, (key, task_id)) is not None
 
     def add(self, conversation: Conversation, messages: Sequence[StoredMessage]) -> None:
-        """Append messages, and delete the oldest of the conversation and of its account."""
+        """Append messages, evicting the oldest messages and conversations that exceed a limit."""
         key = conversation.key
         at_ms = messages[-1].at_ms
         account = conversation.account
         before = 0
         total = self._size_of(account)
-        size = sum(len(one.message.encode()) for one in messages)
+        size = sum(len(message.message.encode()) for message in messages)
         size += ROW_BYTES * len(messages)
         self._db.execute(
             f"INSERT INTO conversations ({_COLUMNS}, size_bytes, is_closed)"
@@ -349,7 +348,7 @@ class ConversationTable:
         return [row[0] for row in self._db.rows(sql, (key,))]
 
     def of_single_tasks(self, peer: bytes, task_ids: Sequence[bytes]) -> list[bytes]:
-        """Return the keys of the conversations that tasks without a context id have begun."""
+        """Return the conversation keys of these tasks, which were sent without a context id."""
         rows = self._db.rows(
             "SELECT key FROM conversations WHERE peer = ?"
             " AND context_id IN (SELECT value FROM json_each(?))",
@@ -366,7 +365,9 @@ class ConversationTable:
             self._delete(key)
 
     def close(self, account: str) -> None:
-        """Hide the conversations of a removed program, and keep their ids from the next one."""
+        """Hide a removed API client's conversations, so that a new client cannot reuse their
+        ids.
+        """
         self._db.execute("UPDATE conversations SET is_closed = 1 WHERE account = ?", (account,))
 
     def expires_ms(self, conversation: Conversation) -> int | None:
@@ -414,7 +415,7 @@ class ConversationTable:
         return size > ACCOUNT_BYTES_MAX
 
     def _trim(self, key: bytes) -> int:
-        """Delete the messages that do not fit, and return the size of the others."""
+        """Delete a conversation's oldest messages until it fits, and return its remaining size."""
         rows = self._db.rows(
             "SELECT number, octet_length(message) FROM conversation_messages WHERE key = ?"
             " ORDER BY number DESC",

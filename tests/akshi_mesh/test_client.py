@@ -340,7 +340,7 @@ def test_a_client_with_a_token_can_do_only_what_it_may(served: Served) -> None:
         with pytest.raises(NotFound):
             node.call(journal.newest, "diary")
     with connect(served.url, token=served.all) as node:
-        with pytest.raises(NotFound, match="may send no tasks"):
+        with pytest.raises(NotFound, match="is not allowed to send tasks"):
             node.ask("self/other", "hello")
     with connect(served.url, token=served.all + "x") as node, pytest.raises(BadToken):
         node.ask("self/echo", "hello")

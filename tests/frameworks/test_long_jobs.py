@@ -83,7 +83,7 @@ def test_a_conversation_goes_on_with_a_smaller_model_that_sees_no_pictures(serve
         done = send(server, "change", "--file", "shot.png")
     print(sizes(job))
     assert (done.code, done.out.strip().endswith(DONE)) == (0, True), done
-    assert "The model sees no pictures" in done.out
+    assert "The model does not accept images" in done.out
     assert not job.images
     assert job.summaries <= 1, "it does not sum up at each step"
     assert "of the long job" in str(job.requests[0]), "it remembers"

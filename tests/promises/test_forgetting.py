@@ -77,9 +77,9 @@ def test_a_node_that_is_away_deletes_its_copy_later(nodes):
     send(ann, "a racecar", "late")
     address = bob.address
     bob.process.stop()
-    assert "bob has not answered" in forget(ann, "late")["why"]
+    assert "bob has not responded" in forget(ann, "late")["why"]
     assert tables_with(ann, "racecar") == []
-    with pytest.raises(AssertionError, match="is deleted, but bob has not answered"):
+    with pytest.raises(AssertionError, match="is deleted, but bob has not responded"):
         send(ann, "count", "late")
     bob.start(listen=address)
     wait_until(lambda: not tables_with(bob, "racecar"), "the end of bob's copy")

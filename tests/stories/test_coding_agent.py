@@ -210,7 +210,7 @@ def test_files_questions_and_ends_of_a_turn_arrive(both):
         assert talk.call(tasks.reply, task["id"], reply, wait_s=WAIT_S)["text"] == outcome
 
     assert talk.ask("stop max_tokens")["text"] == "The agent has stopped early: max_tokens."
-    assert "no login works here" in talk.ask("refuse")["why"]
+    assert "logins do not work in the jail" in talk.ask("refuse")["why"]
     assert "AgentFailed: no money; its files" in talk.ask("fail akshi: no money")["why"]
     assert "APIError" in talk.ask("fail of its own")["why"]
 
@@ -410,7 +410,7 @@ def test_send_with_save_outlasts_its_default_time_while_the_agent_works(both, mo
     monkeypatch.setattr(follow, "span_s", lambda _: 1.5)
     Talk(both.laptop, "fix").sh("true")
     send = ("task", "send", "server/coder", "sh sleep 2.5", "--conversation", "fix")
-    assert "is at work" in both.laptop.must(*send, "--save", str(both.at / "late")).err
+    assert "is still running" in both.laptop.must(*send, "--save", str(both.at / "late")).err
     assert both.laptop.type(*send, "--save", str(both.at / "late"), "--timeout", "30s").code == 4
 
 

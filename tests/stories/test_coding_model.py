@@ -58,7 +58,7 @@ def test_its_settings_follow_the_route_within_a_conversation(server, tmp_path):
         use(server, "ollama", url, "--num-ctx", "40000", "--max-tokens", "1000")
         told = send(server, "sh cat ~/settings", "--file", str(shot)).out
         assert 'default 40000 1000 39000 false ["text"] $HOME 32768' in told
-        assert told.startswith("The model sees no pictures")
+        assert told.startswith("The model does not accept images")
         assert '"began": "resume"' in send(server, "recall").out, "it has started again"
 
 

@@ -53,7 +53,7 @@ def test_a_forgotten_right_and_misspelt_names(fleet):
     world.wait_until(lambda: "the members have: ci, gpu" in ci.must(*misspelt).err, "the tags")
     assert not ci.must("task", "send", "@gpu/echo", "x", "--no-wait").err
     stranger = ci.type("task", "send", f"{fresh_key().did}/echo", "x", "--no-wait")
-    assert (stranger.code, "is no member" in stranger.err) == (3, True)
+    assert (stranger.code, "is not a member" in stranger.err) == (3, True)
 
 
 def test_a_sender_without_its_broker_does_not_blame_the_members(fleet):

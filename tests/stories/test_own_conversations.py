@@ -173,7 +173,7 @@ def test_an_ordinary_peer_neither_enters_a_conversation_nor_shares_its_own(home)
     for node, other in ((guest, laptop), (guest, server), (laptop, guest)):
         refused = ask(home, node, "let me in", "ours", of=other)
         assert (refused["delivery"], "only own devices" in refused["why"]) == ("refused", True)
-    with pytest.raises(ControlError, match="guest is no own device"):
+    with pytest.raises(ControlError, match="guest is not registered as your own device"):
         ask(home, server, "let me in", "ours", of=guest)
     assert {one["device"] for one in listed(server).values()} == {laptop.did}
 

@@ -292,7 +292,7 @@ def test_a_pool_drains_and_resumes(acme):
     why = "no member of @gpu takes it: 5 draining"
     eventually(lambda: why in sender.client.call(tasks.get, waiting["id"])["why"])
     assert hq.must("agents", "list", "@gpu").out.count(" draining ") == 5
-    assert "stored here until a member has room" in hq.must("why", waiting["id"]).out
+    assert "queued here until a pool member has capacity" in hq.must("why", waiting["id"]).out
     assert "@gpu/clerk" in hq.must("task", "list", "--state", "submitted").out
     assert "fleet resume" in nodes[0].must("status", "--json").out
     for node in nodes:

@@ -1,10 +1,11 @@
-"""Send tasks to agents of this node and of others.
+"""Send tasks to agents on this node and on others.
 
-The states of a task belong to `sync/tasks`. This feature lets people and programs use them:
+The task state machine is in `sync/tasks`. This feature exposes it to users and API clients. Start
+reading at `operations.py`.
 
-    commands.py, follow.py ─▶ operations.py ─▶ service.py ─▶ the engine of tasks
+    commands.py, follow.py ─▶ operations.py ─▶ service.py ─▶ the task engine
 
-`watch.py` turns the steps of a task into events that a reader can take up again, `why.py` says why
-a task waits, and `listing.py` finds tasks. `talk.py` is the other end: what an agent asks and
-writes in its conversation. Spec: docs/spec/tasks.md.
+`watch.py` streams task events, `why.py` explains delays and refusals, and `listing.py` lists tasks.
+`talk.py` is the agent's side of a conversation. `branch.py` implements `task checkout` and `task
+push`. Spec: docs/spec/tasks.md.
 """

@@ -1,8 +1,8 @@
-"""`task checkout` and `task push`: a conversation with a coding agent as a branch.
+"""`task checkout` and `task push`: exchange commits with a coding agent's workspace.
 
-Each is a task of the conversation that the client in the jail answers itself (`akshi_branch.py`).
-Its scope has only the right to read the repository, so it can ask no model.
-Spec: docs/spec/acp.md.
+Each command sends a task in the conversation, which the ACP client in the jail handles without
+involving the agent (`akshi_branch.py`). The task's scope only grants filesystem access, so it
+cannot call a model. Spec: docs/spec/acp.md.
 """
 
 import hashlib
@@ -34,14 +34,14 @@ from sandbox.runtimes.native.in_jail.acp.akshi_git import (
 )
 from sync.tasks.states import TaskState
 
-SHOWN_MAX: Final = 20  # commits, and remarks of the agent's side
-_NAME_CHARS_MAX: Final = 60  # of one part of a ref
-_EARLIER: Final = "if the agent is at work in this conversation, that task goes on and ends first"
+SHOWN_MAX: Final = 20  # limit on printed commits, and on remarks from the workspace
+_NAME_CHARS_MAX: Final = 60  # per component of a ref name
+_EARLIER: Final = "any turn that is still running in this conversation has to finish first"
 Facts = dict[str, Any]
 
 
 class Remote:
-    """A conversation, which `device` or this node has begun, as the other end of git."""
+    """A conversation used like a git remote. It was started by `device`, or else by this node."""
 
     def __init__(
         self, session: Session, target: str, conversation: str, timeout: str, device: str | None
@@ -54,7 +54,7 @@ class Remote:
         self.is_own = device is None
         node, _, agent = target.partition("/")
         self.branch = f"{_ref_part(agent)}/{_ref_part(conversation)}"
-        self.tracking = f"akshi/{_ref_part(node)}/{self.branch}"  # below refs/remotes
+        self.tracking = f"akshi/{_ref_part(node)}/{self.branch}"  # under refs/remotes
         target = shlex.quote(target)
         conversation = shlex.quote(conversation)
         self.to_checkout = f"akshi-node task checkout {target} --conversation {conversation}"
@@ -66,7 +66,7 @@ class Remote:
             self.to_push += f" --device {shlex.quote(device)}"
 
     def is_known(self) -> bool:
-        """Return False if the conversation has no message; a request would begin it."""
+        """Return whether the conversation exists. If not, sending a request would create it."""
         return bool(self._session.call(operations.turns, self._target, self._context_id, limit=1))
 
     def require_known(self) -> None:
@@ -89,7 +89,7 @@ class Remote:
                 raise CommandFailed(why, hint=peer["upgrade"])
 
     def ask(self, text: str, request: Facts, bundle: bytes = b"") -> tuple[Facts, bytes]:
-        """Send a request; return the facts of the answer, and its bundle."""
+        """Send a git request as a task, and return the response's metadata and bundle."""
         session = self._session
         wait_s = span_s(self._timeout)
         files = [session.node().upload(bundle) | BUNDLE_PART] if bundle else []
@@ -107,24 +107,26 @@ class Remote:
                 output.note(f"waiting up to {self._timeout}: {_EARLIER}")
             task = wait_ended(session, task, wait_s=wait_s - POLL_S)
         finally:
-            if not task["final"]:  # nobody would take its answer, or expect its effect
+            if not task["final"]:  # a push must not take effect after the command has given up
                 with suppress(OperatorError):
                     session.call(operations.cancel, task["id"])
         if not task["final"]:
-            why = f"`{text}` has no answer within {self._timeout}, and is cancelled"
+            why = f"`{text}` got no response within {self._timeout} and was cancelled"
             raise Unreachable(f"{why}: {task['why'] or _EARLIER}")
         if task["state"] != TaskState.COMPLETED:
             raise answers.failure_of(task)
         first, *rest = parts_of(task) or [{}]
         facts = (first.get("metadata") or {}).get(KEY)
         if not isinstance(facts, dict):
-            raise CommandFailed(f"{self._target} is no coding agent, or its node is older than 0.4")
+            raise CommandFailed(
+                f"{self._target} is not a coding agent, or its node is older than 0.4"
+            )
         return facts, session.node().download(task["id"], rest[0]) if rest else b""
 
 
 @output.ignoring_closed_pipes()
 def checkout(session: Session, remote: Remote, branch: str | None) -> None:
-    """Fetch the work of `remote`, move the branch if that is safe, and print what is new."""
+    """Fetch the agent's work, fast-forward the branch if possible, and print the new commits."""
     with _repository(branch) as repository:
         git = repository.git
         branch = branch or remote.branch
@@ -147,7 +149,7 @@ def checkout(session: Session, remote: Remote, branch: str | None) -> None:
             _move(repository, remote, branch, tip=tip, old=old)
         remarks = _texts(facts.get("remarks"))[:SHOWN_MAX]
         result = {"branch": branch, "tracking": remote.tracking, "commit": tip}
-        result |= {"is_on_branch": is_moved, "new": [one.id for one in new]}
+        result |= {"is_on_branch": is_moved, "new": [commit.id for commit in new]}
         session.answer(
             result | {"run_unasked": run, "remarks": remarks},
             text=_lines(f"{branch if is_moved else remote.tracking}:", new, "new commit"),
@@ -163,11 +165,13 @@ def checkout(session: Session, remote: Remote, branch: str | None) -> None:
             earlier = (seen or old)[:12]
             output.note(f"the agent replaced work that you fetched; it remains in commit {earlier}")
         if not is_moved and not lost:
-            output.note(f"{branch} is checked out, so it stays with its files")
+            output.note(f"{branch} is checked out, so it was not updated")
             output.hint(hints.to_move())
         elif not is_moved:
             count = output.plural(len(lost), "commit")
-            output.note(f"{branch} has {count} that the conversation lacks, so it stays")
+            output.note(
+                f"{branch} was not updated: it has {count} that the agent's workspace is missing"
+            )
             output.hint(hints.to_join())
         elif old != tip:
             if seen and not old:
@@ -177,7 +181,7 @@ def checkout(session: Session, remote: Remote, branch: str | None) -> None:
 
 
 def push(session: Session, remote: Remote, branch: str | None, *, is_forced: bool) -> None:
-    """Send the commits that `remote` lacks, and print them."""
+    """Send the commits that the agent's workspace is missing, and print them."""
     with _repository(branch) as repository:
         git = repository.git
         tracking = f"refs/remotes/{remote.tracking}"
@@ -187,7 +191,7 @@ def push(session: Session, remote: Remote, branch: str | None, *, is_forced: boo
         is_behind = False
         known = [on] if on and git.is_ancestor(on, commit) else []
         on = on if known else ""
-        for _ in range(2):  # the second time, with the tip that the first answer has named
+        for _ in range(2):  # the second attempt uses the tip that the first response reported
             bundle = _bundle(repository, commit, known) if on else b""
             request = {"push": {"commit": commit, "on": on}}
             facts = remote.ask(f"task push {branch}", request, bundle)[0]
@@ -210,27 +214,27 @@ def push(session: Session, remote: Remote, branch: str | None, *, is_forced: boo
         else:
             _track(repository, tracking, commit)
         sent = repository.log(commit, *known) if known else []
-        result = {"branch": branch, "commit": commit, "new": [one.id for one in sent]}
+        result = {"branch": branch, "commit": commit, "new": [pushed.id for pushed in sent]}
         session.answer(result, text=_lines(f"pushed {branch}:", sent, "commit"))
         if session.as_json:
             return
         if is_new:
-            output.note("no conversation had that name, so the push has begun one")
+            output.note("the conversation did not exist, so this push started it")
         if is_behind:
-            output.note(f"the conversation keeps the work that {branch} lacks; --force drops it")
+            output.note(f"the workspace keeps its work that is not on {branch}; --force drops it")
         if repository.has_uncommitted():
             output.note("your uncommitted changes are not pushed")
 
 
 @contextmanager
 def _repository(branch: str | None) -> Iterator[Repository]:
-    """Yield the repository in which the command is typed, and report the failures of git."""
+    """Yield the repository in the current directory, converting GitFailed to CommandFailed."""
     repository = Repository(Path())
     if branch is not None and (
         branch.startswith("-")
         or repository.git.word_or_none("check-ref-format", f"refs/heads/{branch}") is None
     ):
-        raise UsageError(f"--branch {branch!r}: expected the name of a branch")
+        raise UsageError(f"--branch {branch!r} is not a valid branch name")
     try:
         yield repository
     except GitFailed as failure:
@@ -243,7 +247,9 @@ def _fetch(repository: Repository, remote: Remote, have: list[str]) -> Facts:
     if "tip" not in facts:
         base = _id_in(facts, "base")
         if not repository.commits_among([base]):
-            why = f"this repository lacks commit {base[:12]}, on which the agent works"
+            why = (
+                f"this repository does not contain commit {base[:12]}, which the agent started from"
+            )
             raise UsageError(f"{why}; run this in a clone of its repository, after git fetch")
         have = [base]
         facts, bundle = remote.ask("task checkout", {"fetch": {"have": have}})
@@ -259,7 +265,7 @@ def _track(repository: Repository, tracking: str, tip: str) -> None:
 def _move(repository: Repository, remote: Remote, branch: str, *, tip: str, old: str) -> None:
     try:
         repository.set_ref(f"refs/heads/{branch}", tip, old)
-    except GitFailed as failure:  # as beside a branch that has the agent's name
+    except GitFailed as failure:  # for example, a branch "coder" prevents "coder/fix"
         raise CommandFailed(str(failure), hint=f"{remote.to_checkout} --branch NAME") from failure
 
 
@@ -271,28 +277,33 @@ def _hints(repository: Repository, remote: Remote, branch: str, *, has_hooks: bo
 
 
 def _pushed(repository: Repository, remote: Remote, branch: str | None, on: str) -> tuple[str, str]:
-    """Return the name and the commit to push: the conversation's branch if that has new ones."""
+    """Return the branch name and commit to push.
+
+    The default is the conversation's branch if it has new commits, otherwise the current branch.
+    """
     git = repository.git
     if branch is None:
         own = git.commit_of(f"refs/heads/{remote.branch}")
-        if own and any(not one.is_snapshot for one in repository.log(own, on)):
+        if own and any(not new.is_snapshot for new in repository.log(own, on)):
             return remote.branch, own
         branch = git.word_or_none("symbolic-ref", "--short", "HEAD") or "HEAD"
     if commit := git.commit_of("HEAD" if branch == "HEAD" else f"refs/heads/{branch}"):
         return branch, commit
-    raise UsageError(f"no branch {branch!r} with a commit", hint="git branch")
+    raise UsageError(f"branch {branch!r} does not exist or has no commits", hint="git branch")
 
 
 def _bundle(repository: Repository, commit: str, known: Sequence[str]) -> bytes:
     try:
         return repository.git.bundle(commit, known)
     except TooMuchOutput as failure:
-        why = f"the commits have over {BUNDLE_BYTES_MAX >> 20} MiB; push fewer at a time, or bring"
-        raise UsageError(f"{why} them to the agent's repository and begin anew") from failure
+        why = f"the commits exceed {BUNDLE_BYTES_MAX >> 20} MiB; push fewer at a time, or add"
+        raise UsageError(
+            f"{why} them to the agent's repository and start a new conversation"
+        ) from failure
 
 
 def _behind(repository: Repository, remote: Remote, branch: str, *, is_fetched: bool) -> Refused:
-    why = f"nothing is pushed: the conversation has work that {branch} lacks; --force replaces it"
+    why = f"push rejected: the workspace has work that is not on {branch}; --force discards it"
     if not is_fetched:
         return Refused(why, hint=remote.to_checkout)
     paths = repository.run_unasked(f"refs/remotes/{remote.tracking}")
@@ -305,30 +316,28 @@ def _behind(repository: Repository, remote: Remote, branch: str, *, is_fetched: 
 def _lines(title: str, commits: Sequence[GitCommit], noun: str) -> list[str]:
     if not commits:
         return [f"{title} nothing new"]
-    lines = [f"  {one.id[:12]} {one.subject[:200]}" for one in commits[:SHOWN_MAX]]
+    lines = [f"  {commit.id[:12]} {commit.subject[:200]}" for commit in commits[:SHOWN_MAX]]
     rest = [f"  and {len(commits) - SHOWN_MAX:,} more"] * (len(commits) > SHOWN_MAX)
     return [f"{title} {output.plural(len(commits), noun)}", *lines, *rest]
 
 
 def _id_in(facts: Facts, key: str) -> str:
     if not is_id(facts.get(key)):
-        raise CommandFailed(
-            f"the agent's answer is refused: expected the id of a commit as its {key}"
-        )
+        raise CommandFailed(f"invalid response from the agent: expected a commit id as its {key}")
     return str(facts[key])
 
 
 def _texts(value: object) -> list[str]:
-    return [one for one in value if isinstance(one, str)] if isinstance(value, list) else []
+    return [item for item in value if isinstance(item, str)] if isinstance(value, list) else []
 
 
 def _ref_part(name: str) -> str:
-    """Return `name` as one part of a ref; different names stay different.
+    """Convert `name` to a valid ref component, adding a hash if it had to be changed.
 
     >>> _ref_part("v1.2"), _ref_part("../a b")
     ('v1.2', 'a-b-2c2c79')
     """
-    plain = "".join(one if one.isalnum() or one in "_." else "-" for one in name).strip(".-")
+    plain = "".join(char if char.isalnum() or char in "_." else "-" for char in name).strip(".-")
     is_refused = ".." in name or name.endswith(".lock")
     if plain == name and 0 < len(name) <= _NAME_CHARS_MAX and not is_refused:
         return name

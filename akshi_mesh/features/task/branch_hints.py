@@ -1,4 +1,4 @@
-"""Choose the command that goes on when a branch and a conversation's work differ."""
+"""Suggest the next command when the owner's branch and the agent's work differ."""
 
 import shlex
 from dataclasses import KW_ONLY, dataclass
@@ -8,11 +8,11 @@ from akshi_mesh.features.task.repository import Repository
 
 @dataclass(eq=False, repr=False)
 class BranchHints:
-    """The hints for the owner's `branch`; `tracking` names the work as it was last fetched.
+    """Builds hints for the owner's `branch`. `tracking` is the ref with the last fetched work.
 
     Attributes:
         push: the command that pushes this branch.
-        has_hooks: the work has files that git may run.
+        has_hooks: whether the work changes files that git may run. Hints then disable hooks.
     """
 
     repository: Repository
@@ -32,42 +32,50 @@ class BranchHints:
         return f"to read it: git diff ...{self._name}; to use it: {switch}"
 
     def to_move(self) -> str:
-        """Return the hint for a branch that is checked out, and has no commit of the owner."""
+        """Return the hint for a checked-out branch that can be fast-forwarded."""
         merge = f"{self._program()} merge --ff-only {self.tracking}"
         return self._to_end_rebase() or f"to update it: {merge}"
 
     def to_join(self) -> str:
-        """Return the hint for the conversation's branch if it has commits of the owner."""
+        """Return the hint for a conversation's branch with commits that the workspace is
+        missing.
+        """
         if self._git.is_ancestor(self._tip, self._ref):
             return self.push
         if hint := self._to_end_rebase() or self.to_replace():
             return hint
-        if fork := self._rewritten_commit():  # a rebase would undo what the owner has done
+        if fork := self._rewritten_commit():  # a rebase would undo the owner's rewrite
             pick = f"{self._program()} cherry-pick {fork[:12]}..{self.tracking}"
-            return f"to join both, on {self._name}: {pick} && {self.push} --force"
+            return f"to combine both, on {self._name}: {pick} && {self.push} --force"
         if any(commit.is_of_agent for commit in self.repository.log(self._ref, self._tip)):
             # A rebase would rewrite fetched commits, which the owner may have published.
             return f"to combine both, on {self._name}: {self._program()} merge {self.tracking}"
         return f"to combine both: {self._program()} rebase {self.tracking} {self._name}"
 
     def to_merge_into(self, other: str) -> str:
-        """Return the hint for a branch such as main, which must not get work that nobody read."""
+        """Return the hint for a branch such as main, which must not receive unreviewed work."""
         program = self._program(is_here=True)
         name = shlex.quote(other)
         if not self._git.is_ancestor(self._tip, f"refs/heads/{other}") or self.branch == "HEAD":
-            return f"read it first; then on {self._name}, run: {program} merge {self.tracking}"
+            return (
+                f"review the agent's work; then on {self._name}, run: {program} merge "
+                f"{self.tracking}"
+            )
         return f"on {name}, run: {program} merge {self._name}"
 
     def to_replace(self) -> str:
-        """Return the hint to push by force if the owner has dealt with all the work; else ""."""
+        """Return a force-push hint if the owner has rewritten or squashed all the work, else ""."""
         if self._rewritten_commit() == self._tip:
-            return f"you have rewritten its commits; to replace them: {self.push} --force"
+            return f"you rewrote the agent's commits; to replace them: {self.push} --force"
         if self.repository.has_changes(self._ref, of=self._tip):
-            return f"{self._name} has all its changes; to go on from there: {self.push} --force"
+            return (
+                f"{self._name} has all the agent's changes; to continue from it: {self.push} "
+                "--force"
+            )
         return ""
 
     def _rewritten_commit(self) -> str:
-        """Return the last commit of the work that the branch has had and lost, by its reflog."""
+        """Return the newest fetched commit that the reflog shows was dropped from the branch."""
         fork = self._git.word_or_none("merge-base", "--fork-point", self._ref, self._tip)
         is_lost = fork and self.branch != "HEAD" and not self._git.is_ancestor(fork, self._ref)
         return str(fork) if is_lost else ""
@@ -75,10 +83,10 @@ class BranchHints:
     def _to_end_rebase(self) -> str:
         if not self.repository.is_rebasing(self.branch):
             return ""
-        return f"first end the rebase of {self._name}: {self._program()} rebase --continue"
+        return f"first finish rebasing {self._name}: {self._program()} rebase --continue"
 
     def _program(self, *, is_here: bool = False) -> str:
-        """Return git with its options. In the wrong work tree, it would move another branch."""
+        """Return the start of a git command, with -C if the branch is in another worktree."""
         folder = "" if is_here else self.repository.work_tree_of(self.branch)
         words = ["git"]
         if folder and folder != self._git.word_or_none("rev-parse", "--show-toplevel"):

@@ -1,4 +1,4 @@
-"""The commands of `task`, and `why`: work for agents, talk with them, and see where a task is."""
+"""The `task` command group and the `why` command."""
 
 import shlex
 import sys
@@ -28,7 +28,7 @@ from sandbox.formats.plain_text import truncate
 from sync.tasks.states import TaskState
 
 STATES = {state.word: state for state in TaskState}
-# Everyday synonyms for the task states of A2A.
+# Synonyms accepted for A2A's task states.
 _ALSO = {
     "queued": TaskState.SUBMITTED,
     "cancelled": TaskState.CANCELED,
@@ -39,19 +39,19 @@ TaskId = Annotated[str, Argument("ID", help="Id of the task, or its first 8 digi
 Target = Annotated[
     str, Argument("TARGET", help="did:key:…/agent, name/agent, self/agent or @tag/agent.")
 ]
-Files = Annotated[
-    list[Path] | None, Option(metavar="PATH", help="Send this file, too; repeatable.")
-]
+Files = Annotated[list[Path] | None, Option(metavar="PATH", help="Attach this file; repeatable.")]
 Data = Annotated[
     list[str] | None,
-    Option(metavar="JSON", help="Send this as a data part, too; - reads it; repeatable."),
+    Option(
+        metavar="JSON", help="Attach this JSON as a data part, or - for standard input; repeatable."
+    ),
 ]
 MessageId = Annotated[
     str | None,
     Option(
         "--id",
         metavar="ID",
-        help="Your id for the task; sending the same id again creates no second task.",
+        help="Your own id for the task. Repeating it does not create a second task.",
     ),
 ]
 Wait = Annotated[bool, Option("--wait/--no-wait", help="Wait for the answer and print it.")]
@@ -60,24 +60,24 @@ Stream = Annotated[
     bool | None,
     Option(
         "--stream/--no-stream",
-        help="Print the text while it is written; by default on standard error if piped.",
+        help="Stream the agent's text. If output is piped, it streams to stderr by default.",
     ),
 ]
 Expires = Annotated[
     str | None,
     Option(
         metavar="TIME",
-        help="Lifetime, at most 30d; by default 24h, by mail or in a conversation 7d.",
+        help="Task lifetime, at most 30d. Default: 24h, or 7d by mail or in a conversation.",
     ),
 ]
 AtLeastOnce = Annotated[
     bool,
     Option(
         "--at-least-once",
-        help="If its member of a pool is lost, send it to another one. It may then run twice.",
+        help="Reassign a pool task if its node is lost. The task may then run twice.",
     ),
 ]
-Save = Annotated[Path | None, Option(metavar="DIR", help="Save the files of the answer in DIR.")]
+Save = Annotated[Path | None, Option(metavar="DIR", help="Save the answer's files in DIR.")]
 IfExists = Annotated[
     answers.IfExists,
     Option(help="What --save does if a file exists: number the new one, overwrite it, or fail."),
@@ -89,7 +89,7 @@ def register(app: CommandGroup) -> None:
     app.headings = {
         "Tasks": "send reply get list watch cancel resume replay",
         "Conversations": "conversations turns forget",
-        "The work of a coding agent": "checkout push",
+        "Coding agents": "checkout push",
     }
     command(app, "send")(send)
     command(app, "reply")(reply)
@@ -124,11 +124,13 @@ def send(
     save: Save = None,
     if_exists: IfExists = "rename",
     conversation: Annotated[
-        str | None, Option(metavar="NAME", help="Begin or continue the conversation of this name.")
+        str | None,
+        Option(metavar="NAME", help="Start or continue the conversation with this name."),
     ] = None,
     device: Device = None,
     metadata: Annotated[
-        str | None, Option(metavar="JSON", help="An object that the agent gets beside the text.")
+        str | None,
+        Option(metavar="JSON", help="A JSON object passed to the agent along with the text."),
     ] = None,
     stream: Stream = None,
     at_least_once: AtLeastOnce = False,
@@ -140,7 +142,7 @@ def send(
     wait_s = span_s(timeout)
     expires_s = span_s("24h" if expires is None else expires)
     if expires_s > EXPIRES_S_MAX:
-        raise UsageError(f"--expires {expires}: at most 30d")
+        raise UsageError(f"--expires {expires}: must be at most 30d")
     if "/" not in target:
         raise _incomplete(session, target)
     answers.require_folder(save)
@@ -160,7 +162,7 @@ def send(
         **more,
         wait_s=min(wait_s, FIRST_POLL_S) if wait else 0.0,
     )
-    if task["peer"].startswith("@") and not task["final"]:  # it has no member yet
+    if task["peer"].startswith("@") and not task["final"]:  # no pool member has been assigned yet
         command_hooks().note_unused_tag(session, task["peer"][1:], "")
     if wait:
         follow(session, task, timeout, saving, stream=stream)
@@ -181,7 +183,7 @@ def reply(
     if_exists: IfExists = "rename",
     stream: Stream = None,
 ) -> None:
-    """Reply to the question of a task, and print its answer.
+    """Reply to an agent's question and print its answer.
 
     Example: akshi-node task reply 9b1c02de Paris
     """
@@ -201,9 +203,11 @@ def conversations(
     session: Session,
     *,
     limit: Annotated[int, Option(min=1, max=100, help="Maximum number of conversations.")] = 20,
-    of_devices: Annotated[bool, Option("--all", help="Also those of your own devices.")] = False,
+    of_devices: Annotated[
+        bool, Option("--all", help="Include those started on your own devices.")
+    ] = False,
 ) -> None:
-    """List your conversations with agents, the latest first.
+    """List your conversations with agents, newest first.
 
     Example: akshi-node task conversations
     """
@@ -252,13 +256,13 @@ def checkout(
     conversation: Conversation,
     device: Device = None,
     branch: Annotated[
-        str | None, Option(metavar="NAME", help="The branch; by default AGENT/CONVERSATION.")
+        str | None, Option(metavar="NAME", help="Branch to update. Default: AGENT/CONVERSATION.")
     ] = None,
     timeout: Timeout = "5m",
 ) -> None:
     """Fetch an agent's work into a branch of this repository.
 
-    It changes no file, runs no hook, and never drops a commit of yours.
+    The branch is only ever fast-forwarded. Your working tree is not changed, and no hooks run.
 
     Example: akshi-node task checkout server/coder --conversation fix
     """
@@ -281,13 +285,19 @@ def push(
         str | None,
         Option(
             metavar="NAME",
-            help="By default the conversation's if it has new commits, else the current one.",
+            help=(
+                "Branch to push. Default: the conversation's if it has new commits, else the "
+                "current one."
+            ),
         ),
     ] = None,
-    force: Annotated[bool, Option("--force", help="Replace work that your branch lacks.")] = False,
+    force: Annotated[
+        bool,
+        Option("--force", help="Push even if this discards agent work that is not on your branch."),
+    ] = False,
     timeout: Timeout = "5m",
 ) -> None:
-    """Send your new commits into a conversation.
+    """Send your new commits to a coding agent's workspace.
 
     Example: akshi-node task push server/coder --conversation fix
     """
@@ -308,17 +318,17 @@ def forget(
     device: Device = None,
     yes: Annotated[bool, Option("--yes", help="Do not ask for confirmation.")] = False,
 ) -> None:
-    """Delete one of your conversations, on both nodes.
+    """Delete one of your conversations on both nodes.
 
-    Its texts and files go for good, and its open tasks are cancelled. A node that is away deletes
-    its copy when it is back.
+    Its messages and files are deleted permanently, and its unfinished tasks are cancelled. An
+    offline node deletes its copy when it reconnects.
 
     Example: akshi-node task forget self/reader --conversation trip --yes
     """
     context_id = _context_id(session, conversation, device)
     if not yes:
-        session.call(operations.conversation, target, context_id)  # raises if there is none
-        question = f"delete the conversation {conversation!r} with {target} for good?"
+        session.call(operations.conversation, target, context_id)  # raises if it does not exist
+        question = f"permanently delete the conversation {conversation!r} with {target}?"
         if not (sys.stdin.isatty() and click.confirm(question, err=True)):
             agent = shlex.quote(target)
             name = shlex.quote(conversation)
@@ -327,20 +337,20 @@ def forget(
             raise Refused("nothing was deleted", hint=hint)
     done = session.call(operations.forget, target, context_id)
     where = "on both nodes" if done.is_done and not target.startswith("self/") else "on this node"
-    session.answer(done, text=f"{conversation}: deleted {where}, with its texts and files")
+    session.answer(done, text=f"{conversation}: deleted {where}, with its messages and files")
     for line in filter(None, () if session.as_json else (done.why, done.kept)):
         output.note(line)
 
 
 def _context_id(session: Session, name: str | None, device: str | None) -> str:
-    """Return the context id of the conversation `name`, which `device` or this node has begun."""
+    """Return the context id for the conversation `name`, started on `device` or on this node."""
     if device is None:
         return name or ""
     return session.call(operations.context_of, device, require_name(name))
 
 
 def _incomplete(session: Session, target: str) -> UsageError:
-    """Return the refusal of a target without a slash, with a command that can work."""
+    """Return the error for a target that is missing its node or agent, with a suitable hint."""
     from identity.files import load_trust
 
     session.require_home()
@@ -359,7 +369,7 @@ def _incomplete(session: Session, target: str) -> UsageError:
 def get(
     session: Session, task_id: TaskId, *, save: Save = None, if_exists: IfExists = "rename"
 ) -> None:
-    """Show one task, with its steps, its label and its provenance.
+    """Show a task with its steps, label and provenance.
 
     Example: akshi-node task get 9b1c02de
     """
@@ -388,10 +398,11 @@ def get(
         ]
     )
     provenance = labelled.way if labelled else ()
-    output.print_table(("provenance", one.what, one.in_words()) for one in provenance)
+    output.print_table(("provenance", step.what, step.in_words()) for step in provenance)
     print_steps(steps)
     texts = list(filter(None, (trace, answers.text_of(session, task))))
-    if steps and texts and sys.stdout.isatty():  # else they look like output of the last step
+    # Keeps the answer apart from the last step's output.
+    if steps and texts and sys.stdout.isatty():
         output.print_lines("the agent says:")
     for text in texts:
         output.print_quoted(text)
@@ -404,7 +415,7 @@ def get(
 def _label(session: Session, task: TaskInfo) -> agents.LabelledTask | None:
     try:
         return session.call(agents.task_label, bytes.fromhex(task["id"]))
-    except (NotFound, Denied):  # a node of an earlier release, or the token of a program
+    except (NotFound, Denied):  # the node is an older release, or the caller is an API client
         return None
 
 
@@ -413,11 +424,11 @@ def list_tasks(
     *,
     state: Annotated[
         str | None,
-        Option(metavar="STATE", help="Only these: " + ", ".join(STATES) + "."),
+        Option(metavar="STATE", help="Only tasks in this state: " + ", ".join(STATES) + "."),
     ] = None,
     limit: Annotated[int, Option(min=1, max=10_000, help="Maximum number of tasks.")] = 20,
 ) -> None:
-    """List tasks, the newest first.
+    """List tasks, newest first.
 
     Example: akshi-node task list --state failed
     """
@@ -431,7 +442,7 @@ def list_tasks(
         when = output.when(task["created_ms"])
         word = TaskState(task["state"]).word
         word += "" if task["final"] else f", {task['delivery']}"
-        if not sys.stdout.isatty():  # programs read these columns
+        if not sys.stdout.isatty():  # scripts parse these columns
             return task["id"], when, task["direction"], word, _address(task, names)
         of_device = DeviceContext.parse(task["context_id"])
         name = of_device.name if of_device else task["context_id"]
@@ -459,7 +470,7 @@ def watch(session: Session, task_id: TaskId) -> None:
                 print_result(session, event["task"])
                 return
             if steps.has_steps and event["state"] == TaskState.WORKING and sys.stdout.isatty():
-                continue  # its progress is the title of a step
+                continue  # the progress text only repeats the step's title
             session.answer(
                 event, text=f"{TaskState(event['state']).word}  {event['text']}".rstrip()
             )
@@ -468,20 +479,24 @@ def watch(session: Session, task_id: TaskId) -> None:
     except Unreachable:
         if not has_events:
             raise
-    raise Unreachable("the node ended before the task did", hint="akshi-node run")
+    raise Unreachable("the node stopped before the task finished", hint="akshi-node run")
 
 
 @output.ignoring_closed_pipes()
 def _show_replayed(session: Session, replayed: operations.TaskReplayed, _: Given) -> None:
     session.answer(replayed, text="" if replayed["differs"] else _agreement(replayed))
     if replayed["differs"]:
-        hint = "" if replayed["module"] == replayed["module_then"] else "its component has changed"
+        hint = (
+            ""
+            if replayed["module"] == replayed["module_then"]
+            else "the agent's code has changed since the task ran"
+        )
         raise CommandFailed(f"task {replayed['id'][:8]}: {replayed['differs']}", hint=hint)
 
 
 def _agreement(replayed: TaskReplayed) -> str:
     calls = output.plural(replayed["calls"], "call")
-    return f"the same: {calls}, and the same answer, in a fresh worker of {replayed['agent']}"
+    return f"replay matched: {calls} and the same answer, in a fresh worker of {replayed['agent']}"
 
 
 def resume(
@@ -495,16 +510,18 @@ def resume(
         str | None, Option(metavar="NAME", help="Resume all interrupted tasks of this agent.")
     ] = None,
 ) -> None:
-    """Run a task again that a stop or a crash has interrupted.
+    """Resume a task that was interrupted by a stop or a crash.
 
     Example: akshi-node task resume 9b1c02de
     """
     if (task_id is None) != (every or agent is not None):
-        raise UsageError("name one task by its ID, or several by --all or --agent NAME")
+        raise UsageError("specify either a task ID, or --all or --agent NAME")
     if task_id is None:
         ids = session.call(operations.resume_all, agent)
         text = (
-            f"resumed {output.plural(len(ids), 'task')}" if ids else "no task waits to be resumed"
+            f"resumed {output.plural(len(ids), 'task')}"
+            if ids
+            else "no tasks are waiting to be resumed"
         )
         session.answer({"resumed": ids}, text=text)
     elif session.as_json:
@@ -520,11 +537,13 @@ def _print_state(task: TaskInfo) -> None:
 def _print_cancelled(task: TaskInfo) -> None:
     _print_state(task)
     if task["direction"] == "sent" and not task["final"]:
-        output.note("it is being cancelled: it ends when its node has heard of that")
+        output.note(
+            "the task is being cancelled; it ends when the agent's node receives the request"
+        )
 
 
 def register_root(app: click.Group) -> None:
-    """Add `why`."""
+    """Add the top-level `why` command."""
     operation_command(app, operations.why, _print_why)
 
 
@@ -537,10 +556,10 @@ def _print_why(answer: operations.Why) -> None:
 
 
 def _message(session: Session, text: str, files: Sequence[Path]) -> list[dict[str, Any]]:
-    """Return the parts of a new task; the node gets the long ones first."""
-    words = given_text(text)
+    """Return the parts for a new task, uploading files and long text to the node first."""
+    content = given_text(text)
     parts = [answers.file_part(session, path) for path in files]
-    return [{"text": words} if fits_inline(words) else session.node().upload(words), *parts]
+    return [{"text": content} if fits_inline(content) else session.node().upload(content), *parts]
 
 
 def _data_part(given: str) -> dict[str, Any]:
@@ -554,12 +573,12 @@ def _json(option: str, given: str) -> Any:
     try:
         return guest_json.read(given_text(given))
     except MalformedInput as malformed:
-        example = """write JSON, such as '{"city": "Bergen"}'; a large file goes with --file"""
+        example = """write JSON, such as '{"city": "Bergen"}'; for a large file, use --file"""
         raise UsageError(f"{option}: {malformed}; {example}") from malformed
 
 
 def _a2a(state: str) -> str:
-    """Return the A2A name of a state."""
+    """Convert a state that the user typed to its A2A name. Raises UsageError."""
     short = state.lower().replace("_", "-").removeprefix("task-state-")
     found = STATES.get(short) or _ALSO.get(short)
     if found is None:
@@ -581,7 +600,7 @@ def _names(session: Session) -> Callable[[str], str]:
     def name_of(did: str) -> str:
         if did.startswith("@"):
             return did
-        if trust.fleets:  # the names of members are in the database
+        if trust.fleets:  # fleet members' names are in the node's database
             return session.call(trust_operations.name_of, did)
         return trust.name_of(Did.parse(did).public_key)
 
@@ -596,7 +615,7 @@ def _address(task: TaskInfo, name_of: Callable[[str], str]) -> str:
 
 
 def _agent_of(task: TaskInfo, name_of: Callable[[str], str]) -> str:
-    """Return the agent for people: `_address` names that of a received task after its sender."""
+    """Describe a task's agent for display. Unlike `_address`, show received tasks under `self`."""
     if task["direction"] == "received":
         return f"self/{task['agent']} for {name_of(task['peer'])}"
     return _address(task, name_of)

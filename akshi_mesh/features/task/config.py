@@ -1,4 +1,4 @@
-"""[tasks] of runtime.toml: how long a node keeps the tasks that it has sent."""
+"""The [tasks] section of runtime.toml: retention of sent tasks and of conversations."""
 
 from dataclasses import dataclass
 from typing import Annotated, Final
@@ -6,7 +6,7 @@ from typing import Annotated, Final
 from akshi_mesh.config.section import Fits
 from sync.keep import Keep
 
-KEPT_MS_MIN: Final = 10_000  # whoever waits for an answer must find it
+KEPT_MS_MIN: Final = 10_000  # a waiting caller needs time to read the result
 _AN_AGE: Final = Fits(lambda keep: keep.age_ms >= KEPT_MS_MIN, 'an age of "10s" or more')
 _AGE_OR_SIZE: Final = Fits(
     lambda keep: keep.age_ms >= KEPT_MS_MIN or keep.size_bytes >= 1_000_000,
@@ -17,7 +17,12 @@ CONVERSATIONS_KEPT: Final = Keep.parse("500MB")  # about a thousand conversation
 
 @dataclass(frozen=True, slots=True)
 class TasksConfig:
-    """[tasks]: a sent task and its answer are deleted when it has ended for `keep`."""
+    """The [tasks] section.
+
+    Attributes:
+        keep: how long a sent task and its result are kept after the task ends.
+        keep_conversations: the age or size limit for the owner's named conversations.
+    """
 
     keep: Annotated[Keep, _AN_AGE] = Keep.parse("7d")  # noqa: RUF009 - it is frozen
     keep_conversations: Annotated[Keep, _AGE_OR_SIZE] = CONVERSATIONS_KEPT

@@ -1,4 +1,4 @@
-"""Name, list, search, rename and delete the owner's conversations, also those of own devices."""
+"""List, search, rename and delete the owner's conversations, including those from own devices."""
 
 import json
 from collections.abc import Callable, Iterator
@@ -33,10 +33,10 @@ from sync.tasks.messages import NAME_CHARACTERS_MAX
 from sync.tasks.pools import key_of, node_of, tag_of
 
 TITLE_CHARS_MAX: Final = 120
-ANSWER_S: Final = 3.0  # for the other node to delete its copy, while somebody waits
+ANSWER_S: Final = 3.0  # how long a command waits for the other node to delete its copy
 AUDIT_KEEPS: Final = (
-    "the audit log keeps who asked when, each address, path and tool that the agent used,"
-    " the answers to its requests, and hashes of the messages"
+    "the audit log keeps who sent each task and when, each address, path and tool that the "
+    "agent used, the decisions on its requests, and hashes of the messages"
 )
 
 
@@ -58,10 +58,10 @@ def info_of(one: Conversation, table: ConversationTable) -> ConversationInfo:
 
 @dataclass(eq=False, repr=False)
 class OwnConversations:
-    """The operations on the conversations that the owner has begun.
+    """Implements the operations on conversations that the owner started.
 
     Attributes:
-        find: returns `bob/reader` as `did:key:…/reader`, or None.
+        find: resolves `bob/reader` to `did:key:…/reader`, or returns None.
     """
 
     forgetting: ForgetService
@@ -73,7 +73,7 @@ class OwnConversations:
         self._table = self.forgetting.eraser.store.conversations
         self._me = self.forgetting.eraser.me
         self._devices = self.forgetting.mesh.tasks.receiver.devices
-        self._copied: set[bytes] = set()  # the devices that `copy_earlier` has seen in this run
+        self._copied: set[bytes] = set()  # devices that `copy_earlier` has handled since startup
 
     def set_retention(self, config: TasksConfig) -> None:
         self._table.owner_retention = OwnerRetention(
@@ -93,13 +93,15 @@ class OwnConversations:
             )
 
     async def copy_earlier(self) -> None:
-        """Give the owner a copy of what nodes have said here before they were own devices.
+        """Create the owner's copy of conversations that a node had here before it was an own
+        device.
 
-        That also covers releases without such copies. The agent's history has no failed tasks.
+        This also covers releases that made no copies. The source is the agent's history, which
+        omits failed tasks.
         """
         devices = self.forgetting.eraser.devices()
         self._copied.intersection_update(devices)
-        with suppress(StorageUnavailable):  # then the next list tries again
+        with suppress(StorageUnavailable):  # the next listing retries
             for device in set(devices) - self._copied:
                 await self._copy_all_of(device)
                 self._copied.add(device)
@@ -109,20 +111,20 @@ class OwnConversations:
         before_ms = MS_MAX
         while page := self._table.of_account(account, None, before_ms=before_ms, limit=PAGE_MAX):
             before_ms = page[-1].updated_ms
-            for one in page:
-                context = DeviceContext(device, one.context_id)
+            for conversation in page:
+                context = DeviceContext(device, conversation.context_id)
                 is_deleted = self.forgetting.waits_for(
-                    self._devices.copy_of(one.agent, context).key
+                    self._devices.copy_of(conversation.agent, context).key
                 )
-                if not is_deleted and not TASK_ID.fullmatch(one.context_id):
+                if not is_deleted and not TASK_ID.fullmatch(conversation.context_id):
                     with self.forgetting.eraser.database.transaction():
-                        self._devices.copy_history(one.agent, context)
+                        self._devices.copy_history(conversation.agent, context)
                 await trio.lowlevel.checkpoint()
 
     def page(
         self, to: tuple[bytes, str] | None, *, of_devices: bool, before_ms: int, limit: int
     ) -> list[Conversation]:
-        """Return the owner's latest conversations, or those `to` an agent."""
+        """Return the owner's newest conversations, optionally only with the agent `to`."""
         found = self._table.of_account(
             account_of_client(None), to, before_ms=before_ms, limit=limit
         )
@@ -133,15 +135,15 @@ class OwnConversations:
             if len(more) < limit:
                 break
             before_ms = more[-1].updated_ms
-        return sorted(found + others, key=lambda one: -one.updated_ms)[:limit]
+        return sorted(found + others, key=lambda conversation: -conversation.updated_ms)[:limit]
 
     def is_shown(self, one: Conversation) -> bool:
-        """Return False for a conversation with an agent here of a node that is no own device."""
+        """Return False for the local copy of a conversation from a former own device."""
         context = DeviceContext.parse(one.context_id) if one.account == OF_DEVICES else None
         return context is None or one.peer != self._me or self._devices.share(context.device)
 
     def context_of(self, device: str, name: str) -> str:
-        """Return the context id of the conversation `name` that the node `device` has begun."""
+        """Return the context id for the conversation `name` that was started on `device`."""
         did = (self.find(f"{device}/agent") or "").partition("/")[0]
         if not did.startswith("did:") or not name:
             why = f"no node is named {device[:80]!r}" if name else "a conversation needs a name"
@@ -149,7 +151,7 @@ class OwnConversations:
         return DeviceContext(key_of(did), name).at(self._me)
 
     def of_task(self, task_id: bytes) -> ConversationInfo | None:
-        """Return the conversation in which the owner can go on after a task, or None."""
+        """Return the conversation in which the owner can follow up on a task, or None."""
         if (found := self.forgetting.mesh.tasks.views.continued_by(task_id)) is None:
             return None
         named = sent_conversation(*found, None)
@@ -170,10 +172,10 @@ class OwnConversations:
             await self.copy_earlier()
         while page := self.page(None, of_devices=of_devices, before_ms=before_ms, limit=PAGE_MAX):
             before_ms = page[-1].updated_ms
-            for one in page:
-                said = self._text_of(one).casefold()
-                if all(word in said for word in words):
-                    found.append(info_of(one, self._table))
+            for conversation in page:
+                content = self._text_of(conversation).casefold()
+                if all(word in content for word in words):
+                    found.append(info_of(conversation, self._table))
                 if len(found) == limit:
                     return found
                 await trio.lowlevel.checkpoint()
@@ -188,7 +190,7 @@ class OwnConversations:
     def rename(self, target: str, context_id: str, title: str) -> ConversationInfo:
         title = " ".join(title.split())
         if not 0 < len(title) <= TITLE_CHARS_MAX:
-            raise BadRequest(f"a title has 1 to {TITLE_CHARS_MAX} characters")
+            raise BadRequest(f"a title must have 1 to {TITLE_CHARS_MAX} characters")
         with self.forgetting.eraser.database.transaction():
             self._table.rename(self._named(target, context_id).key, title)
         return self.one(target, context_id)
@@ -206,16 +208,18 @@ class OwnConversations:
         return Forgotten(context_id, tasks or 0, not waiting, "; ".join(reasons), AUDIT_KEEPS)
 
     async def require_usable(self, peer: bytes, agent: str, context_id: str) -> None:
-        """Raise if the owner cannot send a task with this context id; else prepare for that.
+        """Check that the owner can send a task with this context id, and copy its history if
+        needed.
 
         Raises:
-            BadRequest: a node still has a deleted conversation with this name.
-            BadRequest, Denied, PeerTooOld: it is of another device, and cannot go on from here.
+            BadRequest: a node has not finished deleting a conversation with this name.
+            BadRequest, Denied, PeerTooOld: another device started the conversation, and it
+                cannot be continued from here.
         """
         key = sent_conversation(peer, agent, context_id, None).key
         if self.forgetting.waits_for(key) and (left := await self.forgetting.wait(key, ANSWER_S)):
             why = f"the conversation {context_id[:40]!r} is deleted, but {self._why_kept(left[0])}"
-            raise BadRequest(why, hint="begin a conversation with another name")
+            raise BadRequest(why, hint="start a conversation with another name")
         if (context := DeviceContext.parse(context_id)) is not None:
             self._require_shared(peer, context)
             if peer == self._me:
@@ -226,29 +230,34 @@ class OwnConversations:
         device = self.name_of(context.device)
         name = context.name[:40]
         if context.device == self._me:
-            raise BadRequest(f"this node has begun that conversation; its name here is {name!r}")
+            raise BadRequest(f"that conversation was started on this node; refer to it as {name!r}")
         if tag_of(peer) or len(str(context)) > NAME_CHARACTERS_MAX:
-            why = "with a pool" if tag_of(peer) else "with so long a name"
-            raise BadRequest(f"a conversation {why} goes on only from {device}, which began it")
+            why = "with a pool" if tag_of(peer) else "with such a long name"
+            raise BadRequest(
+                f"a conversation {why} can only be continued from {device}, which started it"
+            )
         if peer == self._me and not self._devices.share(context.device):
-            hint = f"if it is yours: akshi-node trust add {Did(context.device)} --approves"
-            raise Denied(f"{device} is no own device, so its conversations are its own", hint=hint)
+            hint = f"if you own that node: akshi-node trust add {Did(context.device)} --approves"
+            raise Denied(
+                f"could not open the conversation: {device} is not registered as your own device",
+                hint=hint,
+            )
         self.forgetting.mesh.support.require(peer, Feature.DEVICES, name=self.name_of(peer))
 
     def _why_kept(self, peer: bytes) -> str:
         name = self.name_of(peer)
         support = self.forgetting.mesh.support
         if peer == self.forgetting.eraser.me:
-            return "its last task is being cancelled; the rest goes when that has ended"
+            return "its last task is being cancelled; the remaining data will be deleted afterward"
         if support.lacks(peer, Feature.FORGET):
             return (
                 f"{name} runs release {support.release_of(peer)}, which cannot delete it: it keeps"
                 f" its copy for up to 90 days, or until it runs {RELEASE} or newer"
             )
-        return f"{name} has not answered: it deletes its copy when it can be reached"
+        return f"{name} has not responded; it will delete its copy when it reconnects"
 
     def _named(self, target: str, context_id: str) -> Conversation:
-        """Return the conversation with this name, also with a node that is not trusted any more."""
+        """Identify a conversation by target and name, even if its node is no longer trusted."""
         if (address := self.find(target)) is None:
             why = f"target {target[:200]!r}: expected NODE/AGENT, with a known node"
             raise BadRequest(why, hint="akshi-node task conversations")
@@ -257,7 +266,7 @@ class OwnConversations:
 
     def _text_of(self, conversation: Conversation) -> str:
         kept = self._table.messages(conversation.key, MESSAGES_MAX)
-        parts = (part for one in kept for part in json.loads(one.message)["parts"])
+        parts = (part for stored in kept for part in json.loads(stored.message)["parts"])
         texts = (part.get("text") or part.get("filename") or "" for part in parts)
         return "\n".join((conversation.title, *texts))
 

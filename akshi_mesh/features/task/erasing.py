@@ -1,4 +1,4 @@
-"""Delete the texts of tasks at this node, and keep what stops a second run of each.
+"""Erase the contents of tasks on this node, keeping the records that prevent a second run.
 
 Spec: docs/spec/tasks.md, "Forgetting a conversation".
 """
@@ -15,18 +15,18 @@ from sync.tasks.conversations import received_key, sent_conversation
 from sync.tasks.device_context import DeviceContext
 from sync.tasks.store import TaskStore
 
-# Deletes what a feature keeps of a task; it gets the other node and the id of the task.
+# Deletes a feature's data about a task. The arguments are the peer's key and the task id.
 EraseTask = Callable[[bytes, bytes], Awaitable[None]]
 
 
 @dataclass(eq=False, repr=False)
 class TaskEraser:
-    """Erases one task in each turn of the loop. A repeat after a crash does no harm.
+    """Erases tasks, one per event loop step. Erasing is idempotent, so a crash does no harm.
 
     Attributes:
-        has_served: returns whether a peer has sent a task, whose row may be purged.
-        erase_workspace: deletes the files of a conversation; returns False if they are in use.
-        devices: returns the keys of the own devices.
+        has_served: returns whether a peer sent a given task, even if its row has been purged.
+        erase_workspace: deletes a conversation's files, or returns False if they are in use.
+        devices: returns the keys of the owner's other devices.
     """
 
     database: Database
@@ -38,7 +38,7 @@ class TaskEraser:
     devices: Callable[[], Collection[bytes]] = tuple
 
     async def erase_sent(self, peer: bytes, task_ids: Sequence[bytes]) -> None:
-        """Erase tasks that this node has sent to `peer`. One that is open loses only its title."""
+        """Erase tasks that this node sent to `peer`. An unfinished task keeps its message."""
         for task_id in task_ids:
             task = self.store.sent.get(task_id)
             is_ended = task is None or task.ended_ms is not None
@@ -54,7 +54,9 @@ class TaskEraser:
     async def erase_received(
         self, peer: bytes, agent: str, context_id: str, named: Sequence[bytes]
     ) -> bool:
-        """Erase a conversation of `peer`; return False instead if one of its tasks is under way."""
+        """Erase a conversation that `peer` started, or return False if a task is still in
+        progress.
+        """
         owners = (self.me, *self.devices())
         other = DeviceContext.parse(context_id)
         context = DeviceContext(peer, context_id)
@@ -64,29 +66,30 @@ class TaskEraser:
             senders = [peer, *owners]
         key = received_key(context.device, agent, context.name)
         copy = sent_conversation(self.me, agent, context.at(self.me), None).key
-        own = [one for one in named if self._is_of(one, senders, agent, context)]
+        # The ids come from the peer, which must not be able to erase anyone else's tasks.
+        own = [task_id for task_id in named if self._is_of(task_id, senders, agent, context)]
         kept = map(self.store.conversations.task_ids, (key, copy))
         task_ids = list(dict.fromkeys(chain(own, *kept)))
         if not all(map(self._is_delivered, task_ids)) or not await self.erase_workspace(key):
             return False
-        inner: list[bytes] = []  # the subtasks that agents of this node have done
+        inner: list[bytes] = []  # subtasks that ran on this node
         for task_id in task_ids:
             sender = self._sender_of(task_id, (peer, *owners))
             if sender == self.me != peer:
                 await self.erase_sent(sender, [task_id])
             inner += await self._erase_with_subtasks(sender, task_id)
         keys = self.store.conversations.of_single_tasks(self.me, inner) if inner else []
-        for one in keys:
-            await self.erase_workspace(one)
-        for one in (*keys, copy, key):
+        for erased_key in keys:
+            await self.erase_workspace(erased_key)
+        for erased_key in (*keys, copy, key):
             with self.overwriting(), self.database.transaction():
-                self.store.conversations.delete(one)
+                self.store.conversations.delete(erased_key)
             await trio.lowlevel.checkpoint()
         return True
 
     @contextmanager
     def overwriting(self) -> Iterator[None]:
-        """Let SQLite overwrite the pages that the block frees."""
+        """Make SQLite overwrite the database pages that are freed inside the `with` block."""
         self.database.execute("PRAGMA secure_delete = ON").fetchall()
         try:
             yield
@@ -96,27 +99,32 @@ class TaskEraser:
     def _is_of(
         self, task_id: bytes, senders: Sequence[bytes], agent: str, context: DeviceContext
     ) -> bool:
-        """Return whether one of `senders` has sent a task of `context`; the first one asks."""
+        """Return whether one of `senders` sent this task in `context`.
+
+        The first is the requester.
+        """
         task = self.store.received.get(task_id)
         if task is None:
-            return senders[0] == self.me or any(self.has_served(one, task_id) for one in senders)
+            return senders[0] == self.me or any(
+                self.has_served(sender, task_id) for sender in senders
+            )
         name = task.context_id or task.id.hex()
         return task.peer in senders and (task.agent, name) == (agent, context.at(task.peer))
 
     def _sender_of(self, task_id: bytes, candidates: Sequence[bytes]) -> bytes:
-        """Return the node that has sent a task; the first candidate if nothing tells."""
+        """Return the node that sent a task, or the first candidate if there is no record."""
         if (task := self.store.received.get(task_id)) is not None:
             return task.peer
         if self.store.sent.get(task_id) is not None:
             return self.me
-        return next((one for one in candidates if self.has_served(one, task_id)), candidates[0])
+        return next((node for node in candidates if self.has_served(node, task_id)), candidates[0])
 
     def _is_delivered(self, task_id: bytes) -> bool:
         task = self.store.received.get(task_id)
         return task is None or (task.finished_ms is not None and task.outbox is None)
 
     async def _erase_with_subtasks(self, peer: bytes, task_id: bytes) -> list[bytes]:
-        """Erase a received task and its subtasks; return those that have run on this node."""
+        """Erase a received task and its subtasks, and return the ids of the local subtasks."""
         inner = []
         for other, subtask in self.store.sent.ended_of(task_id):
             await self.erase_sent(other, [subtask])

@@ -1,4 +1,4 @@
-"""Follow a task on the command line: its text as it is written, its questions, and its answer."""
+"""Follow a task on the command line: stream its text, relay its questions and print its result."""
 
 import shlex
 import sys
@@ -22,15 +22,15 @@ from akshi_mesh.features.task import operations
 from akshi_mesh.features.task.operations import TaskInfo, TaskStep
 from sync.tasks.states import TaskState
 
-PROGRESS_S = 6.0  # between two notes while an agent is compiled
-POLL_S = 2.0  # after this time, the command says what the task waits for
-FIRST_POLL_S = 0.1  # short, since the command learns the id and the first text only after it
+PROGRESS_S = 6.0  # interval between progress notes while an agent compiles
+POLL_S = 2.0  # after this long, the command reports why the task is waiting
+FIRST_POLL_S = 0.1  # short, because the task id and first text only arrive after this poll
 
 
 class _Preview:
-    """The text that an agent writes, behind its first `offset` characters.
+    """Prints an agent's streamed text, skipping the first `offset` characters.
 
-    It may differ from the answer. So a pipe gets only the answer, unless `stream` asks for more.
+    Streamed text may differ from the result, so a pipe gets only the result unless `stream` is set.
     """
 
     def __init__(self, session: Session, *, stream: bool | None, offset: int = 0) -> None:
@@ -39,7 +39,7 @@ class _Preview:
         self.is_result = self.is_watched or bool(stream)
         target = sys.stdout if self.is_result else sys.stderr
         self.printer = PreviewPrinter(target, has_marks=self.is_watched or not self.is_result)
-        # In a pipe that gets the text, a step must not add a line feed to it.
+        # When the text is streamed to a pipe, printing a step must not add a newline to it.
         is_shared = self.is_watched or not self.is_result
         self.steps = StepPrinter(session, self.printer.end_line if is_shared else lambda: None)
 
@@ -59,29 +59,32 @@ def follow(
     skipped: int = 0,
     is_reply: bool = False,
 ) -> None:
-    """Print the answer to a task. On a terminal, let the person reply to its questions."""
-    # A node of the last release that still runs has no such key, and no pieces.
+    """Wait for a task and print its result. On a terminal, prompt for replies to its questions."""
+    # A node that still runs an older release omits this key and cannot stream.
     has_preview = stream is not False and not session.as_json and "question" in task
     preview = _Preview(session, stream=stream, offset=skipped) if has_preview else None
     if preview is not None and is_reply:
         preview.steps.skip(task)
     is_patient = _is_patient(save)
-    has_said = False
+    has_noted = False
     while True:
         task = _wait(session, task, wait_s=span_s(timeout) - FIRST_POLL_S, preview=preview)
-        if preview is not None:  # it may have ended before the first poll
+        if preview is not None:  # the task may have ended before the first poll
             preview.steps.show(task)
-        goes_on = is_patient and _is_at_work(session, task)
-        if goes_on and has_said:
+        keeps_waiting = is_patient and _is_at_work(session, task)
+        if keeps_waiting and has_noted:
             continue
         if preview is not None and task["state"] != TaskState.COMPLETED:
             preview.printer.end_line()
         if task["final"]:
             print_result(session, task, save, preview)
             return
-        if goes_on:
-            has_said = True
-            output.note(f"task {task['id'][:8]} is at work; Ctrl-C ends the wait, and not the task")
+        if keeps_waiting:
+            has_noted = True
+            output.note(
+                f"task {task['id'][:8]} is still running; Ctrl-C stops waiting but does not "
+                "cancel it"
+            )
         elif not task.get("question"):
             raise _unanswered(session, task, timeout)
         else:
@@ -89,29 +92,32 @@ def follow(
 
 
 def wait_ended(session: Session, task: TaskInfo, *, wait_s: float) -> TaskInfo:
-    """Return a task once it has ended or asks, or after `wait_s`; say what it waits for."""
+    """Wait up to `wait_s` for a task to end or ask a question, printing the reason for any
+    delay.
+    """
     return _wait(session, task, wait_s=wait_s, outlasts=False)
 
 
 def _is_patient(save: answers.SaveOptions | None) -> bool:
-    """Return True if the command waits for files, and its user has not typed a time limit."""
+    """Return whether --save was given without an explicit --timeout."""
     context = click.get_current_context(silent=True)
     source = context and context.get_parameter_source("timeout")
     return save is not None and source is click.core.ParameterSource.DEFAULT
 
 
 def _is_at_work(session: Session, task: TaskInfo) -> bool:
-    """Return True if the agent has reported progress, and nothing holds the task up."""
+    """Return whether the agent has reported progress and the task is not blocked."""
     if task["state"] != TaskState.WORKING or task["why"]:
         return False
     steps = cast("Generator[TaskStep]", session.call(operations.watch, task["id"]))
     with closing(steps):
         step = next(steps, None)
-    return step is not None and bool(step.event["text"] or step.event["final"])  # just now
+    # It may have just ended.
+    return step is not None and bool(step.event["text"] or step.event["final"])
 
 
 def _ask_person(session: Session, task: TaskInfo, save: answers.SaveOptions | None) -> TaskInfo:
-    """Show the question of a task, and send the reply that a person types."""
+    """Print a task's question, and send the user's reply. Raises Unreachable if not interactive."""
     question = task["question"]
     short = task["id"][:8]
     assert question is not None, "the task asks"
@@ -142,10 +148,10 @@ def _wait(
     preview: _Preview | None = None,
     outlasts: bool = True,
 ) -> TaskInfo:
-    """Wait until the task ends or asks, and say once what it waits for.
+    """Wait until the task ends or asks a question, printing each new reason for a delay.
 
-    Compiling an agent takes no time, nor does text that a person sees arrive. The last word is not
-    said here: who called gives it as the reason.
+    Time spent compiling the agent or streaming text to a terminal does not count against `wait_s`.
+    The reason at the time of a timeout is left for the caller to report.
     """
     last_reason = ""
     compiled_s = 0.0
@@ -172,21 +178,22 @@ def _wait(
             if preview is not None:
                 preview.printer.end_line()
             output.note(f"task {task['id'][:8]} waits: {last_reason}")
-            is_there = task["direction"] == "sent"  # an own device can answer it here
-            if hint := (is_there and _question(session, task)) or task["hint"]:
+            # An own device can approve the remote request from here.
+            is_remote = task["direction"] == "sent"
+            if hint := (is_remote and _question(session, task)) or task["hint"]:
                 output.hint(hint)
     except KeyboardInterrupt:
         if preview is not None:
             preview.printer.end_line()
         if outlasts:
-            output.note(f"task {task['id'][:8]} goes on")
+            output.note(f"task {task['id'][:8]} is still running")
             output.hint(f"to cancel it: akshi-node task cancel {task['id'][:8]}")
         raise
     return task
 
 
 def _is_compiled_for(session: Session, task: TaskInfo) -> bool:
-    """Return whether the task waits for the first compilation of an agent here."""
+    """Return whether the task is waiting for a local agent's first compilation."""
     if task["final"] or task["direction"] != "local" or not task["why"]:
         return False
     agents = session.call(agents_operations.list_)
@@ -197,7 +204,7 @@ def _is_compiled_for(session: Session, task: TaskInfo) -> bool:
 
 
 def _question(session: Session, task: TaskInfo) -> str:
-    """Return the command that shows the question a task waits for, or an empty string."""
+    """Return the command that shows the approval request blocking a task, or an empty string."""
     waiting = session.call(approvals_operations.list_)
     is_about = approvals_operations.is_about
     ours = [task["id"]]
@@ -208,9 +215,9 @@ def _question(session: Session, task: TaskInfo) -> str:
 
 
 def _unanswered(session: Session, task: TaskInfo, timeout: str) -> Unreachable:
-    """Return the error for a task that has not ended in time, with what it waits for."""
+    """Return the timeout error for a task, including the reason for the delay."""
     question = _question(session, task)
-    why = task["why"] or ("a person is asked" if question else "")
+    why = task["why"] or ("waiting for approval" if question else "")
     state = TaskState(task["state"]).word
     return Unreachable(
         f"no answer within {timeout}; task {answers.shown_id(task)} is {state}"
@@ -246,7 +253,7 @@ def print_result(
 
 
 def hint_checkout(session: Session, task: TaskInfo) -> None:
-    """Tell a person the command that makes a branch of a coding agent's answer."""
+    """On a terminal, suggest `task checkout` if a coding agent's result has a patch."""
     if session.as_json or not sys.stdout.isatty() or not task.get("step_count"):
         return
     from akshi_mesh.client import parts_of
@@ -257,4 +264,4 @@ def hint_checkout(session: Session, task: TaskInfo) -> None:
         target = f"{task['pool'] or node_names(session)(task['peer'])}/{task['agent']}"
         name = shlex.join(options_for(session, task["context_id"])[1:])
         command = f"akshi-node task checkout {shlex.quote(target)} --conversation {name}"
-        output.hint(f"for a branch, in your repository: {command}")
+        output.hint(f"to get a branch, run in your repository: {command}")

@@ -1,7 +1,7 @@
 """Delete a conversation on both of its nodes. Spec: docs/spec/tasks.md.
 
-forget ──▶ stored ── its tasks have ended ──▶ settled ── the peer says "done" ──▶ no row
-└─ asked again after a pause, and on each link
+A deletion request is stored first, and is *settled* once its tasks have ended. It is then sent to
+the peer, with backoff and on every new link, until the peer confirms it.
 """
 
 import json
@@ -26,7 +26,7 @@ from sync.tasks.conversations import KEPT_MS, Conversation
 from sync.tasks.messages import NAME_CHARACTERS_MAX
 from sync.tasks.pools import tag_of
 
-FORGET: Final = 0x3E  # the type of the message
+FORGET: Final = 0x3E  # the message type
 SCHEMA: Final = (
     """
     CREATE TABLE IF NOT EXISTS forget_requests (
@@ -40,15 +40,15 @@ SCHEMA: Final = (
     """,
     "CREATE INDEX IF NOT EXISTS forget_requests_of ON forget_requests (key)",
 )
-TASKS_MAX: Final = 64  # of one request
+TASKS_MAX: Final = 64  # per request
 REQUEST_ID_BYTES: Final = 16
-PAUSE_S: Final = 0.05  # between two rounds, so that no peer keeps the node busy
+PAUSE_S: Final = 0.05  # between rounds, so that a peer cannot keep the node busy
 AGAIN: Final = Backoff(0.1, 300.0)
 
 
 @dataclass(frozen=True, slots=True)
 class ForgetMessage(Record):
-    """A request, or with `is_done` its answer."""
+    """A request to delete a conversation or, if `is_done` is not None, the response."""
 
     BYTES_MAX: ClassVar = 4_096
     FORMAT: ClassVar = "forget"
@@ -68,10 +68,10 @@ class _Request(NamedTuple):
 
 @dataclass(eq=False, repr=False)
 class ForgetService:
-    """Both ends of the exchange; a `LinkObserver`.
+    """Sends and serves requests to delete conversations. Implements `LinkObserver`.
 
     Attributes:
-        send: queues the body of a message to a peer, or dials it.
+        send: queues a message body for a peer, or starts connecting to the peer.
     """
 
     eraser: TaskEraser
@@ -82,23 +82,26 @@ class ForgetService:
 
     def __post_init__(self) -> None:
         self._db, self._store = self.eraser.database, self.eraser.store
-        self._asked: dict[bytes, ForgetMessage] = {}  # the latest request of each peer with a link
-        self._done: dict[bytes, bytes] = {}  # by peer, the id of our request that it has done
+        self._asked: dict[bytes, ForgetMessage] = {}  # the latest request from each linked peer
+        self._done: dict[bytes, bytes] = {}  # the id of the last request that each peer confirmed
         self._work, self._changed = Signal(), Signal()
-        self._rounds = 0  # since there was last a reason to hope
+        self._rounds = 0  # retries since the backoff was last reset
         self._next_s = 0.0  # when our own requests are due
-        self._may_wait = True  # False saves a statement for each task
+        self._may_wait = True  # False if no request is stored, which saves a query per task
 
     # --- for the owner ----------------------------------------------------------------------------
 
     async def forget(self, conversation: Conversation) -> int | None:
-        """Delete it here, and store the requests. Return the number of tasks, or None for none."""
+        """Delete a conversation locally, and store deletion requests for the agent's node.
+
+        Returns the number of its tasks, or None if the conversation does not exist.
+        """
         key = conversation.key
         target = conversation.peer
         store = self._store
         sent = store.sent.of_conversation(target, conversation.agent, conversation.context_id)
-        # Its tasks outlast a conversation that was deleted, and those have no title.
-        is_known = any((task := store.sent.get(one)) and task.title for one in sent)
+        # The task rows of an already deleted conversation remain, but without titles.
+        is_known = any((task := store.sent.get(task_id)) and task.title for task_id in sent)
         if store.conversations.get(key) is None and not is_known:
             return None
         home = store.orders.home_of(key) or target
@@ -126,7 +129,10 @@ class ForgetService:
         return [row[0] for row in self._db.rows(sql, (key,))] if self._may_wait else []
 
     async def wait(self, key: bytes, wait_s: float) -> list[bytes]:
-        """Return `waits_for` once it has only nodes that cannot do it, or after `wait_s`."""
+        """Wait up to `wait_s` for nodes to delete a conversation, and return those that have not.
+
+        Nodes whose release cannot delete conversations are not waited for.
+        """
         if peers := self.waits_for(key):
             self._hurry()
         with trio.move_on_after(wait_s):
@@ -138,7 +144,7 @@ class ForgetService:
     # --- on links ---------------------------------------------------------------------------------
 
     def take(self, peer: bytes, body: bytes) -> None:
-        """Handle a message of `peer`. Raises Malformed."""
+        """Handle a deletion request or response from `peer`. Raises Malformed."""
         message = ForgetMessage.decode(body)
         if message.is_done is None:
             self._asked[peer] = message
@@ -151,7 +157,7 @@ class ForgetService:
             self._hurry()
 
     def link_room(self, _peer: bytes) -> None:
-        """Do nothing: a request is repeated after a pause."""
+        """Do nothing, because unsent requests are retried on a timer."""
 
     def link_down(self, peer: bytes) -> None:
         self._asked.pop(peer, None)
@@ -159,7 +165,7 @@ class ForgetService:
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Answer the requests of peers, and repeat our own, until cancelled."""
+        """Serve peers' deletion requests and retry our own, until cancelled."""
         task_status.started()
         while True:
             with contained("conversation.kept"):
@@ -177,10 +183,10 @@ class ForgetService:
         self._work.notify()
 
     def _store_requests(self, conversation: Conversation, peer: bytes, ids: list[bytes]) -> None:
-        for at in range(0, len(ids), TASKS_MAX):
+        for start in range(0, len(ids), TASKS_MAX):
             id_ = secrets.token_bytes(REQUEST_ID_BYTES)
-            some = tuple(ids[at : at + TASKS_MAX])
-            body = ForgetMessage(id_, conversation.agent, conversation.context_id, some).encode()
+            batch = tuple(ids[start : start + TASKS_MAX])
+            body = ForgetMessage(id_, conversation.agent, conversation.context_id, batch).encode()
             row = id_, conversation.key, peer, self.clock().wall_ms, body
             self._db.execute("INSERT INTO forget_requests VALUES (?, ?, ?, ?, 0, ?)", row)
 
@@ -201,7 +207,7 @@ class ForgetService:
                 self.send(peer, replace(message, is_done=is_done).encode())
 
     async def _ask(self) -> None:
-        """Send each peer the first of its requests whose tasks have ended."""
+        """Send each peer its first pending deletion request whose tasks have ended."""
         if self._db.value("SELECT 1 FROM forget_requests LIMIT 1") is None:
             self._next_s = math.inf
             self._may_wait = False
@@ -220,7 +226,8 @@ class ForgetService:
             peer = request.peer
             if not await self._settle(request) or peer in asked:
                 continue
-            if peer == self.eraser.me or tag_of(peer):  # no member of a pool has had these
+            # A pool tag means that no member ever received these tasks.
+            if peer == self.eraser.me or tag_of(peer):
                 if tag_of(peer) or await self._erase(peer, request.message):
                     await self._finish(request)
             elif self.mesh.support.supports(peer, Feature.FORGET):
@@ -233,7 +240,9 @@ class ForgetService:
         return [_Request(peer, bool(flag), ForgetMessage.decode(body)) for peer, flag, body in rows]
 
     async def _settle(self, request: _Request) -> bool:
-        """Return whether nothing of its tasks is on the way to the peer; then erase them here."""
+        """If a request's tasks have ended and no cancel is in flight, erase them and return
+        True.
+        """
         if request.is_settled:
             return True
         task_ids = request.message.task_ids
@@ -250,7 +259,8 @@ class ForgetService:
         return await self.eraser.erase_received(peer, asked.agent, asked.context_id, asked.task_ids)
 
     async def _finish(self, request: _Request) -> None:
-        await self.eraser.erase_sent(request.peer, request.message.task_ids)  # a late result
+        # A result may have arrived late.
+        await self.eraser.erase_sent(request.peer, request.message.task_ids)
         with self._db.transaction():
             self._db.execute("DELETE FROM forget_requests WHERE id = ?", (request.message.id,))
         self._changed.notify()

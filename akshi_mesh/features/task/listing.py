@@ -1,4 +1,4 @@
-"""List and count tasks, a few rows in each turn of the loop."""
+"""List and count tasks in small batches, to avoid blocking the event loop."""
 
 import re
 from collections import Counter, deque
@@ -34,17 +34,17 @@ from sync.tasks.lists import (
 from sync.tasks.states import FINAL_STATES
 from sync.tasks.views import Role, TaskView
 
-ROWS_A_TURN: Final = 8  # of tasks that are listed; each may have a long result
+ROWS_A_TURN: Final = 8  # tasks per event loop step; each may have a large result
 SPANS_MAX: Final = 64
 PAGE_MAX: Final = 100
-PAGE_CHARS: Final = 1 << 20  # of answers, which end a page: writing them takes 10 ms
-COUNTED_MAX: Final = 1_000  # tasks of a client are not counted beyond
+PAGE_CHARS: Final = 1 << 20  # a page ends after this much result text, about 10 ms to serialize
+COUNTED_MAX: Final = 1_000  # counting an API client's tasks stops here
 PAGE_CURSOR: Final = re.compile(r"[0-9]{1,18}\.[0-9]{1,18}")
 
 
 @dataclass(eq=False, repr=False)
 class TaskListing:
-    """The lists of tasks; `info` describes one, and `me` is the key of this node."""
+    """Lists tasks. `info` converts a task to its API form, and `me` is this node's key."""
 
     database: Database
     mesh: SyncEngine
@@ -60,14 +60,14 @@ class TaskListing:
         self._day_counts: list[AgentDay] = []
 
     async def of_client(self, wanted: OfClient, *, after: str, limit: int) -> TaskPage:
-        """Return a page of the tasks of a client. Raises BadRequest if `after` is malformed."""
+        """Return a page of an API client's tasks. Raises BadRequest if `after` is malformed."""
         limit = max(1, min(limit, PAGE_MAX))
         infos: list[TaskInfo] = []
         cursor = ""
         size = 0
         found = await self._latest(wanted, _place(after), limit + 1)
         for number, (task_id, place) in enumerate(found, start=1):
-            with suppress(UnknownTask):  # it was deleted meanwhile
+            with suppress(UnknownTask):  # the task was purged after it was listed
                 view = self.mesh.tasks.views.get(task_id, "sent")
                 infos.append(self.info(view))
                 size += len(view.result or "")
@@ -84,7 +84,7 @@ class TaskListing:
     async def _latest(
         self, wanted: OfClient, before: Place | None, most: int
     ) -> list[tuple[bytes, Place]]:
-        """Return the latest tasks of a client; others have turns of the loop meanwhile."""
+        """Return the ids and cursors of an API client's newest tasks, up to `most`."""
         found: list[tuple[bytes, Place]] = []
         while before is not None and len(found) < most:
             page = self.mesh.tasks.views.of_client(wanted, before)
@@ -104,7 +104,7 @@ class TaskListing:
         is_brief: bool = False,
         limit: int,
     ) -> list[TaskInfo]:
-        """Return the newest of these tasks; others have turns of the loop meanwhile."""
+        """Return the newest sent and received tasks that match the filters."""
         is_stored = state is None or state == OPEN or state in FINAL_STATES
         wanted = Wanted(
             MS_MAX if before_ms is None else before_ms,
@@ -114,7 +114,7 @@ class TaskListing:
             is_brief,
         )
         found = await self._newest("sent", wanted, state, limit)
-        if len(found) >= limit > 0:  # older ones of the other table are not among the newest
+        if len(found) >= limit > 0:  # older received tasks cannot make it into the result
             wanted = replace(wanted, since_ms=found[limit - 1].created_ms)
         found += await self._newest("received", wanted, state, limit)
         found.sort(key=lambda view: view.created_ms, reverse=True)
@@ -127,11 +127,11 @@ class TaskListing:
     async def _newest(
         self, role: Role, wanted: Wanted, state: str | None, limit: int
     ) -> list[TaskView]:
-        """Return `limit` tasks or a few more. Peers choose how long their results are."""
+        """Return up to about `limit` tasks, read in small batches because results can be large."""
         found: list[TaskView] = []
         below: int | None = None
         while len(found) < limit and below != 0:
-            # A task of this node to itself is both; it is shown once, as its sender sees it.
+            # A local task is both sent and received. List it once, as sent.
             page = self.mesh.tasks.views.list(
                 role, wanted, limit=ROWS_A_TURN, below=below, besides=self.me
             )
@@ -141,15 +141,15 @@ class TaskListing:
         return found
 
     def spans(self, task_id: bytes) -> list[TaskSpan]:
-        """Return a task, and at most SPANS_MAX that it led to."""
+        """Return the timing of a task and its subtasks, at most SPANS_MAX entries in all."""
         first = self.mesh.tasks.views.get(task_id)
         found = [self._span(first, made_by=b"")]
-        made = deque([first.id])
-        while made:
-            maker = made.popleft()
-            for view in self.mesh.tasks.views.made_by(maker, limit=SPANS_MAX - len(found)):
-                found.append(self._span(view, made_by=maker))
-                made.append(view.id)
+        pending = deque([first.id])
+        while pending:
+            parent = pending.popleft()
+            for view in self.mesh.tasks.views.made_by(parent, limit=SPANS_MAX - len(found)):
+                found.append(self._span(view, made_by=parent))
+                pending.append(view.id)
         return found
 
     def _span(self, view: TaskView, *, made_by: bytes) -> TaskSpan:
@@ -166,7 +166,10 @@ class TaskListing:
         )
 
     async def today(self) -> list[AgentDay]:
-        """Count the tasks of this day. Nothing is read again while no task begins or ends."""
+        """Count today's finished tasks per agent.
+
+        The result is cached until a task starts or ends.
+        """
         now_ms = self.clock().wall_ms
         since_ms = now_ms - now_ms % DAY_MS
         state = (since_ms, *self._lists.progress())
@@ -181,16 +184,16 @@ class TaskListing:
                     failed[agent] += others
                 below = page.below
                 await trio.lowlevel.checkpoint()
-            self._day_counts = [AgentDay(one, completed[one], failed[one]) for one in completed]
+            self._day_counts = [AgentDay(name, completed[name], failed[name]) for name in completed]
             self._day_counts_at = state
         return self._day_counts
 
 
 def _place(cursor: str) -> Place:
-    """Return where a page of tasks begins."""
+    """Parse a page cursor. An empty cursor means the first page."""
     if not cursor:
         return MS_MAX, MS_MAX
     if not PAGE_CURSOR.fullmatch(cursor):
-        raise BadRequest("this is not a cursor of a page")
+        raise BadRequest("invalid page cursor; pass the cursor that the previous page returned")
     at_ms, number = map(int, cursor.split("."))
     return at_ms, number

@@ -1,6 +1,6 @@
-"""Send tasks to agents, follow them, and ask why something is where it is.
+"""Send tasks to agents, follow their progress, and find out why they are waiting.
 
-A `task_id` is the whole id, or a prefix of at least 8 hex digits that fits one task.
+A `task_id` is the full id, or a unique prefix of at least 8 hex digits.
 """
 
 from collections.abc import AsyncIterator
@@ -13,12 +13,12 @@ from sync.tasks.states import TaskState as TaskState  # noqa: PLC0414 - gateways
 if TYPE_CHECKING:
     from akshi_mesh.features.task.service import TaskService
 
-PATIENT_S = 3_600.0  # for a task that runs once more
-_VERBS = {"execute": "run", "other": "use"}  # of steps; each other kind is a verb
+PATIENT_S = 3_600.0  # the timeout for long operations such as a replay
+_VERBS = {"execute": "run", "other": "use"}  # the other step kinds are already verbs
 
 
 class TaskQuestion(TypedDict):
-    """The question of an agent that waits for a reply; `message` is the whole A2A Message."""
+    """A question from an agent that is waiting for a reply. `message` is the full A2A Message."""
 
     id: str
     text: str
@@ -26,18 +26,26 @@ class TaskQuestion(TypedDict):
 
 
 class TaskInfo(TypedDict):
-    """One task, sent or received. `state` is A2A 1.0's, e.g. ``TASK_STATE_COMPLETED``.
+    """A sent or received task.
 
-    `delivery` is ours: queued, posted, acknowledged, expired, unknown, refused (sent tasks) or
-    accepted (received ones). `why` says what refused, failed or expired it; a peer's own
-    words are quoted after its name. `title` is the start of the task's text. `result` is the A2A
-    Task once there is one; `text` its text parts joined, for people. `client` is the program that
-    sent it with a token, or empty. `question` is there while the state is input-required and the
-    agent waits for `reply`. `is_message` says that the agent has answered with a plain A2A Message,
-    whose parts are those of the only artifact. `pool` is the pool to which it was sent, such as
-    ``@gpu``, or empty; until it has a member, `peer` is the same. `wait_reason` is the code
-    of `why` if the agent's node has told it: approval, subtask, start or queue; else it is empty.
-    `step_count` is the number of its last step, if it has `steps`.
+    Attributes:
+        state: the A2A 1.0 state, such as ``TASK_STATE_COMPLETED``.
+        delivery: queued, posted, acknowledged, expired, unknown or refused for a sent task;
+            accepted for a received one.
+        why: why the task is waiting, or why it was refused, failed or expired. Text from a peer
+            is quoted after the peer's name.
+        title: the start of the task's text.
+        result: the A2A Task, once it is available.
+        text: the result's text parts, joined for display.
+        client: the API client that sent the task, or empty.
+        question: set while the state is input-required and the agent waits for `reply`.
+        is_message: whether the agent responded with a plain A2A Message. Its parts then form the
+            only artifact.
+        pool: the target pool, such as ``@gpu``, or empty. `peer` has the same value until a
+            member is assigned.
+        wait_reason: the code for `why` that the agent's node reported (approval, subtask, start
+            or queue), or empty.
+        step_count: the number of the last step, if the task has `steps`.
     """
 
     id: str
@@ -69,15 +77,15 @@ class TaskInfo(TypedDict):
 
 @dataclass(frozen=True, slots=True)
 class AgentStep:
-    """A step of a coding agent, in its own words.
+    """A tool call by a coding agent, as the agent reported it.
 
     Attributes:
-        kind: read, edit, delete, move, search, execute, think, fetch or other; or resume, with
-            which the agent's node says that the task goes on after an interruption.
-        title: its command, or its files.
-        status: unfinished if the task has ended, or was interrupted, while the step ran.
-        exit_code: None unless the agent has told it.
-        output: the end of its output.
+        kind: read, edit, delete, move, search, execute, think, fetch or other. The agent's node
+            adds a step of kind resume when the task continues after an interruption.
+        title: the command, or the affected files.
+        status: unfinished if the task ended or was interrupted while the step was running.
+        exit_code: None unless the agent reported one.
+        output: the last part of the output.
     """
 
     number: int
@@ -97,7 +105,9 @@ class AgentStep:
 
     @property
     def outcome(self) -> str:
-        """How it has ended, for people; empty if it has simply completed."""
+        """The step's exit code or status for display; empty if it completed without an exit
+        code.
+        """
         if self.exit_code is not None and self.has_failed == bool(self.exit_code):
             return f"exit code {self.exit_code}"
         return "" if self.status == "completed" else self.status
@@ -105,12 +115,12 @@ class AgentStep:
 
 @dataclass(frozen=True, slots=True)
 class TaskSpan:
-    """A task, or one that it led to, by the clock of this node.
+    """The timing of a task or subtask, measured by this node's clock.
 
     Attributes:
-        made_by: the id of the task whose agent has sent this one, or empty.
-        node: the name of the node whose agent does it; `self` is this node.
-        ended_ms: None if it has not ended.
+        made_by: the id of the parent task, or empty.
+        node: the name of the node that runs the task; `self` is this node.
+        ended_ms: None if the task has not ended.
     """
 
     id: str
@@ -125,7 +135,7 @@ class TaskSpan:
 
 @dataclass(frozen=True, slots=True)
 class AgentDay:
-    """The tasks of one agent that ended today. `failed` are all that it did not complete."""
+    """Counts of an agent's tasks that ended today. `failed` includes every unsuccessful outcome."""
 
     agent: str
     completed: int
@@ -133,7 +143,7 @@ class AgentDay:
 
 
 class TaskReplayed(TypedDict):
-    """A task that was run once more; `differs` says where it went another way."""
+    """The result of replaying a task. `differs` describes where it diverged from the original."""
 
     id: str
     agent: str
@@ -146,11 +156,11 @@ class TaskReplayed(TypedDict):
 
 
 class TaskEvent(TypedDict):
-    """One step of a watched task; the last one has `final` true and carries the task.
+    """An update on a watched task. The last event has `final` set and includes the task.
 
-    `text` is the task's progress, or the text of its `question`. An event with a `piece` says
-    nothing else: the agent has written that text, behind the `offset` characters of its earlier
-    pieces. Pieces are a preview; see `rest_of`.
+    `text` is the progress message, or the text of `question`. An event with a `piece` carries only
+    streamed text, which starts at character `offset`. Streamed text is a preview and may differ
+    from the result; see `rest_of`.
     """
 
     id: str
@@ -166,7 +176,7 @@ class TaskEvent(TypedDict):
 
 @dataclass(frozen=True, slots=True)
 class TaskStep:
-    """An event, and where the stream goes on after it."""
+    """A task event, with the cursor from which to resume the stream after it."""
 
     cursor: str
     event: TaskEvent
@@ -174,7 +184,7 @@ class TaskStep:
 
 @dataclass(frozen=True, slots=True)
 class TaskPage:
-    """Some tasks of a client; `after` is the cursor of the next page, or empty.
+    """A page of an API client's tasks. `after` is the cursor for the next page, or empty.
 
     `total` counts the tasks on all pages, up to 1,000.
     """
@@ -185,9 +195,13 @@ class TaskPage:
 
 
 class ConversationInfo(TypedDict):
-    """A conversation with an agent; `target` is its address, `title` how its text begins.
+    """A conversation with the agent at `target`.
 
-    If another node of the owner has begun it, `device` is its DID, and `name` the context id there.
+    `title` defaults to the start of its first text.
+
+    If another of the owner's nodes started it, `device` is that node's DID and `name` is the
+    context id there. `expires_ms` is when this node will delete the conversation unless it gets a
+    new message; the key is absent if there is no age limit.
     """
 
     context_id: str
@@ -201,11 +215,11 @@ class ConversationInfo(TypedDict):
 
 @dataclass(frozen=True, slots=True)
 class Forgotten:
-    """A conversation that is deleted on this node.
+    """The result of deleting a conversation on this node.
 
     Attributes:
-        is_done: the agent's node has deleted it, too; else `why` says what that waits for.
-        kept: what stays on both nodes.
+        is_done: whether the agent's node has also deleted it. If not, `why` gives the reason.
+        kept: describes the records that remain on both nodes.
     """
 
     context_id: str
@@ -216,9 +230,9 @@ class Forgotten:
 
 
 class Turn(TypedDict):
-    """One message of a conversation; `message` is the A2A Message, `text` its text parts joined.
+    """One message in a conversation. `message` is the A2A Message, and `text` its joined text.
 
-    `state` and `why` are those of its task, or empty if the node has forgotten that.
+    `state` and `why` describe the message's task, and are empty if that task has been purged.
     """
 
     task_id: str
@@ -231,7 +245,7 @@ class Turn(TypedDict):
 
 
 class Why(TypedDict):
-    """The place of a task or an envelope, or the rule that refused it and what would allow it."""
+    """An explanation of the status of a task, envelope or journal entry, with a suggested fix."""
 
     id: str
     kind: str
@@ -264,23 +278,27 @@ async def send(
     at_least_once: bool = False,
     wait_s: float = 0.0,
 ) -> TaskInfo:
-    """Store a task and start delivering it; answer once it is final or asks, or after `wait_s`.
+    """Store a task and start delivering it.
 
-    `target` is ``did:key:…/agent``, ``petname/agent``, ``self/agent``, or ``@tag/agent`` for one
-    node with that tag and free room. The message has `text` as its one part, or the A2A `parts`.
-    The same `message_id` and message is the same task; the same
-    one with another message is refused; without one, the node draws one. The task ends after
-    `expires_s`, or 24 hours; if `is_lasting`, after 7 days, provided that it is delivered in 24
-    hours. On a node with a broker, a task for a peer without a link lives 7 days by default.
-    The task may use the capabilities of `scope` at most; without it, all that this node may.
+    Returns when the task ends or asks a question, or after `wait_s`.
 
-    The tasks of one caller with the same `context_id` are a conversation, which both nodes keep. A
-    caller that keeps it itself gives its A2A Messages as `history`, oldest first; the oldest are
-    left out if the task would be too long. `metadata` and `reference_task_ids` are those of the
-    message. With `given_id`, the agent sees that as the id of the message, and the same
-    `message_id` is the same task whatever the message says.
+    `target` is ``did:key:…/agent``, ``petname/agent``, ``self/agent``, or ``@tag/agent`` for any
+    node with that tag and spare capacity. The message consists of `text`, or of the A2A `parts`.
+    `message_id` makes the call idempotent: repeating a message returns the same task, and reusing
+    the id for a different message is an error. By default the id is random.
 
-    With `at_least_once`, a pool's task goes to another member if its own is lost. It may run twice.
+    The task expires after `expires_s`, by default 24 hours. With `is_lasting`, the default is 7
+    days, provided that the task is delivered within 24 hours. On a node with a broker, the default
+    is also 7 days if the peer is not connected. `scope` limits the capabilities that the task may
+    use; by default it gets all that this node is allowed.
+
+    A caller's tasks with the same `context_id` form a conversation, which both nodes store. A
+    caller that stores its own history passes the A2A Messages as `history`, oldest first; the
+    oldest are dropped if the task would be too large. `metadata` and `reference_task_ids` are set
+    on the message. With `given_id`, the agent sees that value as the message id, and a repeated
+    `message_id` returns the same task regardless of the message.
+
+    With `at_least_once`, a pool task is reassigned if its member is lost, so it may run twice.
     """
     return await tasks.send(
         caller,
@@ -313,11 +331,11 @@ async def reply(
     metadata: dict[str, Any] | None = None,
     wait_s: float = 0.0,
 ) -> TaskInfo:
-    """Reply to the question of a task; answer once it is final or asks again, or after `wait_s`.
+    """Reply to a task's question. Returns when the task ends or asks again, or after `wait_s`.
 
-    The reply has `text` as its one part, or the A2A `parts`. It is stored, and delivered once. A
-    repeat with the same `message_id` changes nothing. With `question_id`, the reply is refused if
-    the task asks another question by now.
+    The reply consists of `text`, or of the A2A `parts`. It is stored and delivered once; repeating
+    it with the same `message_id` has no effect. With `question_id`, the reply is rejected if the
+    task has moved on to another question.
     """
     return await tasks.reply(
         caller,
@@ -340,10 +358,10 @@ async def conversations(
     limit: int = 50,
     of_devices: bool = False,
 ) -> list[ConversationInfo]:
-    """List the caller's own conversations, or those with the agent `target`; the latest first.
+    """List the caller's conversations, newest first, optionally only with the agent `target`.
 
-    The next page begins `before_ms`, when the last conversation of this one was updated. With
-    `of_devices`, the owner also gets those that were begun on own devices.
+    For the next page, pass the last conversation's `updated_ms` as `before_ms`. With `of_devices`,
+    the owner also gets conversations that were started on own devices.
     """
     return await tasks.conversations(
         caller, target, before_ms=before_ms, limit=limit, of_devices=of_devices
@@ -352,18 +370,19 @@ async def conversations(
 
 @operations.reads()
 async def context_of(tasks: "TaskService", device: str, name: str) -> str:
-    """Return the context id of the conversation `name` that the owner has begun on `device`.
+    """Return the context id for the conversation `name` that the owner started on `device`.
 
-    With it, the agent's node and its own devices read and continue each other's conversations.
+    The agent's node and its own devices use this id to read and continue each other's
+    conversations.
     """
     return tasks.kept.context_of(device, name)
 
 
 @operations.reads()
 async def conversation_of(tasks: "TaskService", task_id: TaskId) -> ConversationInfo | None:
-    """Return the conversation of a task that the owner has sent, here or from an own device.
+    """Return the conversation of a task that the owner sent from this node or an own device.
 
-    `updated_ms` is 0 if this node keeps none of its messages. Other tasks have None.
+    Returns None for other tasks. `updated_ms` is 0 if this node stores none of the messages.
     """
     return tasks.kept.of_task(tasks.task_id(task_id))
 
@@ -378,9 +397,9 @@ async def turns(
     limit: int = 200,
     task_id: str | None = None,
 ) -> list[Turn]:
-    """Return the last messages of one of the caller's own conversations, oldest first.
+    """Return the most recent messages in one of the caller's conversations, oldest first.
 
-    With the whole `task_id`, return only those of this task among them.
+    `task_id`, which must be a full id, filters these messages by task.
     """
     return await tasks.turns(caller, target, context_id, limit=limit, task_id=task_id)
 
@@ -395,9 +414,9 @@ async def conversation(tasks: "TaskService", target: str, context_id: str) -> Co
 async def search(
     tasks: "TaskService", text: str, *, limit: int = 50, of_devices: bool = False
 ) -> list[ConversationInfo]:
-    """List the owner's conversations that have all words of `text`, the latest first.
+    """List the owner's conversations that contain every word of `text`, newest first.
 
-    With `of_devices`, those that were begun on own devices count, too.
+    With `of_devices`, include conversations that were started on own devices.
     """
     return await tasks.kept.search(text, limit=limit, of_devices=of_devices)
 
@@ -406,15 +425,15 @@ async def search(
 async def rename(
     tasks: "TaskService", target: str, context_id: str, title: str
 ) -> ConversationInfo:
-    """Give one of the owner's conversations another title, on this node."""
+    """Change the title of one of the owner's conversations, on this node only."""
     return tasks.kept.rename(target, context_id, title)
 
 
 @operations.changes(timeout_s=PATIENT_S)
 async def forget(tasks: "TaskService", target: str, context_id: str) -> Forgotten:
-    """Delete one of the owner's conversations with its texts and files, on both nodes.
+    """Delete one of the owner's conversations, with its messages and files, on both nodes.
 
-    Its open tasks are cancelled. A node that is away deletes its copy when it is back.
+    Unfinished tasks are cancelled. An offline node deletes its copy when it reconnects.
     """
     return await tasks.kept.forget(target, context_id)
 
@@ -429,9 +448,9 @@ async def get(tasks: "TaskService", caller: Caller, task_id: TaskId) -> TaskInfo
 async def steps(
     tasks: "TaskService", caller: Caller, task_id: TaskId, *, after: int = 0, limit: int = 500
 ) -> list[AgentStep]:
-    """Return the last steps of a coding agent's task, oldest first.
+    """Return the most recent steps of a coding agent's task, oldest first.
 
-    Only those with a number above `after` count.
+    Only steps with a number greater than `after` are included.
     """
     return tasks.steps(caller, task_id, after=after, limit=limit)
 
@@ -445,10 +464,11 @@ async def wait(
     wait_s: float,
     shown: int | None = None,
 ) -> TaskInfo:
-    """Return a task once it is final or asks a question, or as it is after `wait_s`.
+    """Wait until a task ends or asks a question, for at most `wait_s`, and return the task.
 
-    With `shown`, return it also once its agent has written more than so many characters. They are
-    in `piece`. Without, a question that was reported before is repeated after a second.
+    With `shown`, also return once the agent has streamed more than that many characters; the new
+    text is in `piece`. Without `shown`, an already reported question is returned again only after
+    one second.
     """
     if shown is not None:
         return await tasks.wait_written(caller, task_id, wait_s=wait_s, shown=max(0, shown))
@@ -467,10 +487,10 @@ async def own(
     after: str = "",
     limit: int = 50,
 ) -> TaskPage:
-    """List the tasks that this client has sent to an agent, the last updated first.
+    """List the tasks that this API client sent to an agent, most recently updated first.
 
-    The next page begins `after` the cursor that the last one ends with. A page with long answers
-    ends early.
+    For the next page, pass the returned cursor as `after`. A page with large results may have fewer
+    than `limit` tasks.
     """
     return await tasks.own(
         caller,
@@ -487,17 +507,17 @@ async def own(
 async def list_(
     tasks: "TaskService",
     *,
-    state: Annotated[str | None, "An A2A state, or `open` for all that have not ended."] = None,
+    state: Annotated[str | None, "An A2A state, or `open` for all unfinished tasks."] = None,
     agent: str = "",
     text: str = "",
     before_ms: int | None = None,
     is_brief: bool = False,
     limit: int,
 ) -> list[TaskInfo]:
-    """List tasks, the newest first; only those in `state`, if that is given.
+    """List tasks, newest first, optionally filtered by `state`.
 
-    `text` is a part of the title, or the first digits of the id. The next page begins `before_ms`,
-    when the last task of this one was created. If `is_brief`, the answers of agents are left out.
+    `text` matches part of the title or a prefix of the id. For the next page, pass the last task's
+    `created_ms` as `before_ms`. `is_brief` omits the results.
     """
     return await tasks.listing.listed(
         state=state, agent=agent, text=text, before_ms=before_ms, is_brief=is_brief, limit=limit
@@ -506,13 +526,13 @@ async def list_(
 
 @operations.reads()
 async def spans(tasks: "TaskService", task_id: TaskId) -> list[TaskSpan]:
-    """Return a task, then those that it led to on this node and on others, oldest first."""
+    """Return the timing of a task, followed by that of the subtasks sent from this node."""
     return tasks.listing.spans(tasks.task_id(task_id))
 
 
 @operations.reads()
 async def today(tasks: "TaskService") -> list[AgentDay]:
-    """Count the tasks that the agents of this node have ended today (UTC)."""
+    """Count the tasks that each of this node's agents finished today (UTC)."""
     return await tasks.listing.today()
 
 
@@ -527,7 +547,7 @@ async def cancel(tasks: "TaskService", caller: Caller, task_id: TaskId) -> TaskI
 
 @operations.changes()
 async def resume(tasks: "TaskService", task_id: TaskId) -> TaskInfo:
-    """Run a task again that a stop or a crash has interrupted.
+    """Resume a task that was interrupted by a stop or a crash.
 
     Example: akshi-node task resume 9b1c02de
     """
@@ -536,15 +556,15 @@ async def resume(tasks: "TaskService", task_id: TaskId) -> TaskInfo:
 
 @operations.changes(timeout_s=PATIENT_S)
 async def resume_all(tasks: "TaskService", agent: str | None = None) -> list[str]:
-    """Run all interrupted tasks again, or those of one agent, and return their ids."""
+    """Resume all interrupted tasks, or those of one agent, and return their ids."""
     return await tasks.resume_all(agent)
 
 
 @operations.changes(timeout_s=PATIENT_S)
 async def replay(tasks: "TaskService", task_id: TaskId) -> TaskReplayed:
-    """Repeat a finished task with its recorded answers.
+    """Replay a finished task and compare the results.
 
-    It compares the two results.
+    The agent's host calls get their recorded responses.
 
     Example: akshi-node task replay 9b1c02de
     """
@@ -555,10 +575,10 @@ async def replay(tasks: "TaskService", task_id: TaskId) -> TaskReplayed:
 async def watch(
     tasks: "TaskService", caller: Caller, task_id: TaskId, *, after: str = "", pieces: bool = False
 ) -> AsyncIterator[TaskStep]:
-    """Return where a task is now, then every step, until the final one.
+    """Stream a task's current state, then every update until the task ends.
 
-    With `pieces`, the text that the agent writes meanwhile comes, too, from its beginning or from
-    the cursor `after` on. The stream stays open while the task waits for a reply.
+    With `pieces`, also stream the agent's text, from the start or from the cursor `after`. The
+    stream stays open while the task waits for a reply.
     """
     return tasks.watcher.watch(tasks.view(caller, task_id).id, after=after, pieces=pieces)
 
@@ -566,9 +586,9 @@ async def watch(
 @operations.reads()
 async def why(
     tasks: "TaskService",
-    any_id: Annotated[str, "The whole id; of a task, the first 8 digits are enough."],
+    any_id: Annotated[str, "The full id. For a task, the first 8 digits are enough."],
 ) -> Why:
-    """Explain where a task or an entry is, or why it was refused.
+    """Explain the status of a task or journal entry.
 
     Example: akshi-node why 9b1c02de
     """
@@ -576,17 +596,21 @@ async def why(
 
 
 def rest_of(answer: str, *, shown: str) -> str:
-    r"""Return what to append to the pieces that were `shown`, so that the text ends with `answer`.
+    r"""Return what to append to the streamed text `shown` so that it ends with `answer`.
 
     >>> rest_of("It is sunny.", shown="Looking … It is su")
     'nny.'
     >>> rest_of("It rains.", shown="Looking …")
     '\nIt rains.'
     """
-    for at in range(max(0, len(shown) - len(answer)), len(shown)):
-        is_word = at == 0 or shown[at - 1].isspace()
-        if is_word and answer.startswith(shown[at : at + 32]) and answer.startswith(shown[at:]):
-            return answer[len(shown) - at :]
+    for start in range(max(0, len(shown) - len(answer)), len(shown)):
+        is_word = start == 0 or shown[start - 1].isspace()
+        if (
+            is_word
+            and answer.startswith(shown[start : start + 32])
+            and answer.startswith(shown[start:])
+        ):
+            return answer[len(shown) - start :]
     if shown.rstrip().endswith(answer.rstrip()):
         return ""
     return answer if not shown or shown[-1].isspace() else f"\n{answer}"

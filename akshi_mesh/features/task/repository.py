@@ -20,12 +20,12 @@ from sandbox.runtimes.native.in_jail.acp.akshi_git import (
     is_run_unasked,
 )
 
-AGENT_EMAIL: Final = "agent@akshi.internal"  # of the committer in the jail
+AGENT_EMAIL: Final = "agent@akshi.internal"  # the committer inside the jail
 JOINED: Final = "Merge the agent's current work"  # the subject of merges in `fetched_history.py`
 TIMEOUT_S: Final = 300.0  # per git command
 LINKS_MAX: Final = 100  # symlinks such as .vscode whose targets are looked up
-LATEST: Final = 12  # commits of a branch that are all offered; then ever fewer
-BRANCHES_MAX: Final = 20  # whose tips are offered
+LATEST: Final = 12  # `offered` lists this many recent commits, then doubles the distance
+BRANCHES_MAX: Final = 20  # `offered` also lists the tips of this many branches
 _SETTINGS: Final = (
     *("core.hooksPath=/dev/null", "core.fsmonitor=false", "log.showSignature=false"),
     *("gc.auto=0", "maintenance.auto=false"),
@@ -35,10 +35,10 @@ _OPTIONS: Final = tuple(word for setting in _SETTINGS for word in ("-c", setting
 
 @dataclass(frozen=True, slots=True)
 class GitCommit:
-    """A commit, as one line of a log has it."""
+    """A commit's id, committer email and subject."""
 
     id: str
-    email: str  # of its committer
+    email: str
     subject: str
 
     @property
@@ -47,7 +47,7 @@ class GitCommit:
 
     @property
     def is_snapshot(self) -> bool:
-        """True if it only holds files that the agent had; the next one replaces it."""
+        """Whether this commit was generated during a fetch, so the workspace may not store it."""
         return self.is_of_agent and self.subject in {UNCOMMITTED, ALL_CHANGES, JOINED}
 
     @property
@@ -56,7 +56,10 @@ class GitCommit:
 
 
 class Repository:
-    """The repository around `folder`. Raises UsageError if there is none; methods, GitFailed."""
+    """The git repository that contains `folder`.
+
+    The constructor raises UsageError if there is none. Methods raise GitFailed.
+    """
 
     def __init__(self, folder: Path) -> None:
         # A partial clone would send unknown ids, which the agent can choose, to its remote. Older
@@ -69,7 +72,7 @@ class Repository:
             raise UsageError(f"run this in your git repository; {failure}") from failure
 
     def offered(self, names: Sequence[str]) -> list[str]:
-        """Return commits by which the other side finds what it need not send."""
+        """Return a sample of local commits, so that the workspace can omit them from its bundle."""
         found = []
         for tip in dict.fromkeys(filter(None, map(self.git.commit_of, (*names, "HEAD")))):
             line = self.git.word("rev-list", "--first-parent", "-100000", tip, "--").split()
@@ -98,8 +101,8 @@ class Repository:
         return self.log(f"{commit_id}^!")[0]
 
     def log(self, tip: str, *without: str) -> list[GitCommit]:
-        """Return the commits of `tip` that none of `without` has, the newest first."""
-        revisions = (tip, *(f"^{one}" for one in without if one), "--")
+        """Return the commits reachable from `tip` but not from `without`, newest first."""
+        revisions = (tip, *(f"^{commit}" for commit in without if commit), "--")
         lines = self.git.names("log", "-z", "--topo-order", "--format=%H%n%ce%n%s", *revisions)
         return [GitCommit(*_text(line).split("\n", 2)) for line in lines]
 
@@ -107,7 +110,7 @@ class Repository:
         return bool(self.work_tree_of(branch)) or self.is_rebasing(branch)
 
     def work_tree_of(self, branch: str) -> str:
-        """Return the folder in which `branch` is checked out, or an empty text."""
+        """Return the directory in which `branch` is checked out, or an empty string."""
         for entry in self.git.word("worktree", "list", "--porcelain").split("\n\n"):
             first, *lines = entry.split("\n")
             if f"branch refs/heads/{branch}" in lines:
@@ -115,7 +118,7 @@ class Repository:
         return ""
 
     def is_rebasing(self, branch: str) -> bool:
-        """Return True if a rebase of `branch` has stopped; it cannot end if the branch moves."""
+        """Return whether `branch` is being rebased. Moving it would break the rebase."""
         folders = (self._common, *self._common.glob("worktrees/*"))
         files = (file for folder in folders for file in folder.glob("rebase-*/head-name"))
         return os.fsencode(f"refs/heads/{branch}\n") in map(Path.read_bytes, files)
@@ -126,7 +129,7 @@ class Repository:
         return bool(self.git.word_or_none("--no-optional-locks", *status))
 
     def has_changes(self, commit: str, *, of: str) -> bool:
-        """Return True if each file that `of` changes is the same in `commit`, as after a squash."""
+        """Return whether `commit` contains every change made by `of`, as after a squash merge."""
         if not (base := self.git.word_or_none("merge-base", commit, of)):
             return False
         return self.differences(base, of).isdisjoint(self.differences(commit, of))
@@ -136,7 +139,7 @@ class Repository:
         return set(self.git.names("diff-tree", "-r", "-z", "--name-only", "--no-renames", old, new))
 
     def set_ref(self, ref: str, commit: str, old: str | None = None) -> None:
-        """Move `ref`; with `old`, only from that commit, or from nothing if it is empty."""
+        """Point `ref` at `commit`. If given, `old` must be its current value ("" for a new ref)."""
         expected = () if old is None else (old,)
         self.git.run("update-ref", "--create-reflog", "-m", "akshi-node", ref, commit, *expected)
 
@@ -163,18 +166,18 @@ class Repository:
         paths = _changed_paths(self.git, tip, self.git.commit_of("HEAD"))
         own = [f"{name.casefold()}/" for name in (*self._files_of_git(), *self._link_targets(tip))]
 
-        def is_own(path: str) -> bool:  # or a link in place of a folder on the way to it
+        def is_own(path: str) -> bool:  # also matches a symlink that replaces a parent directory
             name = f"{path.casefold()}/"
-            return any(name.startswith(one) or one.startswith(name) for one in own)
+            return any(name.startswith(prefix) or prefix.startswith(name) for prefix in own)
 
         return [_text(path) for path in paths if is_run_unasked(path) or is_own(path)]
 
     def _files_of_git(self) -> Iterator[str]:
-        """Yield the hooks and settings of this repository that lie in its work tree."""
+        """Yield this repository's hooks and included config files that are in the working tree."""
         top = self.git.word_or_none("rev-parse", "--show-toplevel")
         if not top:
             return
-        plain = Git(Path(top))  # with the owner's own hooksPath
+        plain = Git(Path(top))  # without our override of core.hooksPath
         hooks = Path(top, plain.word("rev-parse", "--git-path", "hooks"))
         found = [hooks, *hooks.glob("*")]
         with suppress(GitFailed):
@@ -196,10 +199,11 @@ class Repository:
 
 
 def _changed_paths(git: Git, tip: str, head: str) -> list[str]:
+    """Return the paths changed by any commit that is reachable from `tip` but not from `head`."""
     names = ("-z", "--name-only", "--no-renames", "--no-ext-diff")
     paths = git.names("log", *names, "--format=", "-c", "--root", tip, *[f"^{head}"] * bool(head))
     if head and (base := git.word_or_none("merge-base", tip, head)):
-        paths += git.names("diff-tree", "-r", *names, base, tip)  # a merge can bring back a file
+        paths += git.names("diff-tree", "-r", *names, base, tip)  # a merge can restore a file
     return sorted(set(paths))
 
 

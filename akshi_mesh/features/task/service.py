@@ -1,8 +1,7 @@
-"""Send, watch, cancel and explain the tasks of a running node.
+"""Send, watch, cancel and explain tasks on a running node.
 
-What another node says is told as its words; what to type is made of our own facts only. A peer
-may say anything: a second line that looks like ours, a command that grants it the world. So its
-words are quoted, on one line and cut, and never become a hint.
+Text from a peer is untrusted: it could imitate our output, or suggest a command that grants the
+peer access. It is therefore quoted, escaped and truncated, and never used as a hint.
 """
 
 import json
@@ -80,45 +79,46 @@ from sync.tasks.sender import NewTask
 from sync.tasks.states import TaskState
 from sync.tasks.views import TaskView
 
-LONG_WAIT_S = 1.0  # after such a wait in vain, a peer is asked whether its agent runs
-RESUMED_AT_ONCE = 32  # tasks in one turn of the loop; each signs a note to its sender
-TABLES: Final = FORGET_SCHEMA  # tasks are in those of the engine
+LONG_WAIT_S = 1.0  # after a wait this long times out, ask the peer whether its agent is running
+RESUMED_AT_ONCE = 32  # per event loop step; each task signs a message to its sender
+TABLES: Final = FORGET_SCHEMA  # the tasks themselves are in the engine's tables
 PREFIX_DIGITS_MIN = 8
-TRACED_MAX: Final = 1_024  # tasks whose trace also shows who waits for them
-REPORTED_MAX: Final = 1_024  # questions of which it is known that a caller has got them
-REPEAT_S: Final = 1.0  # before such a question is reported again
+TRACED_MAX: Final = 1_024  # tasks whose trace context is remembered for later wait spans
+REPORTED_MAX: Final = 1_024  # questions remembered as already returned to a caller
+REPEAT_S: Final = 1.0  # delay before such a question is returned again
 _COMPACT: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"))
 
 
 @dataclass(eq=False, repr=False)
 class TaskService:
-    """The operations on tasks for the owner of the node.
+    """Implements the task operations for the owner and for API clients.
 
     Attributes:
-        wait_changed: returns at the next change of any of these tasks.
-        commit: makes a change of the engine.
+        wait_changed: waits until any of the given tasks changes.
+        commit: runs a change to the engine in a shared transaction.
     """
 
-    database: Database  # of the node
-    mesh: SyncEngine  # sends tasks and knows them
-    supervisor: Supervisor  # of the agents that run them
-    running: RunningTasks  # which tasks run, and which of them wait for a person
-    recordings: Recordings  # of tasks that have ended
+    database: Database
+    mesh: SyncEngine
+    supervisor: Supervisor
+    running: RunningTasks  # tracks running tasks, and those held for `task resume`
+    recordings: Recordings  # recorded host calls of finished tasks
     _: KW_ONLY
-    trust: TrustedNodes  # who is trusted now
-    did: Did  # of the node
-    agents: Collection[str]  # the names of its agents
+    trust: TrustedNodes
+    did: Did
+    agents: Collection[str]  # the names of this node's agents
     explainer: Explainer
     wait_changed: Callable[[Iterable[bytes]], Awaitable[None]]
     commit: SharedCommit
-    name_of: Callable[[bytes], str]  # how people here call a node
-    clock: Callable[[], Moment]  # of the node
-    require_pool: Callable[[str], None] = lambda _tag: None  # raises if it can have no member
-    hooks: NodeHooks = field(default_factory=NodeHooks)  # to find the members of a fleet
+    name_of: Callable[[bytes], str]  # returns a node's display name
+    clock: Callable[[], Moment]
+    # Raises if the pool can have no members.
+    require_pool: Callable[[str], None] = lambda _tag: None
+    hooks: NodeHooks = field(default_factory=NodeHooks)  # used to look up fleet members
     blobs: BlobPort | None = None
     tracer: Tracer = OFF
     flushed: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint_if_cancelled  # `Flusher.wait`
-    kept: OwnConversations = field(init=False)  # `build` sets it
+    kept: OwnConversations = field(init=False)  # set by `build`
 
     def __post_init__(self) -> None:
         self._me = self.did.public_key
@@ -138,8 +138,8 @@ class TaskService:
             placed=self.explainer.placed,
             flushed=self.flushed,
         )
-        self._traced: dict[bytes, str] = {}  # the trace of each task, the latest last
-        self._reported: dict[bytes, str] = {}  # the id of a question by its task, likewise
+        self._traced: dict[bytes, str] = {}  # trace context by task id, oldest first
+        self._reported: dict[bytes, str] = {}  # last returned question id by task id, oldest first
 
     async def send(
         self,
@@ -174,7 +174,7 @@ class TaskService:
             await self.kept.require_usable(peer, agent, context_id)
         now = self.clock()
         with self.tracer.span(f"send {agent}", SpanKind.PRODUCER, peer=node_of(peer)) as span:
-            order = NewTask(
+            new_task = NewTask(
                 peer=peer,
                 agent=agent,
                 parts=_COMPACT.encode(parts),
@@ -192,27 +192,28 @@ class TaskService:
                 given_id=given_id,
                 at_least_once=at_least_once,
             )
-            task_id = await self.commit(partial(self._submit, order, now))
+            task_id = await self.commit(partial(self._submit, new_task, now))
             if not isinstance(task_id, bytes):
                 raise task_id
             if span is not None:
-                span.is_kept = task_id not in self._traced  # else the same message came again
+                span.is_kept = task_id not in self._traced  # drop the span of a duplicate send
                 self._traced.setdefault(task_id, str(span.context))
                 if len(self._traced) > TRACED_MAX:
                     del self._traced[next(iter(self._traced))]
         return await self._wait_ended(self.mesh.tasks.views.get(task_id, "sent"), wait_s)
 
-    def _submit(self, order: NewTask, now: Moment) -> bytes | Exception:
-        """Store the task and return its id, or why it is refused: then nothing was changed."""
-        blobs = self.blobs if SCHEME in order.parts else None
+    def _submit(self, new_task: NewTask, now: Moment) -> bytes | Exception:
+        """Store a task and return its id. A refusal changes nothing and is returned, not raised."""
+        blobs = self.blobs if SCHEME in new_task.parts else None
         try:
             if blobs is not None:
-                blobs.check(uploader(order.client), order.parts)
-            task_id, effects = self.mesh.tasks.submit(order, now)
+                blobs.check(uploader(new_task.client), new_task.parts)
+            task_id, effects = self.mesh.tasks.submit(new_task, now)
         except (SubmitRefused, MalformedTask, PortRefused) as refusal:
+            # Raising would roll back the other changes in the shared transaction.
             return refusal
         if blobs is not None:
-            blobs.share(uploader(order.client), order.parts, task_id=task_id)
+            blobs.share(uploader(new_task.client), new_task.parts, task_id=task_id)
         self.mesh.after_commit(effects)
         return task_id
 
@@ -228,30 +229,30 @@ class TaskService:
         wait_s: float,
     ) -> TaskInfo:
         view = self.view(caller, task_id)
-        if view.role == "sent":  # the right may have ended
+        if view.role == "sent":  # the caller's permission may have been revoked
             self._target(caller, f"{node_of(view.pool or view.peer)}/{view.agent}")
         elif self.mesh.tasks.views.of_own_device(view.id) is None:
             raise BadRequest(f"only its sender, {self.name_of(view.peer)}, can reply to this task")
         message_id = message_id or os.urandom(16).hex()
-        order = NewReply(view.id, _COMPACT.encode(parts), message_id, question_id, metadata)
-        if refusal := await self.commit(partial(self._reply, order, uploader(caller.client))):
+        new_reply = NewReply(view.id, _COMPACT.encode(parts), message_id, question_id, metadata)
+        if refusal := await self.commit(partial(self._reply, new_reply, uploader(caller.client))):
             raise refusal
         return await self._wait_ended(self.mesh.tasks.views.get(view.id, view.role), wait_s)
 
-    def _reply(self, order: NewReply, holder: bytes) -> Exception | None:
-        """Store the reply, or return why it is refused: then nothing was changed."""
-        blobs = self.blobs if SCHEME in order.parts else None
+    def _reply(self, new_reply: NewReply, holder: bytes) -> Exception | None:
+        """Store a reply. A refusal changes nothing and is returned, not raised."""
+        blobs = self.blobs if SCHEME in new_reply.parts else None
         try:
             if blobs is not None:
-                blobs.check(holder, order.parts)
-            if (task := self.mesh.tasks.views.of_own_device(order.task_id)) is not None:
-                effects = self.mesh.tasks.receiver.asking.reply_here(task, order, self.clock())
+                blobs.check(holder, new_reply.parts)
+            if (task := self.mesh.tasks.views.of_own_device(new_reply.task_id)) is not None:
+                effects = self.mesh.tasks.receiver.asking.reply_here(task, new_reply, self.clock())
             else:
-                effects = self.mesh.tasks.reply(order, self.clock())
+                effects = self.mesh.tasks.reply(new_reply, self.clock())
         except (SubmitRefused, MalformedTask, PortRefused, UnknownTask) as refusal:
             return refusal
         if blobs is not None:
-            blobs.share(holder, order.parts, task_id=order.task_id)
+            blobs.share(holder, new_reply.parts, task_id=new_reply.task_id)
         self.mesh.after_commit(effects)
         return None
 
@@ -285,7 +286,9 @@ class TaskService:
         limit: int,
         task_id: str | None = None,
     ) -> list[Turn]:
-        """Return the messages of a conversation; none if the caller has no such conversation."""
+        """Return a conversation's messages, or an empty list if the caller has no such
+        conversation.
+        """
         await self._look_up(target)
         views = self.mesh.tasks.views
         named = sent_conversation(*self._target(caller, target), context_id, caller.client)
@@ -296,22 +299,22 @@ class TaskService:
         if found is None or (found.account == OF_DEVICES and not self.kept.is_shown(found)):
             return []
         turns: list[Turn] = []
-        for kept in views.conversations.messages(key, max(1, min(limit, MESSAGES_MAX))):
-            if task_id not in {None, kept.task_id.hex()}:
+        for stored in views.conversations.messages(key, max(1, min(limit, MESSAGES_MAX))):
+            if task_id not in {None, stored.task_id.hex()}:
                 continue
-            message = json.loads(kept.message)
+            message = json.loads(stored.message)
             state = ""
             why = ""
             with suppress(UnknownTask):
-                view = views.get(kept.task_id, None if caller.client is None else "sent")
+                view = views.get(stored.task_id, None if caller.client is None else "sent")
                 state, why = view.state.value, self.explainer.briefly(view)[0]
             turns.append(
                 {
-                    "task_id": kept.task_id.hex(),
-                    "kind": cast(Any, kept.kind),
+                    "task_id": stored.task_id.hex(),
+                    "kind": cast(Any, stored.kind),
                     "text": _text_of(message["parts"]),
                     "message": message,
-                    "at_ms": kept.at_ms,
+                    "at_ms": stored.at_ms,
                     "state": state,
                     "why": why,
                 }
@@ -320,23 +323,27 @@ class TaskService:
         return turns
 
     def _client_chain(self, client: str) -> tuple[str, str]:
-        """Return the chain of a program's tasks: it counts as an agent of this node.
+        """Return the delegation chain for an API client's tasks, as if the client were a local
+        agent.
 
-        Else agents would take it for the owner, and tell it what they know of an earlier task.
+        Otherwise agents would mistake the client for the owner, and reveal the owner's earlier
+        tasks.
         """
         return str(self.did), f"{self.did}/{CLIENT}{client}"
 
     def _refuse_stranger(self, peer: bytes) -> None:
-        """Raise if `peer` is neither a member nor trusted: the task would only wait."""
+        """Raise Denied if `peer` is neither trusted nor a fleet member, as delivery cannot
+        succeed.
+        """
         if not self.trust.is_trusted(peer) and self.hooks.members().is_no_member(peer):
             did = Did(peer)
             hint = f"akshi-node fleet members; or, for another node: akshi-node trust add {did}"
-            raise Denied(f"{did} is no member of the fleet, and is not trusted", hint=hint)
+            raise Denied(f"{did} is not a member of the fleet and is not trusted", hint=hint)
 
     def _refuse_changed_agent(self, name: str) -> None:
-        """Raise if a person must approve the agent's file first: the task would only wait."""
+        """Raise Denied if the agent cannot start until the owner approves its code."""
         if name not in self.agents:
-            return  # the engine says that there is none
+            return  # the engine reports unknown agents
         problem = self.supervisor.agent(name).module_problem
         if problem is not None:
             raise Denied(f"agent {name} does not run: {problem.why}", hint=problem.hint)
@@ -360,7 +367,9 @@ class TaskService:
         return {**await self._wait_until(view, wait_s, is_over=piece), "piece": piece()}
 
     async def _wait_ended(self, view: TaskView, wait_s: float) -> TaskInfo:
-        """Do as `_wait_until`, but slow down a caller that ignores a question and asks again."""
+        """Like `_wait_until`, but throttle a caller that keeps polling without answering a
+        question.
+        """
         question = self.mesh.tasks.views.question(view) if view.id in self._reported else None
         if question is not None and question.id == self._reported[view.id] and wait_s > 0:
             pause_s = min(wait_s, REPEAT_S)
@@ -378,7 +387,9 @@ class TaskService:
     async def _wait_until(
         self, view: TaskView, wait_s: float, is_over: Callable[[], object] = bool
     ) -> TaskInfo:
-        """Return the task once it has ended or asks, or after `wait_s`."""
+        """Return the task once it ends or asks a question, `is_over` is true, or `wait_s`
+        passes.
+        """
         if wait_s <= 0 or view.is_ended:
             return self._info(view)
         traceparent = self._traced.get(view.id)
@@ -403,15 +414,15 @@ class TaskService:
         after: str,
         limit: int,
     ) -> TaskPage:
-        """Return a page of the tasks of a client.
+        """Return a page of an API client's tasks.
 
         Raises:
-            BadRequest: the owner asks, or `state` or `after` is malformed.
+            BadRequest: the caller is the owner, or `state` or `after` is malformed.
         """
         if state and state not in set(TaskState):
             raise BadRequest("status: expected a state such as TASK_STATE_COMPLETED")
         if caller.client is None:
-            raise BadRequest("this lists the tasks of a client", hint="akshi-node task list")
+            raise BadRequest("this operation is only for API clients", hint="akshi-node task list")
         peer, agent = self._target(caller, target)
         wanted = OfClient(
             caller.client, peer, agent, context_id=context_id, state=state, since_ms=since_ms
@@ -419,12 +430,12 @@ class TaskService:
         return await self.listing.of_client(wanted, after=after, limit=limit)
 
     def release(self, client: str) -> None:
-        """Cancel the tasks of a client that is removed; what has ended belongs to the owner."""
+        """Cancel a removed API client's tasks, and transfer its finished tasks to the owner."""
         with self.mesh.transaction():
             self.mesh.after_commit(self.mesh.tasks.release(client, self.clock()))
 
     def find(self, name: str) -> str | None:
-        """Return an agent such as ``bob/reader`` as ``did:key:…/reader``; None for no address."""
+        """Resolve ``bob/reader`` to ``did:key:…/reader``; return None if invalid or unknown."""
         try:
             address = AgentAddress.parse(name)
         except MalformedInput:
@@ -446,21 +457,21 @@ class TaskService:
     def resume(self, task_id: str) -> TaskInfo:
         view = self._view(task_id)
         if not self.running.why_held(view.id) or view.is_ended:
-            raise BadRequest(f"task {view.id.hex()[:8]} does not wait for `task resume`")
+            raise BadRequest(f"task {view.id.hex()[:8]} is not waiting to be resumed")
         self._resume([view.id])
         return self._info(self.mesh.tasks.views.get(view.id))
 
     async def resume_all(self, agent: str | None) -> list[str]:
-        """Resume the held tasks, the oldest first. Raises UnknownAgent."""
+        """Resume interrupted tasks, oldest first, and return their ids. Raises UnknownAgent."""
         held = self.running.waiting(agent)
         resumed = []
         if agent is not None and not held:
             self.supervisor.agent(agent)
         for start in range(0, len(held), RESUMED_AT_ONCE):
-            # A task may have ended, or have been resumed, since the last turn.
-            some = list(filter(self.running.why_held, held[start : start + RESUMED_AT_ONCE]))
-            self._resume(some)
-            resumed += [task_id.hex() for task_id in some]
+            # A task may have ended or been resumed since the last checkpoint.
+            batch = list(filter(self.running.why_held, held[start : start + RESUMED_AT_ONCE]))
+            self._resume(batch)
+            resumed += [task_id.hex() for task_id in batch]
             await trio.lowlevel.checkpoint()
         return resumed
 
@@ -490,15 +501,15 @@ class TaskService:
         }
 
     def _target(self, caller: Caller, text: str) -> tuple[bytes, str]:
-        """Return the public key of the node and the agent that `text` names.
+        """Resolve the address `text` to a node's public key and an agent name.
 
         Raises:
-            BadRequest: not an address, or nobody has that name.
-            Denied: a DID we do not trust: the task could never be delivered.
-            NotFound: `caller` may not send tasks there; it does not learn who is there.
+            BadRequest: the address is malformed, or the node name is unknown.
+            Denied: the node is not trusted, so a task could never be delivered.
+            NotFound: `caller` may not use this target. The error does not reveal if it exists.
         """
         if caller.agents is not None and not caller.may_send_to(self.find(text) or ""):
-            raise NotFound(f"{caller.name} may send no tasks to {text[:200]!r}")
+            raise NotFound(f"{caller.name} is not allowed to send tasks to {text[:200]!r}")
         try:
             address = AgentAddress.parse(text)
         except MalformedInput as malformed:
@@ -521,16 +532,16 @@ class TaskService:
         return None if key is None else str(Did(key))
 
     async def _look_up(self, target: str) -> None:
-        """Ask the fleet's registrar for the node of `target`, unless the owner has named it."""
+        """Look up the node in `target` at the fleet's registrar, unless it is a known petname."""
         node = target.partition("/")[0]
         if node != "self" and self.trust.store.by_petname(node) is None:
             await self.hooks.members().find_member(node)
 
     def view(self, caller: Caller, text: str) -> TaskView:
-        """Return the task with the id `text`. A client finds only its own tasks.
+        """Return the task with the id `text`. An API client can only see its own tasks.
 
         Raises:
-            BadRequest, NotFound: as `task_id`.
+            BadRequest, NotFound: see `task_id`.
         """
         if caller.client is None:
             return self._view(text)
@@ -539,28 +550,28 @@ class TaskService:
                 view = self.mesh.tasks.views.get(bytes.fromhex(text), "sent")
                 if view.client == caller.client:
                     return view
-        raise NotFound(f"{caller.name} has sent no task {text[:ID_DIGITS]!r}")
+        raise NotFound(f"task {text[:ID_DIGITS]!r} not found among the tasks of {caller.name}")
 
     def _view(self, text: str) -> TaskView:
         return self.mesh.tasks.views.get(self.task_id(text))
 
     def task_id(self, text: str) -> bytes:
-        """Return the only task id that begins with `text`.
+        """Return the unique task id that starts with `text`.
 
         Raises:
-            BadRequest: not hex, too short, or several tasks begin so.
-            NotFound: none does.
+            BadRequest: `text` is not hexadecimal, has the wrong length, or is ambiguous.
+            NotFound: no task matches.
         """
         if not PREFIX_DIGITS_MIN <= len(text) <= ID_DIGITS:
-            raise BadRequest(f"an id has {PREFIX_DIGITS_MIN} to {ID_DIGITS} hex digits")
+            raise BadRequest(f"a task id must have {PREFIX_DIGITS_MIN} to {ID_DIGITS} hex digits")
         try:
             found = find_tasks(self.database, text)
         except ValueError as malformed:
-            raise BadRequest(f"not an id: {text!r}") from malformed
+            raise BadRequest(f"invalid task id {text!r}: expected hex digits") from malformed
         if not found:
-            raise NotFound(f"no task {text} is known here", hint="akshi-node task list")
+            raise NotFound(f"task {text} not found", hint="akshi-node task list")
         if len(found) > 1:
-            raise BadRequest(f"several tasks begin with {text}: give more digits")
+            raise BadRequest(f"several task ids start with {text}; give more digits")
         return found[0]
 
     def _info(self, view: TaskView) -> TaskInfo:
@@ -591,7 +602,7 @@ class TaskService:
             "expires_ms": view.expires_ms,
             "result": result,
             "question": self._question(view),
-            "is_message": [one["artifactId"] for one in artifacts] == [MESSAGE_ARTIFACT],
+            "is_message": [artifact["artifactId"] for artifact in artifacts] == [MESSAGE_ARTIFACT],
         }
         if count := self.mesh.tasks.views.steps.count(view.id):
             info["step_count"] = count
@@ -609,7 +620,7 @@ class TaskService:
         if other := await self.explainer.of_other(any_id):
             return other
         task_id = self.task_id(any_id)
-        with suppress(UnknownTask):  # `of_task` also explains what was turned away
+        with suppress(UnknownTask):  # `of_task` also explains tasks that were rejected
             await self.explainer.renew(self.mesh.tasks.views.get(task_id))
         return self.explainer.of_task(task_id)
 
@@ -628,7 +639,7 @@ def _text_of(parts: Iterable[Mapping[str, Any]]) -> str:
 def report_waits(
     node: NodeContext, supervisor: Supervisor, asking: Callable[[], Iterable[bytes]]
 ) -> None:
-    """Let the node tell senders why their tasks wait; `asking` are those that need an approval."""
+    """Set up reporting of wait reasons to senders. `asking` returns the tasks awaiting approval."""
     is_held = node.tasks.running.why_held
     reporter = WaitReporter(
         node.mesh, node.tasks, supervisor, asking=asking, is_held=is_held, clock=now
@@ -646,7 +657,7 @@ def build(
     operators: Callable[[], Sequence[bytes]],
     entries: Callable[[bytes], Awaitable[Sequence[Mapping[str, object]]]],
 ) -> TaskService:
-    """Construct the service of a running node, after the optional features have set their ports."""
+    """Build the task service. Call this after the optional features have set their ports."""
     explainer = Explainer(
         node.database,
         node.mesh,

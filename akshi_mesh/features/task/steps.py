@@ -1,4 +1,4 @@
-"""The `StepPort`, and the steps of a task as its readers get them."""
+"""Store a coding agent's steps (`StepPort`), and convert them to their API form."""
 
 import json
 from collections.abc import Callable, Sequence
@@ -17,11 +17,11 @@ from sync.tasks.steps import RESUME, WorkStep
 
 @dataclass(eq=False, repr=False)
 class StepAdapter:
-    """Stores steps. It removes the secrets that an answer loses, and only then cuts the texts."""
+    """Stores steps. Secrets are redacted before truncation, which could otherwise split one."""
 
     mesh: SyncEngine
     _: KW_ONLY
-    cleaned: Callable[[str], str]  # for the owner
+    cleaned: Callable[[str], str]  # redacts text that goes to the owner
     cleaned_for_others: Callable[[str], str]
     clock: Callable[[], Moment]
 
@@ -32,7 +32,7 @@ class StepAdapter:
             raise PortRefused(FaultCode.INVALID, f"expected a step: {malformed}") from malformed
         peer, chain = self.mesh.tasks.views.sender_of(task.id)
         cleaned = self.cleaned if peer == self.mesh.me and not chain else self.cleaned_for_others
-        kind = "other" if step.kind == RESUME else step.kind  # only the node says that
+        kind = "other" if step.kind == RESUME else step.kind  # only the node may report a resume
         step = replace(step, kind=kind, title=cleaned(step.title), output=cleaned(step.output))
         return self._store(task, step)
 
@@ -51,7 +51,7 @@ class StepAdapter:
 
 
 def as_shown(steps: Sequence[WorkStep], *, is_ended: bool) -> list[AgentStep]:
-    """Return the last steps of a task. One that ran at its end or an interruption is unfinished."""
+    """Convert stored steps to their API form, marking those that were cut short as unfinished."""
     resumed = max((step.number for step in steps if step.kind == RESUME), default=0)
 
     def shown(step: WorkStep) -> AgentStep:

@@ -1,8 +1,8 @@
-"""The `ConversationPort`: what the agents of this node ask, write, read and reply.
+"""Implement `ConversationPort`: agents' questions, replies, history and streamed text.
 
-    text of each call, once ──▶ search for secrets, across calls ──▶ the engine's preview
+    each call's text, deduplicated ──▶ secret redaction ──▶ the engine's preview
 
-The text of a task is one stream for that search, so a secret is found wherever it is split.
+All of a task's text is redacted as one stream, so splitting a secret across calls cannot hide it.
 """
 
 import codecs
@@ -27,20 +27,20 @@ from sync.tasks.label_bits import LabelBits
 from sync.tasks.questions import NewReply, reply_key
 from sync.tasks.sender import Origin
 
-WRITERS_MAX: Final = 2_048  # tasks; the preview of the one that wrote longest ago may then stop
-CALLS_MAX: Final = 2 * STARTED_MAX  # of one task, whose text may still grow
+WRITERS_MAX: Final = 2_048  # beyond this many tasks, the least recently used preview may stop
+CALLS_MAX: Final = 2 * STARTED_MAX  # calls per task that can still add text
 
 
 @dataclass(slots=True)
 class _CallText:
-    """The length and the checksum of the text of one call. A later attempt writes it again."""
+    """The length and checksum of one call's streamed text, to recognize it in a later attempt."""
 
     length: int = 0
     checksum: int = 0
-    checksum_again: int = 0  # of the part that was written again
+    checksum_again: int = 0  # covers the part that has been repeated so far
 
     def add(self, text: str, offset: int) -> bytes | None:
-        """Return the new part of `text`; None if the part before it is not the known text."""
+        """Return the unseen part of `text`, or None if the repeated part differs from before."""
         known = self.length - offset
         again, new = (part.encode(errors="replace") for part in (text[:known], text[known:]))
         if known:
@@ -53,22 +53,25 @@ class _CallText:
 
 
 class _Writer:
-    """The text of one task on its way out. Without a `redactor`, none leaves."""
+    """Redacts one task's streamed text. If `redactor` is None, all text is dropped."""
 
     def __init__(self, redactor: Redactor | None) -> None:
         self.redactor = redactor
-        self.offset = 0  # characters that have left
+        self.offset = 0  # characters sent so far
         self._decoder = codecs.getincrementaldecoder("utf-8")()
-        self._texts: dict[int, _CallText] = {}  # of the latest calls, by number
+        self._texts: dict[int, _CallText] = {}  # recent calls, by number
         self._done = -1  # the calls up to this number have no more text
 
     def take(self, number: int, text: str, offset: int) -> str:
-        """Return what may leave now. Raises AuditUnavailable if a find cannot be recorded."""
+        """Add a call's text, and return the redacted text that is now safe to send.
+
+        Raises AuditUnavailable if a redaction cannot be recorded.
+        """
         known = self._texts.get(number) or _CallText()
         if self.redactor is None or number <= self._done or offset > known.length:
             return ""
         data = known.add(text, offset)
-        if data is None:  # a prompt was asked again, and its answer has other words
+        if data is None:  # a retried prompt produced different text, so stop the preview
             self.redactor = None
             return ""
         if not data:
@@ -80,7 +83,7 @@ class _Writer:
         return self._decoder.decode(self.redactor.feed(data))
 
     def end_line(self, number: int) -> str:
-        """Return the text that is held back, and a line feed, which no secret has in it."""
+        """Flush the redactor's buffered text and add a newline, which no secret can span."""
         if self.redactor is None or number <= self._done:
             return ""
         self._done = number
@@ -90,11 +93,11 @@ class _Writer:
 
 @dataclass(eq=False, repr=False)
 class ConversationAdapter:
-    """Connects the agents with the engine.
+    """Connects agents' conversation calls to the task engine.
 
     Attributes:
-        redactor: returns what removes secrets from one text of an agent.
-        label_bits: as in `NodeHooks`.
+        redactor: returns a new secret redactor for the given agent.
+        label_bits: see `NodeHooks`.
     """
 
     mesh: SyncEngine
@@ -109,7 +112,7 @@ class ConversationAdapter:
     def ask(self, task_id: bytes, number: int, parts_json: str) -> None:
         peer, _ = self.mesh.tasks.views.sender_of(task_id)
         try:
-            # The sender reads this, and does not know what it is called here.
+            # The sender sees this error, and would not recognize our petname for it.
             self.mesh.support.require(peer, Feature.QUESTIONS, name="the sender's node")
         except SubmitRefused as too_old:
             raise PortRefused(FaultCode.UNAVAILABLE, str(too_old)) from too_old
@@ -138,11 +141,11 @@ class ConversationAdapter:
 
     @refuse_without_storage()
     def reply(self, task_id: bytes, number: int, *, to: str, parts_json: str) -> None:
-        order = NewReply(bytes.fromhex(to), parts_json, Origin(task_id, number).message_id)
+        new_reply = NewReply(bytes.fromhex(to), parts_json, Origin(task_id, number).message_id)
         if (label := self.label_bits(task_id)) is not None:
-            order = order._replace(metadata=label.metadata)
+            new_reply = new_reply._replace(metadata=label.metadata)
         try:
-            self.mesh.after_commit(self.mesh.tasks.reply(order, self.clock()))
+            self.mesh.after_commit(self.mesh.tasks.reply(new_reply, self.clock()))
         except (SubmitRefused, MalformedTask, UnknownTask) as refusal:
             raise PortRefused(FaultCode.INVALID, str(refusal)) from refusal
 
@@ -176,7 +179,7 @@ class ConversationAdapter:
         return _Writer(None)
 
     def _show(self, task_id: bytes, writer: _Writer, cleaned: Callable[[], str]) -> None:
-        """Pass the next text to the engine. Any error ends the preview, and not the task."""
+        """Pass streamed text to the engine. A storage error stops the preview, but not the task."""
         try:
             if text := cleaned():
                 self.mesh.handle_task_event(TextWritten(task_id, writer.offset, text))

@@ -1,4 +1,4 @@
-"""Find out once a second why received tasks wait, so that their senders can be told."""
+"""Check once a second why received tasks are waiting, and notify their senders."""
 
 from collections.abc import Callable, Iterable
 from dataclasses import KW_ONLY, dataclass, field
@@ -15,16 +15,16 @@ from sync.engine import SyncEngine
 from sync.tasks.states import WaitReason
 from sync.tasks.store import TaskStore
 
-SLOW_MS: Final = 5_000  # a shorter wait for an agent is not worth two messages
-BRISK: Final = 8  # tasks that leave a queue in a second; messages to the others would slow it
-BRISK_SLOW_MS: Final = 60_000  # for a wait in such a queue
-SUBTASKS_MAX: Final = 1_000  # the newest open ones; a poll of them takes a millisecond
-LOOKED_AT_MAX: Final = 256  # tasks of one agent; later ones are told when they have moved up
+SLOW_MS: Final = 5_000  # shorter waits for an agent are not worth two messages
+BRISK: Final = 8  # tasks per second; notifications would slow down a queue that drains this fast
+BRISK_SLOW_MS: Final = 60_000  # replaces SLOW_MS for such a queue
+SUBTASKS_MAX: Final = 1_000  # only the newest open subtasks are polled, which takes about 1 ms
+LOOKED_AT_MAX: Final = 256  # per agent; later tasks are reported once they move up the queue
 
 
 @dataclass(eq=False, repr=False)
 class WaitReporter:
-    """A service: ``await nursery.start(reporter.run)``."""
+    """Reports wait reasons to task senders. Start it with ``await nursery.start(reporter.run)``."""
 
     mesh: SyncEngine
     store: TaskStore
@@ -33,12 +33,13 @@ class WaitReporter:
     asking: Callable[[], Iterable[bytes]]  # returns tasks that wait for an approval
     is_held: Callable[[bytes], object]  # whether a task waits for `task resume`
     clock: Callable[[], Moment]
-    _seen: dict[str, set[bytes]] = field(default_factory=dict)  # by agent, at the last poll
+    # Task ids per agent at the last poll.
+    _seen: dict[str, set[bytes]] = field(default_factory=dict)
 
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Tell senders of each change, until cancelled."""
+        """Notify senders whenever a task's wait reason changes, until cancelled."""
         task_status.started()
         while True:
             await wait_tick()
@@ -46,8 +47,9 @@ class WaitReporter:
                 self.report()
 
     def report(self) -> None:
-        """Tell senders what has changed since the last call."""
-        # The words for a subtask begin with those for an approval, so they rise one hop a second.
+        """Notify senders of the wait reasons that changed since the last call."""
+        # The SUBTASK text starts with the APPROVAL text, so this matches both. A reason thus
+        # propagates up a chain of subtasks by one hop per second.
         origins = self.store.sent.origins_told(WaitReason.APPROVAL, limit=SUBTASKS_MAX)
         waits = dict.fromkeys(origins, WaitReason.SUBTASK)
         waits |= dict.fromkeys(self.asking(), WaitReason.APPROVAL)
@@ -64,10 +66,10 @@ class WaitReporter:
     def _for_agent(
         self, agent: str, condition: Condition, seen: set[bytes]
     ) -> dict[bytes, WaitReason]:
-        """Return the tasks that have waited long for the agent itself."""
+        """Return the tasks that have waited a long time for `agent` to start or become free."""
         received = self.store.received
         if condition is Condition.STOPPED or not received.queues(agent):
-            return {}  # the list of agents says that it is stopped
+            return {}  # senders learn about a stopped agent from the agent list
         now_ms = self.clock().wall_ms
         self._seen[agent] = set(received.lasting(agent, before_ms=now_ms, limit=LOOKED_AT_MAX))
         before_ms = now_ms - (SLOW_MS if len(seen - self._seen[agent]) < BRISK else BRISK_SLOW_MS)

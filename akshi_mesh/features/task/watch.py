@@ -1,4 +1,4 @@
-"""The steps of a task as a stream of events, which a reader can take up again at a cursor."""
+"""Stream a task's updates as events, with cursors for resuming the stream."""
 
 import re
 from collections.abc import (
@@ -21,25 +21,25 @@ from sync.tasks.messages import status_text
 from sync.tasks.states import TaskState
 from sync.tasks.views import TaskView
 
-STEP_CURSOR: Final = re.compile(r"([0-9]{1,18})(?:\.([0-9]{1,9}))?")  # a step, and characters
+STEP_CURSOR: Final = re.compile(r"([0-9]{1,18})(?:\.([0-9]{1,9}))?")  # STEP or STEP.OFFSET
 
 
 @dataclass(eq=False, repr=False)
 class TaskWatcher:
-    """Follows tasks; `info` describes one, and `question` returns its open question."""
+    """Streams task events. `info` gives a task's API form, and `question` its pending question."""
 
     mesh: SyncEngine
     _: KW_ONLY
     wait_changed: Callable[[Iterable[bytes]], Awaitable[None]]
     info: Callable[[TaskView], TaskInfo]
     question: Callable[[TaskView], TaskQuestion | None]
-    placed: Callable[[TaskView, str], str]  # adds the machine to a reason for waiting
-    flushed: Callable[[], Awaitable[None]]  # returns when all commits are on the disk
+    placed: Callable[[TaskView, str], str]  # adds the node's name to a wait reason
+    flushed: Callable[[], Awaitable[None]]  # waits until all commits are fsynced
 
     async def watch(
         self, task_id: bytes, *, after: str, pieces: bool = False
     ) -> AsyncIterator[TaskStep]:
-        """Return where the task is, or the steps since `after`, and then every step."""
+        """Yield the task's current state, or the updates since `after`, then each new update."""
         views = self.mesh.tasks.views
         view = views.get(task_id)
         cursor = STEP_CURSOR.fullmatch(after)
@@ -51,7 +51,8 @@ class TaskWatcher:
             if pieces and (text := views.preview(task_id, after=offset)):
                 piece = _while_working(now, piece=text, offset=offset)
                 offset += len(text)
-                # Before its first step, a watcher has not seen the one that it begins at.
+                # A new watcher has not received the current step yet, so its cursor must point
+                # before that step.
                 yield TaskStep(f"{seen if shown or cursor else max(0, seen - 1)}.{offset}", piece)
             for step, event in (*self._missed(view, now, after=seen), (view.step, now)):
                 if event["final"] or _said(event) != shown:
@@ -64,14 +65,14 @@ class TaskWatcher:
             seen = view.step
             state = view.state
             view = views.get(task_id)
-            # A slow reader may have missed a change, so look before each wait.
+            # The task may have changed while a slow reader held up the generator.
             has_text = pieces and views.preview(task_id, after=offset)
             if (view.step, view.state) == (seen, state) and not has_text:
                 await self.wait_changed([task_id])
                 view = views.get(task_id)
 
     def _event(self, view: TaskView) -> TaskEvent:
-        """Return where the task is."""
+        """Return an event that describes the task's current state."""
         question = self.question(view)
         progress = "" if view.is_ended else self.placed(view, _progress_text(view.progress))
         return {
@@ -87,7 +88,7 @@ class TaskWatcher:
         }
 
     def _missed(self, view: TaskView, now: TaskEvent, *, after: int) -> list[tuple[int, TaskEvent]]:
-        """Return the progress that came after a step, and before where the task is."""
+        """Return the progress events between step `after` and the task's current step."""
         return [
             (
                 update.step,
@@ -98,13 +99,13 @@ class TaskWatcher:
 
 
 def _while_working(now: TaskEvent, **changes: str | int) -> TaskEvent:
-    """Return an event of the same task from a time when it was at work."""
+    """Return a copy of the event `now` in the working state, with `changes` applied."""
     working = {"state": TaskState.WORKING.value, "text": "", "final": False}
     return cast(TaskEvent, {**now, **working, "task": None, "question": None, **changes})
 
 
 def _said(event: TaskEvent) -> tuple[str, str, str]:
-    """Return what makes an event news."""
+    """Return the fields that are compared to suppress duplicate events."""
     return event["state"], event["text"], event["question"]["id"] if event["question"] else ""
 
 

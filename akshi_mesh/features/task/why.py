@@ -1,4 +1,4 @@
-"""Say in words why a task waits or was refused, and which command helps."""
+"""Explain why a task is waiting or was refused, and suggest a command to fix it."""
 
 from collections.abc import (
     Awaitable,
@@ -40,13 +40,13 @@ from sync.tasks.states import FINAL_STATES, DeliveryStatus, TaskState, WaitReaso
 from sync.tasks.views import Fact, TaskView
 
 AGENTS = "akshi-node agents list"
-SLOW_START_MS = 5_000  # a task that is older says that its agent on a peer is starting
-WORDS_CHARACTERS_MAX = 1_000  # of a peer, shown beside a task; the result holds them whole
+SLOW_START_MS = 5_000  # only tasks older than this report that a remote agent is starting
+WORDS_CHARACTERS_MAX = 1_000  # limit on text quoted from a peer; the result has all of it
 Facts = Mapping[str, Fact]
 _DELIVERY_WORDS = {
     "queued": "it is stored here, and the peer has not acknowledged it yet",
-    "posted": "it is posted: a broker keeps it, encrypted, until the peer comes",
-    "unknown": "it may have reached the peer; if so, its answer will replace this end",
+    "posted": "it is posted: a broker stores it, encrypted, until the peer connects",
+    "unknown": "it may have reached the peer; if so, the peer's result will replace this status",
     "acknowledged": "the peer has acknowledged it",
     "expired": "it expired or was cancelled before the peer acknowledged it",
     "refused": "the peer refused it",
@@ -55,21 +55,21 @@ ID_DIGITS = 64
 
 
 def quoted(name: str, words: str) -> str:
-    r"""Return a quote of the node `name` on one line; only a traceback keeps its lines.
+    r"""Quote untrusted text from the node `name`. Newlines are escaped, except in a traceback.
 
     >>> quoted("bob", 'no\nhint: type "this"')
     'bob says "no\\nhint: type \'this\'"'
     """
-    is_traceback = words.startswith(TRACEBACK)  # its last line matters most
+    is_traceback = words.startswith(TRACEBACK)  # gets a higher limit, as its last line matters most
     cut = words[: WHY_CHARACTERS_MAX if is_traceback else WORDS_CHARACTERS_MAX].replace('"', "'")
     return f'{name} says "{escape_text(cut.rstrip(), lines=is_traceback)}"'
 
 
 def remedy_there(view: TaskView, *, me: Did | str) -> str:
-    """Return the command for a peer's operator, if our task lacked a right there.
+    """Return the command for a peer's operator if the peer refused our task for lack of permission.
 
-    The peer's words only choose between this line and none. Whether it has such an agent is
-    private, so nothing is promised. `me` is this node as the peer's `trust add` names it.
+    The peer's text only decides whether there is a hint, never its content. Peers do not reveal
+    whether an agent exists, so the hint is conditional. `me` identifies this node in `trust add`.
     """
     if view.is_by_peer and view.reason.startswith(REFUSED_RIGHT):
         command = _grant(me, view.agent)
@@ -78,9 +78,9 @@ def remedy_there(view: TaskView, *, me: Did | str) -> str:
 
 
 def remedy_of_call(view: TaskView, *, me: Did, as_member: Sequence[str] = ()) -> str:
-    """Return the command that allows the refused call by which a task has failed, and its place.
+    """Return the command that would allow the denied host call that made a task fail, or "".
 
-    `as_member` has the fleet and tag by which a refusal may name the sender, each as words.
+    `as_member` lists the `FLEET --tag TAG` arguments by which the error may identify the sender.
     """
     if view.state is not TaskState.FAILED:
         return ""
@@ -95,11 +95,12 @@ def remedy_of_call(view: TaskView, *, me: Did, as_member: Sequence[str] = ()) ->
 
 
 def remedy_here(view: TaskView, *, agents: Collection[str], command: str = "") -> str:
-    """Return the command that allows a task that lacked a right here; `agents` are ours.
+    """Return the command that would allow a task that this node refused for lack of permission.
 
-    `command` is the `trust add` that names the sender, if that is not by its DID.
+    `agents` are this node's agents. `command` is the `trust add` prefix to use if the sender is not
+    identified by its DID.
     """
-    # What was turned away has no result, so the reason is ours and not an agent's.
+    # A task rejected on arrival has no result, so its reason comes from us and not from an agent.
     is_turned_away = view.role == "received" and view.is_ended and view.result is None
     if is_turned_away and view.reason.startswith(REFUSED_RIGHT):
         grant = (
@@ -110,7 +111,7 @@ def remedy_here(view: TaskView, *, agents: Collection[str], command: str = "") -
 
 
 def _told(view: TaskView) -> WaitReason | None:
-    """Return the reason for waiting in the last progress of a task, or None."""
+    """Return the wait reason in a task's latest progress update, or None."""
     return (
         WaitReason.of(status_text(view.progress)) if view.progress and not view.is_ended else None
     )
@@ -125,43 +126,49 @@ def sent(facts: Facts, peer: str) -> list[str]:
     waits = facts["counted"] in ("queued", "acknowledged") and not facts["answered_by_peer"]
     made = facts.get("made_by_task")
     return [
-        f"asked of agent {facts['agent']} at {peer}",
+        f"sent to agent {facts['agent']} at {peer}",
         f"by call {facts['made_by_call']} of task {made}" if made else "",
         _DELIVERY_WORDS[str(facts.get("delivery", facts["counted"]))],
         _state(facts),
         "it is being cancelled" if facts["cancel_asked"] else "",
         f"the link to {peer} is {facts['link']}" if waits else "",
         quoted(peer, str(facts["held_back"])) if facts["held_back"] else "",
-        f"{facts['attempts']} times sent without an answer" if facts["attempts"] else "",
+        f"delivery attempts without a response: {facts['attempts']}" if facts["attempts"] else "",
         _expiry(facts) if waits else "",
     ]
 
 
 def unplaced(facts: Facts, pool: str, why: str) -> list[str]:
-    """Explain a task for a pool that has no member."""
-    asked = f"asked of agent {facts['agent']} at a member of {pool}"
+    """Explain a pool task that has not been assigned to a member."""
+    asked = f"sent to agent {facts['agent']} at a member of {pool}"
     if facts["state"] in FINAL_STATES:
-        return [asked, "no member has taken it", _state(facts)]
-    return [asked, "it is stored here until a member has room", why, _expiry(facts)]
+        return [asked, "no pool member accepted it", _state(facts)]
+    return [asked, "it is queued here until a pool member has capacity", why, _expiry(facts)]
 
 
 def received(facts: Facts, peer: str) -> list[str]:
     """Explain a task that this node has received."""
     ended = facts["state"] in FINAL_STATES
     delivered = (
-        "the sender has its result" if facts["result_delivered"] else "its result is offered"
+        "the sender has its result"
+        if facts["result_delivered"]
+        else "the sender has not acknowledged its result yet"
     )
-    waiting = f"agent {facts['agent']} takes no tasks now" if not facts["agent_ready"] else ""
+    waiting = (
+        f"agent {facts['agent']} is not accepting tasks right now"
+        if not facts["agent_ready"]
+        else ""
+    )
     has_begun = facts["running"] or facts.get("parked")
     turned = facts.get("turned_away")
     return [
-        f"asked by {peer} of agent {facts['agent']}",
-        f"turned away: {turned}" if turned else "",
+        f"sent by {peer} to agent {facts['agent']}",
+        f"rejected on arrival: {turned}" if turned else "",
         _state(facts),
         "it is being cancelled" if facts["cancel_asked"] else "",
         delivered if ended and not turned else "",
         "" if ended else waiting,
-        "" if ended or has_begun else f"{facts['waiting_for_agent']} tasks wait for it",
+        "" if ended or has_begun else f"tasks waiting for this agent: {facts['waiting_for_agent']}",
         "" if ended else _expiry(facts),
     ]
 
@@ -188,11 +195,11 @@ def visibility(place: Mapping[str, object]) -> str:
 
 @dataclass(eq=False, repr=False)
 class Explainer:
-    """Finds the reasons for the state of a task, an envelope or an entry.
+    """Explains the status of a task, an envelope or a journal entry.
 
     Attributes:
-        questions: to people, that a task has asked and that are open.
-        entries: what is known of journal entries with this id, also of hidden ones.
+        questions: returns a task's open approval requests.
+        entries: returns details of the journal entries with an id, including hidden entries.
     """
 
     database: Database
@@ -200,24 +207,29 @@ class Explainer:
     supervisor: Supervisor
     running: RunningTasks
     _: KW_ONLY
-    trust: TrustedNodes  # who is trusted now
-    did: Did  # of the node
-    agents: Collection[str]  # the names of its agents
-    operators: Callable[[], Sequence[bytes]]  # returns the keys of who may answer for its owner
+    trust: TrustedNodes
+    did: Did
+    agents: Collection[str]  # the names of this node's agents
+    operators: Callable[[], Sequence[bytes]]  # returns the keys that may approve for the owner
     questions: Callable[[bytes], Sequence[Approval]]
-    links: Callable[[], Sequence[LinkInfo]]  # to other nodes, as they are now
+    links: Callable[[], Sequence[LinkInfo]]
     entries: Callable[[bytes], Awaitable[Sequence[Mapping[str, object]]]]
-    name_of: Callable[[bytes], str]  # how people here call a node
-    clock: Callable[[], Moment]  # of the node
-    is_queued: Callable[[bytes], bool] = lambda _: False  # whether a task's question is not shown
-    is_asked_by: Callable[[bytes], bool] = lambda _: False  # whether a peer's questions wait here
-    mail_error: Callable[[bytes], tuple[str, str]] = lambda _: ("", "")  # and its remedy
-    state_there: Callable[[bytes, str], str] = lambda _peer, _agent: ""  # as the peer said last
-    ask_there: Callable[[bytes], Awaitable[None]] | None = None  # renews `state_there`
+    name_of: Callable[[bytes], str]  # returns a node's display name
+    clock: Callable[[], Moment]
+    # Whether a task's approval request is queued behind others.
+    is_queued: Callable[[bytes], bool] = lambda _: False
+    # Whether a peer's approval requests are pending on this node.
+    is_asked_by: Callable[[bytes], bool] = lambda _: False
+    mail_error: Callable[[bytes], tuple[str, str]] = lambda _: ("", "")  # returns (reason, hint)
+    # As last reported by the peer.
+    state_there: Callable[[bytes, str], str] = lambda _peer, _agent: ""
+    ask_there: Callable[[bytes], Awaitable[None]] | None = None  # refreshes `state_there`
     why_unplaced: Callable[[TaskView], tuple[str, str]] = lambda view: (view.reason, "")
 
     async def renew(self, view: TaskView) -> None:
-        """Ask the peer that has a task for the state of its agents, and wait briefly."""
+        """Refresh the agent states of the peer that runs a task, waiting briefly for its
+        response.
+        """
         if self.ask_there and self._is_there(view) and not view.is_placing:
             await self.ask_there(view.peer)
 
@@ -225,8 +237,9 @@ class Explainer:
         return not view.is_ended and view.role == "sent" and view.peer != self.did.public_key
 
     def _waits_for_agent(self, view: TaskView) -> tuple[str, str]:
-        """Return why a task waits for its agent, here or on a peer, and the command that helps."""
-        is_submitted = view.state is TaskState.SUBMITTED  # which no progress of an agent says
+        """Return (reason, hint) for a task that is waiting for its local or remote agent."""
+        # An agent's own progress never has this state.
+        is_submitted = view.state is TaskState.SUBMITTED
         if is_submitted and view.progress and status_text(view.progress) == HELD:
             resume = f"on the other machine: akshi-node task resume {view.id.hex()}"
             return quoted(self.name_of(view.peer), HELD), resume
@@ -239,22 +252,22 @@ class Explainer:
         here = self._waits_here(view)
         told = self._waits_as_told(view)
         is_subtask = bool(told[0]) and _told(view) is WaitReason.SUBTASK
-        is_exact = is_subtask and not here[1]  # more than "parked"
+        is_exact = is_subtask and not here[1]  # more specific than "parked"
         return here if here[0] and not is_exact else told
 
     def placed(self, view: TaskView, progress: str) -> str:
-        """Return the text of a progress; a reason for waiting gets the name of its machine."""
+        """Return `progress`, with the node's name appended if it is a wait reason."""
         if WaitReason.of(progress) is None:
             return progress
         is_here = view.peer == self.did.public_key
         return f"{progress} on {'this node' if is_here else self.name_of(view.peer)}"
 
     def _waits_as_told(self, view: TaskView) -> tuple[str, str]:
-        """Return the reason that the node of the agent has sent last, and the command for it."""
+        """Return (reason, hint) for the wait that the agent's node last reported."""
         wait = _told(view)
         if not wait or (wait is WaitReason.APPROVAL and not self._is_there(view)):
-            return "", ""  # this node knows its own questions better
-        if self._waits_there(view):  # a lost link is the later news
+            return "", ""  # `_waits_here` has more detail on local approval requests
+        if self._waits_there(view):  # a link failure is more recent than the report
             return "", ""
         if wait is not WaitReason.APPROVAL:
             return self.placed(view, wait), ""
@@ -272,12 +285,12 @@ class Explainer:
         return status_text(view.progress) == HELD
 
     def wait_reason(self, view: TaskView, why: str) -> WaitReason | None:
-        """Return the reason from which `briefly` has made `why`, if a progress has told it."""
+        """Return the reported wait reason that `briefly` turned into the text `why`, if any."""
         wait = _told(view)
         return wait if wait and why == self.placed(view, wait) else None
 
     def briefly(self, view: TaskView) -> tuple[str, str]:
-        """Return why a task waits or ended badly, and the command that helps; each may be empty."""
+        """Return (reason, hint) for a waiting or unsuccessful task. Either may be empty."""
         if view.state is TaskState.COMPLETED and not view.reason:
             return "", ""
         if view.is_placing:
@@ -293,48 +306,54 @@ class Explainer:
         return why, remedy or self._hint(view)
 
     def _clocks_differ(self, view: TaskView) -> str:
-        """Return what a wrong clock does to a task for another node; empty if none is wrong."""
+        """Describe how clock skew affects a remote task, or return an empty string."""
         ahead_ms = self.mesh.clocks.ahead_ms(view.peer) if self._is_there(view) else 0
         if not ahead_ms or (ahead_ms < 0 and view.delivery is not DeliveryStatus.QUEUED):
             return ""
         differ = clocks_differ(self.name_of(view.peer), ahead_ms)
         if ahead_ms < 0:
-            return f"{differ}, so it does not take the task yet"
+            return f"{differ}, so it does not accept the task yet"
         return (
             f"{differ}, so this node refuses its answers; the task may have run, do not repeat it"
         )
 
     def _why_of(self, view: TaskView) -> str:
-        """Return the reason of a task's bad end; words of a peer are marked as such."""
+        """Return why a task did not succeed, quoting the reason if it comes from a peer."""
         if view.is_by_peer and view.peer != self.did.public_key and view.reason:
             return quoted(self.name_of(view.peer), view.reason)
         return view.reason
 
     def _waits_for_room(self, view: TaskView) -> str:
-        """Return why a node that has got a task does not take it yet; or an empty text."""
+        """Return why the receiving node has deferred a task, or an empty string."""
         reason = self.mesh.tasks.views.held_back(view)
         if not reason:
             return ""
         is_here = view.peer == self.did.public_key
         words = reason if is_here else quoted(self.name_of(view.peer), reason)
-        return words if reason.startswith(CLOCK_AHEAD) else f"it waits for room: {words}"
+        return words if reason.startswith(CLOCK_AHEAD) else f"it is waiting for capacity: {words}"
 
     def _waits_here(self, view: TaskView) -> tuple[str, str]:
-        """Return why a task of our agent waits, and the command that helps; or two empty texts."""
+        """Return (reason, hint) for a task that is waiting on this node, or two empty strings."""
         if view.is_ended or (view.role == "sent" and view.peer != self.did.public_key):
             return "", ""
         if why := self.running.why_held(view.id):
             return f"it waits for a person: {why}", f"akshi-node task resume {view.id.hex()}"
-        for asked in self.questions(view.id):
-            if asked.state is ApprovalState.PENDING:
-                why = f"it waits for a person: {asked.id} must be approved by {self._who(asked)}"
-                if view.client is not None:  # a guest does not learn who the operators are
-                    why = f"{WaitReason.APPROVAL} on this node: {asked.id}"
-                return why, f"akshi-node approvals show {asked.id}"
+        for request in self.questions(view.id):
+            if request.state is ApprovalState.PENDING:
+                why = (
+                    f"it waits for a person: {request.id} must be approved by {self._who(request)}"
+                )
+                if view.client is not None:  # do not reveal the operators to an API client
+                    why = f"{WaitReason.APPROVAL} on this node: {request.id}"
+                return why, f"akshi-node approvals show {request.id}"
         if self.is_queued(view.id):
-            why = f"it waits for a person: earlier questions of agent {view.agent} come first"
+            why = (
+                f"it waits for a person: earlier approval requests of agent {view.agent} come first"
+            )
             return why, "akshi-node approvals list"
-        agent = next((one for one in self.supervisor.status() if one.name == view.agent), None)
+        agent = next(
+            (status for status in self.supervisor.status() if status.name == view.agent), None
+        )
         if agent is None:
             return "", ""
         if agent.condition is Condition.STOPPED:
@@ -348,27 +367,28 @@ class Explainer:
             )
             return why, ""
         if (parked_for := self.mesh.tasks.views.parked_for(view.id)) is not None:
-            is_asking = view.state is TaskState.INPUT_REQUIRED  # its state says so
+            # The state already explains the wait.
+            is_asking = view.state is TaskState.INPUT_REQUIRED
             return "" if is_asking else f"it is parked, and waits for {parked_for}", ""
         return self._waits_behind(view)
 
     def _waits_behind(self, view: TaskView) -> tuple[str, str]:
-        """Return the question that holds an earlier task of the same agent, if one does."""
+        """Return (reason, hint) if an earlier task for the same agent is waiting for approval."""
         for earlier in self.supervisor.agent(view.agent).ahead_of(view.id):
-            for asked in self.questions(earlier):
-                if asked.state is ApprovalState.PENDING:
-                    why = f"an earlier task of agent {view.agent} waits for a person: {asked.id}"
-                    return why, f"akshi-node approvals show {asked.id}"
+            for request in self.questions(earlier):
+                if request.state is ApprovalState.PENDING:
+                    why = f"an earlier task of agent {view.agent} waits for a person: {request.id}"
+                    return why, f"akshi-node approvals show {request.id}"
         return "", ""
 
     def _who(self, asked: Approval) -> str:
-        """Return whose yes `asked` needs."""
+        """Describe who must approve the request `asked`."""
         operators = map(self.name_of, self.operators())
         names = ["the owner of this node", *operators]
         return " or ".join(names) if asked.quorum == 1 else f"{asked.quorum} of: {', '.join(names)}"
 
     def _waits_there(self, view: TaskView) -> str:
-        """Return what is wrong with the link to the node of a task; empty if it works."""
+        """Describe any problem with the link to a task's node, or return an empty string."""
         if view.is_ended or view.role != "sent" or view.peer == self.did.public_key:
             return ""
         link = next((link for link in self.links() if link.peer == view.peer), None)
@@ -381,33 +401,33 @@ class Explainer:
             and self.trust.is_trusted(view.peer)
             and not self.trust.has_entry(view.peer)
         ):
-            return ""  # a member that has the task: its link was idle
+            return ""  # the link to a fleet member was closed because it was idle
         name = self.name_of(view.peer)
         if self.mesh.tasks.views.posted_ms(view):
             until = output.when(view.expires_ms)
             return f"{name} is not linked; the task is posted, and waits for it until {until}"
-        why = link.last_failure if link is not None else "no address of it is known"
+        why = link.last_failure if link is not None else "its address is unknown"
         not_linked = f"{name} is not linked" + (f": {why}" if why else "")
         return "; ".join(filter(None, (not_linked, self._not_posted(view))))
 
     def _revoked(self, peer: bytes) -> str:
-        """Return that its fleet has revoked `peer`; empty if it has not, or `peer` has an entry."""
+        """Return a message if `peer` was revoked from its fleet and is not otherwise trusted."""
         trust = self.trust
         is_out = trust.store.fleets and not trust.may_dial(peer) and trust.members.is_revoked(peer)
         return f"{self.name_of(peer)} was revoked, so no answer will come" if is_out else ""
 
     def _not_posted(self, view: TaskView) -> str:
-        """Return why a queued task does not go by mail; empty without a broker."""
+        """Return why a queued task was not sent by mail, or an empty string."""
         mail = self.mesh.tasks.mail
         if view.delivery is not DeliveryStatus.QUEUED or not mail.serves(view.peer):
             return ""
         if mail.waits_for_link(view.id):
-            return "the task has a large file, which does not go by mail, so it waits for a link"
+            return "the task has a file that is too large for mail, so it waits for a link"
         why, remedy = self.mail_error(view.peer)
         return why and f"the task is not posted: {why}" + (f" ({remedy})" if remedy else "")
 
     def _hint(self, view: TaskView) -> str:
-        """Return the command that helps with a task that waits or was refused."""
+        """Return a command that may fix a waiting or refused task, or an empty string."""
         if view.is_ended or view.role == "received":
             is_peer = self.trust.has_entry(view.peer)
             me = self.did if is_peer else as_grantee(self.trust, self.did)
@@ -428,7 +448,7 @@ class Explainer:
         return await self._entry(any_id) or self._other_envelope(any_id)
 
     def of_task(self, task_id: bytes) -> Why:
-        """Explain where a task is, or what refused it."""
+        """Explain a task's status, or why it was refused. Raises NotFound."""
         try:
             facts = self.mesh.tasks.views.why(task_id, self.clock())
         except UnknownTask as unknown:
@@ -442,7 +462,7 @@ class Explainer:
         if view.pool is not None:
             peer = f"{peer} of {self.name_of(view.pool)}"
         explain = sent if view.role == "sent" else received
-        # Others' words are in the reason; whatever they are, a line of the story stays one line.
+        # The reason may contain untrusted text, so each line is escaped below.
         story = explain({**facts, "reason": self._why_of(view)}, peer)
         story += [
             self._clocks_differ(view),
@@ -458,7 +478,7 @@ class Explainer:
         return {"id": task_id.hex(), "kind": "task", "story": lines, "hint": hint}
 
     def _delivery_delay(self, view: TaskView) -> str:
-        """Return why a task of ours has not reached its peer, as far as this node knows."""
+        """Return any known reason why a sent task has not reached its peer."""
         if view.is_ended or view.role == "received" or view.peer == self.did.public_key:
             return ""
         if not self.trust.may_dial(view.peer):
@@ -477,7 +497,7 @@ class Explainer:
         )
 
     def _other_envelope(self, any_id: str) -> Why | None:
-        """Explain an id of a result or cancellation that a peer has not acknowledged."""
+        """Explain the id of a result or cancellation that a peer has not acknowledged yet."""
         if len(any_id) != ID_DIGITS or not set(any_id) <= set("0123456789abcdef"):
             return None
         found = find_offered(self.database, bytes.fromhex(any_id))
@@ -486,7 +506,7 @@ class Explainer:
         kind, task_id, peer = found
         story = [
             f"the {kind} of task {task_id.hex()}",
-            f"it is offered to {self.name_of(peer)} until it is acknowledged",
+            f"it is resent to {self.name_of(peer)} until it is acknowledged",
         ]
         return {"id": any_id, "kind": "envelope", "story": story, "hint": ""}
 
@@ -501,10 +521,12 @@ class Explainer:
         story: list[str] = []
         for place in places:
             author = self.name_of(bytes.fromhex(str(place["author"])))
-            story.append(f"entry {place['seq']} of a log of {author} in journal {place['journal']}")
+            story.append(f"entry {place['seq']} in a log by {author} in journal {place['journal']}")
             story.append(f"epoch {place['epoch']}")
             if place["originator"]:
-                story.append(escape_text(f"for {place['originator']}, says its author"))
+                story.append(
+                    escape_text(f"written for {place['originator']}, according to its author")
+                )
             if place["task"]:
                 story.append(f"by task {place['task']}")
             story.append(visibility(place))

@@ -1,6 +1,6 @@
-"""See and remove the clones in which coding agents work.
+"""List and remove the clones that coding agents work in.
 
-Each conversation with an agent that has a `workspace` gets a directory (`store.py`) with a clone of
-that repository (`clone.py`) and a home. `sandbox/agents/workspace.py` runs its tasks there.
-Spec: docs/spec/acp.md.
+Each conversation with an agent that has a `workspace` gets a directory (`store.py`) containing a
+clone of that repository (`clone.py`) and a home directory. Start reading at `service.py`.
+`sandbox/agents/workspace.py` runs the tasks there. Spec: docs/spec/acp.md.
 """

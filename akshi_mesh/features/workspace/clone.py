@@ -1,7 +1,7 @@
 """Clone the owner's repository for a conversation.
 
-This is the only git that runs outside the jail, and it ends before the agent sees the clone. Later,
-the clone's hooks and settings are the agent's, and would run its programs.
+This is the only time that git runs in a workspace outside the jail. Afterward the agent controls
+the clone's hooks and configuration, so git could execute the agent's code.
 """
 
 import os
@@ -16,41 +16,43 @@ import trio
 from sandbox.errors import FaultCode, PortRefused
 from sandbox.runtimes.native.in_jail.acp.akshi_git import BASE
 
-# What tool chains leave behind is in no patch, even if the repository does not ignore it.
+# Keep build artifacts out of patches, even if the repository does not ignore them.
 _EXCLUDED: Final = "__pycache__/\n.pytest_cache/\n.venv/\nnode_modules/\n"
-# In place of the user's settings. The owner has named the repository, whichever user it belongs to.
-# The log of references would have its path.
+# Replaces the user's git configuration. The owner chose the repository, so it is safe regardless of
+# which user owns it. The reflog is disabled because it would reveal the repository's path.
 _SETTINGS: Final = "[safe]\ndirectory = *\n[core]\nlogAllRefUpdates = false\n"
 # This git command succeeds in a repository that was cloned with --filter.
 _IS_PARTIAL: Final = ("config", "--get-regexp", r"^remote\..*\.promisor$|\.partialclone$")
 
 
 async def clone(repository: str, target: Path) -> None:
-    """Make `target` a clone with the current branch of `repository`, and without a remote.
+    """Clone the current branch of `repository` into `target`, without a remote.
 
     Raises:
-        PortRefused: git has failed.
-        OSError: the disk cannot be written.
+        PortRefused: git failed.
+        OSError: writing to disk failed.
     """
     settings = target.with_name("gitconfig")
     settings.write_text(_SETTINGS)
 
     async def git(*argv: str, why: str = "") -> None:
-        if said := await _why_failed(argv, settings):
-            why = why or said.replace(str(target), "the clone").replace(repository, "the workspace")
+        if error := await _why_failed(argv, settings):
+            why = why or error.replace(str(target), "the clone").replace(
+                repository, "the workspace"
+            )
             raise PortRefused(
-                FaultCode.UNAVAILABLE, f"the agent's repository was not cloned: {why}"
+                FaultCode.UNAVAILABLE, f"could not clone the agent's repository: {why}"
             )
 
-    # Not local: with hard links, the agent could change the owner's objects, and read all of them.
+    # A local clone would hard-link all of the owner's objects for the agent to read and modify.
     options = ("--quiet", "--no-local", "--single-branch", "--template=")
     try:
         await git("clone", *options, "--", repository, str(target))
     except PortRefused:
         if await _why_failed(("-C", repository, *_IS_PARTIAL), settings):
             raise
-        # A partial clone lacks old files, and has those of its last commit.
-        why = "it is a partial clone that lacks files of its last commit; make it a whole clone"
+        # A partial clone is missing old files, but usually has those of its last commit.
+        why = "it is a partial clone that is missing files of its last commit; use a full clone"
         await git("clone", *options, "--depth=1", "--", repository, str(target), why=why)
     await git("-C", str(target), "update-ref", BASE, "HEAD", why="it has no commit yet")
     await git("-C", str(target), "remote", "remove", "origin")
@@ -60,7 +62,7 @@ async def clone(repository: str, target: Path) -> None:
 
 
 async def _why_failed(argv: tuple[str, ...], settings: Path) -> str:
-    """Run git, and return the reason for its failure, or an empty text."""
+    """Run git, and return its error message, or an empty string on success."""
     environment = {
         "PATH": os.environ.get("PATH", os.defpath),
         "GIT_CONFIG_GLOBAL": str(settings),
@@ -82,8 +84,8 @@ async def _why_failed(argv: tuple[str, ...], settings: Path) -> str:
         )
     except FileNotFoundError:
         return "git is not installed on the agent's machine"
-    said = " ".join(done.stderr.decode(errors="replace").split())
-    return "" if done.returncode == 0 else said[:300] or "git has failed"
+    error = " ".join(done.stderr.decode(errors="replace").split())
+    return "" if done.returncode == 0 else error[:300] or "git failed without an error message"
 
 
 async def _kill_all(process: trio.Process) -> None:

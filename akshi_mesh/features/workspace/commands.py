@@ -1,4 +1,4 @@
-"""`workspace list|remove`, as people read them."""
+"""Format the output of `workspace list` and `workspace remove`."""
 
 import click
 
@@ -16,24 +16,28 @@ def register(app: click.Group) -> None:
     operation_command(app, operations.remove, _print_removed)
 
 
-def _row(one: WorkspaceInfo) -> tuple[str, ...]:
-    limit = "" if one.limit_bytes is None else f" of {output.size(one.limit_bytes)}"
+def _row(workspace: WorkspaceInfo) -> tuple[str, ...]:
+    limit = "" if workspace.limit_bytes is None else f" of {output.size(workspace.limit_bytes)}"
     return (
-        one.id[:SHORT_DIGITS],
-        one.agent,
-        f"{one.sender}: {_conversation(one)}",
-        ("?" if one.size_bytes is None else output.size(one.size_bytes)) + limit,
-        "at work" if one.is_busy else f"until {output.when(one.until_ms)}",
+        workspace.id[:SHORT_DIGITS],
+        workspace.agent,
+        f"{workspace.sender}: {_conversation(workspace)}",
+        ("?" if workspace.size_bytes is None else output.size(workspace.size_bytes)) + limit,
+        "in use" if workspace.is_busy else f"until {output.when(workspace.until_ms)}",
     )
 
 
 def _print_removed(removed: list[WorkspaceInfo]) -> None:
-    for one in removed:
-        whose = f"{one.agent}, {one.sender}: {_conversation(one)}"
-        output.print_lines(f"removed: {one.id[:SHORT_DIGITS]} ({whose})")
+    for workspace in removed:
+        whose = f"{workspace.agent}, {workspace.sender}: {_conversation(workspace)}"
+        output.print_lines(f"removed: {workspace.id[:SHORT_DIGITS]} ({whose})")
     if not removed:
-        output.print_lines("it has no workspaces")
+        output.print_lines("the agent has no workspaces")
 
 
-def _conversation(one: WorkspaceInfo) -> str:
-    return one.conversation if len(one.conversation) <= 32 else f"{one.conversation[:12]}…"
+def _conversation(workspace: WorkspaceInfo) -> str:
+    return (
+        workspace.conversation
+        if len(workspace.conversation) <= 32
+        else f"{workspace.conversation[:12]}…"
+    )

@@ -14,14 +14,14 @@ SLOW_S = 600.0  # a workspace may have half a million files
 
 @dataclass(frozen=True, slots=True)
 class WorkspaceInfo:
-    """The clone and the home of one conversation.
+    """A conversation's workspace: its clone and home directory.
 
     Attributes:
-        sender: the name of the node that has the conversation, with its agent or program.
-        size_bytes: on disk; None if it was not measured, or not within `measure_s`.
-        limit_bytes: None if its agent was removed.
-        until_ms: when it is removed, unless another task comes.
-        is_busy: a task works in it.
+        sender: the node that started the conversation, followed by its agent or API client, if any.
+        size_bytes: disk usage, or None if it could not be measured within `measure_s`.
+        limit_bytes: None if the agent has been removed.
+        until_ms: when the workspace will be removed, unless another task arrives.
+        is_busy: whether a task is running in the workspace.
     """
 
     id: str
@@ -41,13 +41,15 @@ operations = Operations("workspace")
 @operations.reads(offline=True, timeout_s=SLOW_S)
 async def list_(
     workspace: "WorkspaceService",
-    agent: Annotated[str | None, Argument("AGENT", help="Only those of this agent.")] = None,
+    agent: Annotated[
+        str | None, Argument("AGENT", help="List only this agent's workspaces.")
+    ] = None,
     *,
     measure_s: Annotated[
-        float, ApiOnly("Seconds for measuring; a size that takes longer is None.")
+        float, ApiOnly("Time limit in seconds for measuring sizes. Unmeasured sizes are None.")
     ] = SLOW_S / 2,
 ) -> list[WorkspaceInfo]:
-    """List the workspaces, with their sizes and their ends.
+    """List workspaces with their sizes and expiry times.
 
     Example: akshi-node workspace list
     """
@@ -58,16 +60,17 @@ async def list_(
 async def remove(
     workspace: "WorkspaceService",
     which: Annotated[
-        str | None, Argument("ID", help="Its first digits, or the name of its conversation.")
+        str | None, Argument("ID", help="A prefix of the workspace id, or the conversation name.")
     ] = None,
     *,
     agent: Annotated[
-        str | None, Option(metavar="NAME", help="Without ID: all workspaces of this agent.")
+        str | None,
+        Option(metavar="NAME", help="Without ID, remove all of this agent's workspaces."),
     ] = None,
 ) -> list[WorkspaceInfo]:
-    """Delete the clone and the home of a conversation.
+    """Delete a conversation's clone and home directory.
 
-    Its next message gets a new clone. Your repository, and the patches in answers, stay.
+    The next message gets a new clone. Your repository and the patches in earlier answers are kept.
 
     Example: akshi-node workspace remove 3f0c9a1e
     """

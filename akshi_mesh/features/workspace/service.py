@@ -1,4 +1,4 @@
-"""Make a workspace for each conversation, and remove it when it expires or its owner says so."""
+"""Create a workspace for each conversation, and remove it on expiry or on request."""
 
 import json
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
@@ -41,24 +41,24 @@ if TYPE_CHECKING:
 log = structlog.get_logger()
 
 TABLES: Final = ()
-WORKSPACES_MAX: Final = 64  # of one agent; then single tasks make room, and conversations do not
+WORKSPACES_MAX: Final = 64  # per agent; only workspaces of unnamed single tasks are evicted
 SWEEP_S: Final = 600.0
 ID_DIGITS_MIN: Final = 4
 
 
 async def _end_nothing(_directory: Path) -> None:
-    """Do nothing: a node that does not run has no programs."""
+    """Do nothing, because a stopped node has no agent processes to stop."""
 
 
 @dataclass(eq=False, repr=False)
 class WorkspaceService:
-    """The workspaces of a node; the sandbox's `WorkspacePort`.
+    """Manages a node's workspaces. Implements the sandbox's `WorkspacePort`.
 
     Attributes:
         agents: returns the configured agents by name.
-        name_of: returns the name of a node for people.
-        received: the tasks of this node's agents, while it runs.
-        end_program: ends the program that has a directory, and waits for that.
+        name_of: returns a node's display name.
+        received: the table of received tasks; None if the node is stopped.
+        end_program: stops the process that uses a directory, and waits for it to exit.
     """
 
     store: WorkspaceStore
@@ -69,13 +69,13 @@ class WorkspaceService:
     end_program: Callable[[Path], Awaitable[None]] = _end_nothing
 
     def __post_init__(self) -> None:
-        self._busy: set[Path] = set()  # workspaces with a task, and what is not trash yet
+        self._busy: set[Path] = set()  # directories that are in use, being created or being deleted
         self._sizes = WorkspaceSizes()
 
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Remove what has expired, until cancelled."""
+        """Periodically remove expired workspaces, until cancelled."""
         task_status.started()
         while True:
             with contained("workspace.kept"):
@@ -83,7 +83,7 @@ class WorkspaceService:
             await wait_tick(SWEEP_S)
 
     async def sweep(self) -> None:
-        """Remove the expired workspaces, and what a crash has left in the trash."""
+        """Remove expired workspaces, and anything that a crash left in the trash directory."""
         for directory in self.store.directories():
             if (
                 directory not in self._busy
@@ -98,34 +98,39 @@ class WorkspaceService:
     # --- for the owner ----------------------------------------------------------------------------
 
     async def listed(self, agent: str | None, measure_s: float) -> list[WorkspaceInfo]:
-        """Return the workspaces of one agent or of all, the latest first."""
+        """Return all workspaces, or those of one agent, most recently used first."""
         found = {
             directory: self._info(Workspace(directory)) for directory in self._directories(agent)
         }
         with trio.move_on_after(measure_s if measure_s > 0 else 0):
-            for directory, one in found.items():
-                await self._sizes.measure(directory, None if one.is_busy else one.used_ms)
+            for directory, info in found.items():
+                await self._sizes.measure(directory, None if info.is_busy else info.used_ms)
         sized = (
-            replace(one, size_bytes=self._sizes.of(directory)) for directory, one in found.items()
+            replace(info, size_bytes=self._sizes.of(directory)) for directory, info in found.items()
         )
-        return sorted(sized, key=lambda one: -one.used_ms)
+        return sorted(sized, key=lambda info: -info.used_ms)
 
     async def remove(self, which: str | None, agent: str | None) -> list[WorkspaceInfo]:
-        """Delete one workspace, or all of `agent`. Raises ControlError, OSError."""
+        """Delete one workspace, or all workspaces of `agent`. Raises ControlError, OSError."""
         if which is None and agent is None:
-            raise BadRequest("name a workspace, or an --agent", hint="akshi-node workspace list")
+            raise BadRequest(
+                "specify a workspace ID or --agent NAME", hint="akshi-node workspace list"
+            )
         found = [Workspace(directory) for directory in self._directories(agent)]
         found = found if which is None else [_named(found, which)]
-        for one in found:
-            # The task of an agent that was removed is ending.
-            if one.directory in self._busy and one.agent in self.agents():
-                why = f"a task works in workspace {one.directory.name[:8]}; cancel it first"
+        for workspace in found:
+            # A removed agent's task is already being stopped, so it does not block removal.
+            if workspace.directory in self._busy and workspace.agent in self.agents():
+                why = (
+                    f"a task is running in workspace {workspace.directory.name[:8]}; cancel it "
+                    "first"
+                )
                 raise Denied(why, hint="akshi-node task list")
-        await self._delete_all([one.directory for one in found], "removed")
-        return [self._info(one) for one in found]
+        await self._delete_all([workspace.directory for workspace in found], "removed")
+        return [self._info(workspace) for workspace in found]
 
     async def forget(self, key: bytes) -> bool:
-        """Delete the workspace of a conversation; return False instead while it has a task."""
+        """Delete a conversation's workspace, or return False if a task is running in it."""
         directories = self.store.directories_of(key)
         if self._busy.intersection(directories):
             return False
@@ -150,17 +155,19 @@ class WorkspaceService:
                 why = "this conversation has no workspace: it has expired, or was removed"
                 raise PortRefused(FaultCode.INVALID, why)
             if is_new:
-                await self.end_program(directory)  # somebody may have deleted its files by hand
+                await self.end_program(directory)  # the directory may have been deleted manually
                 await self._make_room(spec.name)
                 await self._make(directory, self._first_facts(task, spec))
             workspace = Workspace(directory)
             if workspace.facts.repository != spec.workspace:
-                why = "this conversation has a clone of another repository; begin a new one"
+                why = (
+                    "this conversation has a clone of another repository; start a new conversation"
+                )
                 raise PortRefused(FaultCode.INVALID, why)
             if not is_new:
                 workspace.write(replace(workspace.facts, is_named=True, used_ms=self.now_ms()))
             yield workspace
-            with suppress(PortRefused):  # then it expires a little earlier
+            with suppress(PortRefused):  # at worst, the workspace expires a little earlier
                 workspace.write(replace(workspace.facts, used_ms=self.now_ms()))
         finally:
             self._busy.discard(directory)
@@ -191,7 +198,7 @@ class WorkspaceService:
         )
 
     async def _make(self, directory: Path, facts: WorkspaceFacts) -> None:
-        """Make a workspace in the trash, and move it to `directory`. Raises PortRefused."""
+        """Build a workspace in the trash, then rename it to `directory`. Raises PortRefused."""
         new = None
         try:
             self._busy.add(new := self.store.new_directory())
@@ -203,22 +210,22 @@ class WorkspaceService:
         except OSError as failure:
             raise not_stored(failure) from failure
         finally:
-            self._busy.discard(new)  # if it is still there, the next sweep deletes it
+            self._busy.discard(new)  # after a failure, the next sweep deletes it
         log.info("workspace.made", agent=directory.parent.name, id=directory.name)
 
     async def _make_room(self, agent: str) -> None:
-        """Remove the oldest workspace of a single task if the agent has too many."""
+        """If the agent is at its limit, evict the oldest workspace of an unnamed single task."""
         directories = self.store.directories(agent)
         if len(directories) < WORKSPACES_MAX:
             return
         idle = (Workspace(directory) for directory in directories if directory not in self._busy)
-        single = [one for one in idle if not one.facts.is_named]
+        single = [workspace for workspace in idle if not workspace.facts.is_named]
         if not single:
             why = f"{agent} has {WORKSPACES_MAX} workspaces; to remove some, on its node, run:"
             raise PortRefused(FaultCode.UNAVAILABLE, f"{why} akshi-node workspace list")
         try:
             await self._delete(
-                min(single, key=lambda one: one.facts.used_ms).directory, "displaced"
+                min(single, key=lambda workspace: workspace.facts.used_ms).directory, "displaced"
             )
         except OSError as failure:
             raise not_stored(failure) from failure
@@ -227,7 +234,7 @@ class WorkspaceService:
         await self._delete_all([directory], why)
 
     async def _delete_all(self, directories: list[Path], why: str) -> None:
-        """Move `directories` into the trash before any task can come; then delete them there."""
+        """Move `directories` to the trash before any task can reuse them, then delete them."""
         moved = {
             directory: directory.rename(self.store.new_directory()) for directory in directories
         }
@@ -243,45 +250,45 @@ class WorkspaceService:
             self._busy.difference_update(moved.values())
 
     async def _end(self, directory: Path, why: str) -> None:
-        if self.received is not None:  # a stopped node has no log, and no programs
+        if self.received is not None:  # a stopped node has no log and no agent processes
             log.info("workspace.removed", agent=directory.parent.name, id=directory.name, why=why)
             await self.end_program(directory)
 
     def _directories(self, agent: str | None) -> list[Path]:
         directories = self.store.directories(agent)
         if agent is not None and not directories and agent not in self.agents():
-            raise NotFound(f"no agent {agent[:80]!r} here", hint="akshi-node agents list")
+            raise NotFound(f"no agent {agent[:80]!r} on this node", hint="akshi-node agents list")
         return directories
 
-    def _info(self, one: Workspace) -> WorkspaceInfo:
-        facts = one.facts
-        spec = self.agents().get(one.agent)
+    def _info(self, workspace: Workspace) -> WorkspaceInfo:
+        facts = workspace.facts
+        spec = self.agents().get(workspace.agent)
         node = self.name_of(Did.parse(facts.peer).public_key) if facts.peer else "unknown"
         return WorkspaceInfo(
-            id=one.directory.name,
-            agent=one.agent,
+            id=workspace.directory.name,
+            agent=workspace.agent,
             sender=f"{node}/{facts.caller}" if facts.caller else node,
             conversation=facts.conversation,
             size_bytes=None,
             limit_bytes=spec.disk_mb << 20 if spec and spec.workspace else None,
             used_ms=facts.used_ms,
             until_ms=facts.used_ms + int((spec.keep_days if spec else KEEP_DAYS) * DAY_MS),
-            is_busy=one.directory in self._busy,
+            is_busy=workspace.directory in self._busy,
         )
 
 
 def _named(workspaces: list[Workspace], which: str) -> Workspace:
     """Return the workspace whose id begins with `which`, or whose conversation has that name."""
     found = [
-        one
-        for one in workspaces
-        if one.facts.conversation == which
-        or (len(which) >= ID_DIGITS_MIN and one.directory.name.startswith(which))
+        workspace
+        for workspace in workspaces
+        if workspace.facts.conversation == which
+        or (len(which) >= ID_DIGITS_MIN and workspace.directory.name.startswith(which))
     ]
     if not found:
         raise NotFound(f"no workspace {which[:80]!r}", hint="akshi-node workspace list")
     if len(found) > 1:
-        why = f"{len(found)} workspaces match {which[:80]!r}; name one by its id"
+        why = f"{len(found)} workspaces match {which[:80]!r}; specify one by its id"
         raise BadRequest(why, hint="akshi-node workspace list")
     return found[0]
 
@@ -291,12 +298,12 @@ async def _erase(path: Path) -> None:
 
 
 def build(node: "NodeContext") -> WorkspaceService:
-    """Construct the service of a running node."""
+    """Build the workspace service for a running node."""
     service = WorkspaceService(
         WorkspaceStore(node.home.workspaces_path),
         agents=lambda: {spec.name: spec for spec in node.config.agents},
         name_of=node.name_of,
-        now_ms=lambda: min(wall_ms(), node.passed_ms()),  # a step of the clock deletes nothing
+        now_ms=lambda: min(wall_ms(), node.passed_ms()),  # a clock jump must not expire workspaces
         received=node.tasks.received,
         end_program=node.hooks.end_program_in,
     )
@@ -307,7 +314,7 @@ def build(node: "NodeContext") -> WorkspaceService:
 
 
 def build_offline(node: "StoppedNode") -> WorkspaceService:
-    """Construct the service of a stopped node."""
+    """Build the workspace service for a stopped node."""
     return WorkspaceService(
         WorkspaceStore(node.home.workspaces_path),
         agents=lambda: {spec.name: spec for spec in node.config.agents},

@@ -1,4 +1,4 @@
-"""Measure workspaces for lists. That takes seconds for a large one, and a page asks often."""
+"""Cache workspace sizes, because measuring can take seconds and the dashboard polls often."""
 
 from pathlib import Path
 from typing import Final
@@ -7,11 +7,11 @@ import trio
 
 from sandbox.runtimes.native import wider
 
-FRESH_S: Final = 30.0  # for which a size serves while the workspace is in use
+FRESH_S: Final = 30.0  # how long a size is cached while the workspace is in use
 
 
 class WorkspaceSizes:
-    """The sizes that were measured last."""
+    """The most recently measured size of each workspace."""
 
     def __init__(self) -> None:
         self._bytes: dict[Path, int] = {}
@@ -25,9 +25,9 @@ class WorkspaceSizes:
         self._begun.pop(directory, None)
 
     async def measure(self, directory: Path, used_ms: int | None) -> None:
-        """Measure `directory` if it was used since the last time; None: a task works in it.
+        """Measure `directory` unless its cached size is current. `used_ms` is None while in use.
 
-        If this is cancelled, its thread goes on, and a later `of` has the result.
+        If this is cancelled, the thread keeps running, and `of` returns its result later.
         """
         await trio.lowlevel.checkpoint()
         now_s = trio.current_time()

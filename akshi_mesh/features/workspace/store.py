@@ -1,12 +1,13 @@
-"""The directories of workspaces in the node's home.
+"""The layout of workspaces in the node's home.
 
-    workspaces/AGENT/ID/facts.json    whose conversation it is; the agent does not see this
+    workspaces/AGENT/ID/facts.json    metadata, hidden from the agent
                         project/      the clone
                         home/
-    workspaces/.trash/                half-made and removed ones, until they are deleted
+    workspaces/.trash/                incomplete and removed workspaces, awaiting deletion
 
-A workspace appears and goes by one rename. It has no row in node.db, and no part in a backup. The
-node never opens a file in `project/` or `home/`: the agent may have made it a link or a pipe.
+A workspace is created and removed by an atomic rename. It is not recorded in node.db or included in
+backups. The node never opens a file in `project/` or `home/`, because the agent may have replaced
+it with a symlink or a FIFO.
 """
 
 import json
@@ -20,21 +21,21 @@ from identity.files import replace_file
 from sandbox.errors import FaultCode, PortRefused
 from sandbox.rules.labels import Label
 
-ID_BYTES: Final = 10  # of the conversation's key
+ID_BYTES: Final = 10  # the id is this many bytes of the conversation's key
 _FACTS: Final = "facts.json"
-_TRASH: Final = ".trash"  # no agent's name begins with a dot
+_TRASH: Final = ".trash"  # agent names cannot start with a dot
 
 
 @dataclass(frozen=True, slots=True)
 class WorkspaceFacts:
-    """What the node knows of one workspace.
+    """A workspace's metadata, stored in facts.json.
 
     Attributes:
-        repository: of which it is a clone.
-        peer: the DID of the node that has sent its tasks.
-        caller: the agent or program there that has sent them, or an empty text.
-        is_named: its conversation has a name, or more than one task.
-        label: the outside and the private sources that its tasks have read; None: unknown.
+        repository: the path that was cloned.
+        peer: the DID of the node that started the conversation.
+        caller: the agent or API client on that node, or an empty string.
+        is_named: whether the conversation has a name or more than one task.
+        label: the untrusted and the private sources that its tasks have read; None if unknown.
     """
 
     repository: str = ""
@@ -47,13 +48,13 @@ class WorkspaceFacts:
 
 
 class Workspace:
-    """The directory of one conversation; the sandbox's `OpenWorkspace`."""
+    """One conversation's directory. Implements the sandbox's `OpenWorkspace`."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
         try:
             self.facts = WorkspaceFacts(**json.loads((directory / _FACTS).read_bytes()))
-        except (OSError, ValueError, TypeError):  # then it serves no task, and still expires
+        except (OSError, ValueError, TypeError):  # the workspace is unusable, but must still expire
             self.facts = WorkspaceFacts()
             with suppress(OSError):
                 self.facts = WorkspaceFacts(used_ms=directory.stat().st_mtime_ns // 1_000_000)
@@ -72,7 +73,7 @@ class Workspace:
         self.write(replace(self.facts, label=sources))
 
     def write(self, facts: WorkspaceFacts) -> None:
-        """Replace the facts. Raises PortRefused."""
+        """Atomically replace the workspace's metadata. Raises PortRefused."""
         try:
             replace_file(self.directory / _FACTS, json.dumps(asdict(facts)).encode())
         except OSError as failure:
@@ -91,16 +92,18 @@ class WorkspaceStore:
         return self._root / agent / key[:ID_BYTES].hex()
 
     def directories_of(self, key: bytes) -> list[Path]:
-        """Return the directory of the conversation with this key, if there is one."""
+        """Return the existing directories for the conversation with this key (normally zero or
+        one).
+        """
         return list(self._root.glob(f"[!.]*/{key[:ID_BYTES].hex()}"))
 
     def directories(self, agent: str | None = None) -> list[Path]:
-        """Return the directories of one agent, or of all."""
+        """Return all workspace directories, or those of one agent."""
         found = self._root.glob("[!.]*/" + "[0-9a-f]" * 2 * ID_BYTES)
         return sorted(directory for directory in found if agent in (None, directory.parent.name))
 
     def new_directory(self) -> Path:
-        """Return a path in the trash, where nothing is yet."""
+        """Return an unused path in the trash directory."""
         self._root.mkdir(mode=0o700, exist_ok=True)
         (self._root / _TRASH).mkdir(exist_ok=True)
         return self._root / _TRASH / secrets.token_hex(8)
@@ -110,6 +113,6 @@ class WorkspaceStore:
 
 
 def not_stored(failure: OSError) -> PortRefused:
-    """Return the end of a task whose workspace cannot be written."""
-    why = f"its workspace cannot be written: {(failure.strerror or 'unknown').lower()}"
+    """Return the error for a task whose workspace could not be written."""
+    why = f"could not write the task's workspace: {(failure.strerror or 'unknown').lower()}"
     return PortRefused(FaultCode.UNAVAILABLE, f"{why}; on its node, run: akshi-node workspace list")

@@ -169,7 +169,7 @@ def test_the_client_of_a2a_finishes_a_dialogue(mesh, agent):
     (asked,) = send(mesh, agent, "weather")
     assert asked.task.status.state == a2a.TASK_STATE_INPUT_REQUIRED, asked
     assert asked.task.status.message.parts[0].text == "Which city?"
-    with pytest.raises(Exception, match="has sent no task"):
+    with pytest.raises(Exception, match="not found among the tasks"):
         send(mesh, agent, "Rome", task_id=asked.task.id, token=mesh.other)
     (ended,) = send(mesh, agent, "Paris", task_id=asked.task.id)
     assert (ended.task.id, ended.task.artifacts[0].parts[0].text) == (asked.task.id, ANSWER)

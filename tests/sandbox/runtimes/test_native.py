@@ -247,7 +247,7 @@ async def test_unchanged_clients_of_models_ask_the_node(
     assert isinstance(done, AttemptCompleted), done
     *answers, refused = json.loads(done.parts_json)[0]["text"].splitlines()
     assert answers == ["user: hello"] * 3
-    assert "answers only POST" in refused
+    assert "accepts only POST" in refused
     audited = [one for one in clerk.node.state.audit if one.function == "inference.prompt"]
     assert [one.event for one in audited] == ["allowed", "done"] * 3
 

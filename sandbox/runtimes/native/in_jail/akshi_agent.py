@@ -1,4 +1,4 @@
-"""Answer the tasks of an Akshi node, in a native agent:
+"""Serve an Akshi node's tasks from a native Python agent.
 
     from akshi_agent import serve
 
@@ -7,11 +7,12 @@
 
     serve(answer)
 
-The program then stays, so that it loads its libraries only once. Needs nothing but Python 3.8. The
-node puts this module into the jail of each agent.
+The process keeps running between tasks, so it loads its libraries only once. The node provides this
+module in every native agent's jail. It needs Python 3.8 or later, and no dependencies.
 
-The node must know the task of each request. So `serve` adds the header `akshi-task` to those of
-`http.client` (urllib, requests) and of h11 (httpx, openai), also in threads that the task starts.
+The node must know which task each HTTP request belongs to. `serve` therefore adds an `akshi-task`
+header to requests made with `http.client` (urllib, requests) and h11 (httpx, openai), including
+those from threads that the task starts.
 """
 
 from __future__ import annotations
@@ -31,12 +32,12 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, field, fields
 from functools import partial
-from typing import Any, Callable  # noqa: UP035 - of Python 3.8, too
+from typing import Any, Callable  # noqa: UP035 - for Python 3.8
 
 HOST = "akshi.internal"
 NODE = f"http://{HOST}"
 _HEADER = "akshi-task"
-_STACK_BYTES = 1 << 20  # of a thread; the jail counts all of it, and the usual size is 8 MiB
+_STACK_BYTES = 1 << 20  # per thread; the jail would count the default 8 MiB in full
 _THREADS_MAX = 320  # for `asyncio.to_thread`; a process has up to 256 tasks
 _SPARE_CONNECTIONS_MAX = 4
 _TIMEOUT_MS_MAX = (1 << 32) - 1
@@ -48,12 +49,12 @@ os.register_at_fork(after_in_child=_spare.clear)
 
 
 class RefusedByNode(Exception):
-    """The node has refused a request, for example because the task is cancelled."""
+    """The node rejected a request, for example because the task was cancelled."""
 
 
 @dataclass
 class TaskMessage:
-    """A reply of the sender, or an earlier turn; `role` is user or agent."""
+    """A reply from the sender, or an earlier message. `role` is "user" or "agent"."""
 
     role: str
     parts: list[dict[str, Any]]
@@ -64,11 +65,11 @@ class TaskMessage:
 
 @dataclass
 class Task:
-    """The task that the agent was given; `parts` are those of A2A.
+    """A task for the agent. `parts` are its A2A message parts.
 
-    `sender` may be an agent that passes on the tasks of many. Keep what one caller has told you
-    under `principal`, which tells them apart. The tasks of one principal with the same `context_id`
-    are a conversation. The methods raise `RefusedByNode`.
+    `sender` may be an agent that forwards tasks from many callers, so store per-caller data under
+    `principal`, which identifies the caller. Tasks with the same principal and `context_id` form a
+    conversation. Methods can raise `RefusedByNode`.
     """
 
     id: str
@@ -84,19 +85,19 @@ class Task:
     @property
     def history(self) -> list[TaskMessage]:
         """The messages of the conversation before this task, oldest first."""
-        return [TaskMessage(**one) for one in _request("/task/history", self.id)]
+        return [TaskMessage(**message) for message in _request("/task/history", self.id)]
 
     @property
     def is_cancelled(self) -> bool:
-        """True if nobody wants the answer any more."""
+        """Whether the task has been cancelled, so that its result is no longer needed."""
         return self.id in _cancelled
 
     def ask(
         self, question: str | list[dict[str, Any]], *, timeout: float | None = None
     ) -> TaskMessage:
-        """Ask the sender, and return its reply. In a coroutine, use `ask_async`.
+        """Ask the sender a question and return the reply. In a coroutine, use `ask_async`.
 
-        After `timeout` seconds, take the question back and raise TimeoutError.
+        After `timeout` seconds, the question is cancelled and TimeoutError is raised.
         """
         asked: dict[str, Any] = {"parts": _parts(question)}
         if timeout is not None:
@@ -110,48 +111,50 @@ class Task:
         self,
         question: str | list[dict[str, Any]],
         *,
-        timeout: float | None = None,  # noqa: ASYNC109 - as `ask`; the node keeps the time
+        timeout: float | None = None,  # noqa: ASYNC109 - the node enforces the timeout
     ) -> TaskMessage:
-        """Do as `ask`, and let other tasks run meanwhile."""
+        """Like `ask`, but let other tasks run while waiting for the reply."""
         asking = partial(self.ask, question, timeout=timeout)
         return await asyncio.get_running_loop().run_in_executor(None, asking)
 
     def write(self, text: str) -> None:
-        """Show the sender the next piece of the answer. Only what `answer` returns counts."""
+        """Stream text to the sender as a preview. The result is still what `answer` returns."""
         _request("/task/write", self.id, {"text": text})
 
     def progress(self, text: str) -> None:
-        """Tell the sender how far the work is."""
+        """Send a progress message to the sender."""
         _request("/task/progress", self.id, {"text": text})
 
 
 def current_task() -> Task:
-    """Return the task of this code, also in a program that reads it from standard input."""
+    """Return the current task. This also works in an agent that reads its task from stdin."""
     return _task_of(_request("/task/current", _current_name()))
 
 
 def serve(answer: Callable[[Task], Any], *, overlap: bool | None = None) -> None:
-    """Answer tasks until the node ends this program.
+    """Call `answer` for each task until the node stops this process.
 
-    `answer` is a function or a coroutine function. It returns a text, a dict (as data), or a list
-    of parts. If it raises an exception, the task fails with it.
+    `answer` is a regular or async function. It returns a string, a dict (sent as a data part) or a
+    list of A2A parts. If it raises an exception, the task fails with that error.
 
-    While a task waits for the answer to a request, the next one begins: in the same event loop, or
-    in another thread. A task that is alone runs in this thread. With `overlap=False`, each task
-    ends before the next one begins. That is the default if the program has a global connection
-    of `sqlite3`, which only one thread may use.
+    While one task waits for an HTTP response, the next one starts, in the same event loop or in
+    another thread. A task runs in the calling thread if that is free. With `overlap=False`, tasks
+    run strictly one at a time. That is the default if the program has a global `sqlite3`
+    connection, which only one thread may use.
     """
     if overlap is None:
         found = list(vars(sys.modules["__main__"]).values())
         found += getattr(answer, "__globals__", {}).values()
-        overlap = not any(type(one).__module__ == "sqlite3" for one in found)
+        overlap = not any(type(value).__module__ == "sqlite3" for value in found)
     _name_requests()
     _hand_down_names()
     _TaskRunner(answer).run("/task?tasks=many" if overlap else "/task?tasks=one")
 
 
 class _TaskRunner:
-    """Takes tasks from the node in a thread, and runs each where there is room."""
+    """Polls the node for tasks, and runs each in the main thread, a new thread or the event
+    loop.
+    """
 
     def __init__(self, answer: Callable[[Task], Any]) -> None:
         self._answer = answer
@@ -159,10 +162,10 @@ class _TaskRunner:
         self._loop = asyncio.new_event_loop()
         self._loop.set_default_executor(ThreadPoolExecutor(_THREADS_MAX))
         _shared_loops.append(self._loop)
-        self._has_loop = threading.Lock()  # taken by the thread that runs the loop
-        self._has_main = threading.Lock()  # taken by the task in the thread of `run`
+        self._has_loop = threading.Lock()  # held once a thread runs the event loop
+        self._has_main = threading.Lock()  # held while a task runs in the thread of `run`
         self._for_main: queue.SimpleQueue[Task] = queue.SimpleQueue()
-        self._futures: dict[str, Future[None] | None] = {}  # of the tasks without an answer
+        self._futures: dict[str, Future[None] | None] = {}  # unfinished tasks, by id
 
     def run(self, path: str) -> None:
         if self._is_async:
@@ -177,12 +180,12 @@ class _TaskRunner:
     def _listen(self, path: str) -> None:
         try:
             while True:
-                news = _request(path, "")
-                if "cancel" not in news:
-                    self._place(_task_of(news))
-                elif news["cancel"] in self._futures:
-                    _cancelled.add(news["cancel"])
-                    if future := self._futures.get(news["cancel"]):
+                event = _request(path, "")
+                if "cancel" not in event:
+                    self._place(_task_of(event))
+                elif event["cancel"] in self._futures:
+                    _cancelled.add(event["cancel"])
+                    if future := self._futures.get(event["cancel"]):
                         future.cancel()
         finally:  # without this thread, the program would hang
             traceback.print_exc()
@@ -198,52 +201,52 @@ class _TaskRunner:
             _allow_many_threads()
             try:
                 threading.Thread(target=self._begin, args=(task,), daemon=True).start()
-            except RuntimeError:  # the jail allows no further thread
+            except RuntimeError:  # the jail's thread limit was reached
                 self._has_main.acquire()
                 self._for_main.put(task)
 
     def _begin(self, task: Task, returned: Callable[[], None] = lambda: None) -> None:
         _current.set(task.id)
         try:
-            said = self._answer(task)
+            result = self._answer(task)
         except (Exception, SystemExit) as failure:
             is_main = threading.current_thread() is threading.main_thread()
             if isinstance(failure, SystemExit) and is_main and len(self._futures) == 1:
                 raise
-            said = _logged(failure)
+            result = _logged(failure)
         returned()
-        if not inspect.isawaitable(said):
-            self._end(task, said)
+        if not inspect.isawaitable(result):
+            self._end(task, result)
             return
         if self._has_loop.acquire(blocking=False):
             _allow_many_threads()
             threading.Thread(target=self._loop.run_forever, daemon=True).start()
-        future = asyncio.run_coroutine_threadsafe(self._finish(task, said), self._loop)
+        future = asyncio.run_coroutine_threadsafe(self._finish(task, result), self._loop)
         if task.id in self._futures:
             self._futures[task.id] = future
 
-    async def _finish(self, task: Task, coming: Any) -> None:
+    async def _finish(self, task: Task, pending: Any) -> None:
         try:
-            said = await coming
+            result = await pending
         except asyncio.CancelledError as cancelled:
-            said = _Failure(cancelled)
+            result = _Failure(cancelled)
         except Exception as failure:
-            said = _logged(failure)
-        self._loop.run_in_executor(None, self._end, task, said)
+            result = _logged(failure)
+        self._loop.run_in_executor(None, self._end, task, result)
 
-    def _end(self, task: Task, said: Any) -> None:
+    def _end(self, task: Task, result: Any) -> None:
         self._futures.pop(task.id, None)
-        if not isinstance(said, _Failure):
+        if not isinstance(result, _Failure):
             try:
-                _request("/answer", task.id, {"parts": _parts(said)})
+                _request("/answer", task.id, {"parts": _parts(result)})
             except Exception as failure:
-                said = _logged(failure)
-        if isinstance(said, _Failure):
-            _request("/answer", task.id, {"error": said.why})
+                result = _logged(failure)
+        if isinstance(result, _Failure):
+            _request("/answer", task.id, {"error": result.why})
 
 
 class _Failure:
-    """Stands for the answer of a task that has raised an exception."""
+    """Takes the place of the result when a task's handler raises an exception."""
 
     def __init__(self, failure: BaseException) -> None:
         self.why = f"{type(failure).__name__}: {failure}"[:2_000].encode(errors="replace").decode()
@@ -256,22 +259,22 @@ def _logged(failure: BaseException) -> _Failure:
 
 def _allow_many_threads() -> None:
     threading.stack_size(_STACK_BYTES)
-    most = resource.getrlimit(resource.RLIMIT_NPROC)[1]
-    resource.setrlimit(resource.RLIMIT_NPROC, (most, most))
+    hard_limit = resource.getrlimit(resource.RLIMIT_NPROC)[1]
+    resource.setrlimit(resource.RLIMIT_NPROC, (hard_limit, hard_limit))
 
 
 def _task_of(facts: dict[str, Any]) -> Task:
-    return Task(**{one.name: facts[one.name] for one in fields(Task)})
+    return Task(**{spec.name: facts[spec.name] for spec in fields(Task)})
 
 
-def _parts(said: Any) -> list[Any]:
-    if isinstance(said, list):
-        return said
-    return [{"data": said}] if isinstance(said, dict) else [{"text": str(said)}]
+def _parts(result: Any) -> list[Any]:
+    if isinstance(result, list):
+        return result
+    return [{"data": result}] if isinstance(result, dict) else [{"text": str(result)}]
 
 
 def _request(path: str, name: str, body: object = None) -> Any:
-    """Return the node's answer to a request for the task `name`."""
+    """Send a request to the node for the task with id `name`, and return the JSON response."""
     data = None if body is None else json.dumps(body).encode()
     try:
         connection = _spare.pop()
@@ -301,7 +304,7 @@ def _current_name() -> str:
 
 
 def _noted(name: str) -> str:
-    """Return the header of a request that blocks its thread, which may be that of all tasks."""
+    """Return the task header's value, flagged if the request will block the shared event loop."""
     with suppress(RuntimeError):
         if asyncio.get_running_loop() in _shared_loops:
             return f"{name}; blocks"
@@ -309,6 +312,7 @@ def _noted(name: str) -> str:
 
 
 def _name_requests() -> None:
+    """Patch `http.client` and h11 to add the current task's id to every request."""
     put_request = http.client.HTTPConnection.putrequest
 
     def put_named(connection: Any, *given: Any, **named: Any) -> None:
@@ -333,7 +337,7 @@ def _name_requests() -> None:
 
 
 def _hand_down_names() -> None:
-    """Give threads the task of the code that starts them, and jobs that of their submitter."""
+    """Make new threads and thread pool jobs inherit the current task id."""
     start, submit = threading.Thread.start, ThreadPoolExecutor.submit
 
     def start_named(thread: Any) -> None:

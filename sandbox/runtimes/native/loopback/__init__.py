@@ -1,15 +1,18 @@
-"""The network that a native agent sees, with the node at its other end.
+"""The simulated network in a native agent's jail, where the node answers every connection.
 
-names.py         every name has an address of its own, so the node knows which host is meant
-certificates.py  an authority for each agent, so that the node can read https
-server.py        HTTP connections, as requests and responses
-endpoints.py     which capability answers a request: models.py, tools.py (MCP), peers.py (A2A)
-calls.py         requests as host calls, and their answers as responses
-tasks.py         the tasks of one process, and how a program takes and answers them
-naming.py        which of these tasks a request belongs to
-last_prompt.py   a coding agent's task fails if its last prompt got no answer
-conversation.py  questions, progress, text and history of a task
-a2a.py           the tasks of a program that is an A2A server; a2a_link.py has its HTTP
+Each HTTP request becomes a host call, so it passes through the gate. Start at `endpoints.py`.
+
+    network.py       accepts the agent's connections
+    names.py         DNS: gives each hostname its own address, so the node knows the destination
+    certificates.py  a private CA per agent, so that the node can terminate HTTPS
+    server.py        parses HTTP requests and writes responses
+    endpoints.py     routes requests to models.py, tools.py (MCP), peers.py (A2A) or the web
+    calls.py         converts requests to host calls; downloads.py streams their bodies
+    tasks.py         hands tasks to the agent's process and collects the results
+    naming.py        attributes each request to a task
+    last_prompt.py   fails a coding agent's task if its last model request failed
+    conversation.py  endpoints for questions, progress, streamed text and history
+    a2a.py           runs tasks on an agent that is an A2A server, through a2a_link.py
 
 All of this runs in the node. The code that runs inside the jail is in `../in_jail`.
 """

@@ -1,11 +1,11 @@
-"""Give tasks to a program that is an A2A server, and pass on what it says meanwhile.
+"""Run tasks on a native agent that is an A2A server, and relay its updates to the sender.
 
     message ──▶ the server's task ──▶ progress, text ──▶ the sender
                   ▲     │ input-required ──▶ the sender ─┐
                   └─────┼──────────────── its reply ◀────┘
                         ▼ completed, or CancelTask
 
-A server that streams sends each change. Of any other, the node reads the task again and again.
+A server that does not support streaming is polled.
 """
 
 import base64
@@ -36,24 +36,25 @@ from sandbox.runtimes.native.loopback.a2a_link import ANSWER_BYTES_MAX, SERVER, 
 from sandbox.runtimes.native.loopback.calls import HostCalls
 from sandbox.runtimes.native.loopback.tasks import ProgramTask
 
-END_S: Final = 2.0  # for a program whose connection broke to end; its exit code says more
-SAME_QUESTION_S: Final = 30.0  # then a status without a time counts as the same question once more
+END_S: Final = 2.0  # after a broken connection, wait for an exit code, which explains more
+# After this, an unchanged status without a timestamp is a new question.
+SAME_QUESTION_S: Final = 30.0
 PROGRESS_CHARS_MAX: Final = 2_000
-_POLL_S: Final = 0.1  # between two polls of a task
-_POLLS_PER_S_MAX: Final = 200  # for all tasks of a server
-_SHOW_S: Final = 0.05  # between two pieces of text for the sender
+_POLL_S: Final = 0.1  # the minimum interval between polls of a task
+_POLLS_PER_S_MAX: Final = 200  # across all of a server's tasks
+_SHOW_S: Final = 0.05  # the minimum interval between updates to the sender
 _BLOBS: Final = "http://blobs.akshi.internal"  # docs/spec/blobs.md
 _PIECE_BYTES: Final = 48 << 10
 _ERRORS: Final = (MalformedInput, ProtocolBroken, h11.ProtocolError, OSError, *WRONG_SHAPE)
 
 
 class A2AClient:
-    """Runs tasks on the server behind `link`, side by side.
+    """Runs tasks concurrently on the A2A server behind `link`.
 
     Args:
-        link: the way to the server.
-        share: pays for the time on the loop.
-        timeout_s: after this time of work in the server's background, a task counts as waiting.
+        link: the HTTP client for the server.
+        share: is charged for the event loop time.
+        timeout_s: how long a task runs in the server's background before it counts as waiting.
     """
 
     def __init__(self, link: A2ALink, share: LoopShare, *, timeout_s: float = 0.0) -> None:
@@ -63,43 +64,43 @@ class A2AClient:
         self._running: set[_ServerTask] = set()
 
     async def ask(self, task: ProgramTask) -> GuestReturned:
-        """Return the outcome of a task; wait until the program listens."""
-        theirs = _ServerTask(self._link, task, self._running)
-        self._running.add(theirs)
+        """Run a task and return its outcome, first waiting for the server to start listening."""
+        server_task = _ServerTask(self._link, task, self._running)
+        self._running.add(server_task)
         outcome = _failed("it was cancelled")
         with self._share.charged():
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(theirs.show)
-                nursery.start_soon(theirs.wait_after, self._timeout_s)
-                nursery.start_soon(theirs.pass_on_cancel, nursery.cancel_scope)
-                outcome = await _outcome(theirs, task)
+                nursery.start_soon(server_task.show)
+                nursery.start_soon(server_task.wait_after, self._timeout_s)
+                nursery.start_soon(server_task.pass_on_cancel, nursery.cancel_scope)
+                outcome = await _outcome(server_task, task)
                 if task.cancelled.is_set():
-                    await theirs.cancel()
+                    await server_task.cancel()
                 nursery.cancel_scope.cancel()
-        self._running.remove(theirs)
+        self._running.remove(server_task)
         return outcome
 
 
-async def _outcome(theirs: "_ServerTask", task: ProgramTask) -> GuestReturned:
+async def _outcome(server_task: "_ServerTask", task: ProgramTask) -> GuestReturned:
     try:
-        result = await theirs.result()
+        result = await server_task.result()
         if "task" in result and result["task"]["status"]["state"] != COMPLETED:
             return _failed(failure_of(result["task"]))
         text = await _written(task.calls, answer_of(result))
         return GuestReturned(ok=True, text=text, fuel_used=0)
     except MalformedInput as malformed:
-        return _failed(f"its A2A server sent no valid answer: {malformed.why}")
+        return _failed(f"its A2A server sent an invalid response: {malformed.why}")
     except WRONG_SHAPE as malformed:
-        return _failed(f"its A2A server sent no valid answer ({malformed!r:.200})")
+        return _failed(f"its A2A server sent an invalid response ({malformed!r:.200})")
     except ActFailed as refused:
-        await theirs.cancel()
+        await server_task.cancel()
         what = "question" if task.is_resting else "long answer"
-        return _failed(f"the {what} of its A2A server was not passed on: {refused.fault.why}")
+        return _failed(f"could not forward the {what} from its A2A server: {refused.fault.why}")
     except ProtocolBroken as failure:
         return _failed(str(failure))
     except (h11.ProtocolError, OSError):
         await trio.sleep(END_S)
-        return _failed("its A2A server closed the connection, or did not answer in HTTP")
+        return _failed("its A2A server closed the connection or sent invalid HTTP")
 
 
 def _failed(why: str) -> GuestReturned:
@@ -107,18 +108,18 @@ def _failed(why: str) -> GuestReturned:
 
 
 class _ServerTask:
-    """Follows what the server makes of `task`; `running` are all tasks of that server."""
+    """Tracks the A2A server's counterpart of `task`. `running` holds all tasks on that server."""
 
     def __init__(self, link: A2ALink, task: ProgramTask, running: set["_ServerTask"]) -> None:
         self._link = link
         self._task = task
         self._running = running
         self._found: Json = {}  # the server's task
-        self._message: Json | None = None  # if that is the answer
-        self._answered: Json | None = None  # the status with the question that has got its reply
+        self._message: Json | None = None  # set if the server responds with a plain message
+        self._answered: Json | None = None  # the status whose question was last answered
         self._answered_s = -math.inf
         self._streamed_bytes = 0
-        self._progress = self._text = ""  # that the sender has seen
+        self._progress = self._text = ""  # already sent to the sender
         self._begun = trio.Event()
         self._changed = Signal()
         self._showing = trio.Lock()
@@ -126,7 +127,9 @@ class _ServerTask:
         self._was_cancelled = False
 
     async def result(self) -> Json:
-        """Return the message or the task with which the server ends."""
+        """Run the exchange, including any questions, and return the server's final message or
+        task.
+        """
         message = self._task.facts["message"]
         replies = 0
         while True:
@@ -143,27 +146,33 @@ class _ServerTask:
             message = await self._reply(f"{self._task.id}-{replies}")
 
     async def show(self) -> None:
-        """Show the sender the progress and the text, until cancelled."""
+        """Relay progress and streamed text to the sender, until cancelled."""
         while True:
             await self._changed.wait()
             await self._show_events()
             await trio.sleep(_SHOW_S)
 
     async def wait_after(self, timeout_s: float) -> None:
-        """Let the next task begin, once the server has shown that it works in the background."""
+        """Let the next task start once this one has run in the server's background for
+        `timeout_s`.
+        """
         await self._begun.wait()
         await trio.sleep(timeout_s)
         self._task.waits()
 
     async def pass_on_cancel(self, scope: trio.CancelScope) -> None:
-        """Cancel the server's task with ours, and then `scope` if it has ended."""
+        """When our task is cancelled, cancel the server's; if that stops it, also cancel
+        `scope`.
+        """
         await self._task.cancelled.wait()
         await self._begun.wait()
         if await self.cancel():
             scope.cancel()
 
     async def cancel(self) -> bool:
-        """Send CancelTask once, if the server has a task; return True if that ends it."""
+        """Send CancelTask at most once, and return whether the server's task stopped as a
+        result.
+        """
         async with self._cancelling:
             if self._begun.is_set() and not self._was_cancelled:
                 self._was_cancelled = True
@@ -174,7 +183,7 @@ class _ServerTask:
         return False
 
     async def _reply(self, message_id: str) -> Json:
-        """Ask the sender the server's question, and return the message with its reply."""
+        """Relay the server's question to the sender, and return the reply as an A2A Message."""
         await self._show_events()
         self._task.is_resting = True
         reply = await conversation.ask(self._task.calls, question_of(self._found))
@@ -183,11 +192,13 @@ class _ServerTask:
         self._answered, self._answered_s = self._found["status"], trio.current_time()
         self._progress = ""
         about = {"taskId": self._found["id"], "contextId": self._found["contextId"]}
-        said: Json = {key: reply[key] for key in ("parts", "metadata") if key in reply}
-        return {"messageId": message_id, "role": "ROLE_USER", **about, **said}
+        content: Json = {key: reply[key] for key in ("parts", "metadata") if key in reply}
+        return {"messageId": message_id, "role": "ROLE_USER", **about, **content}
 
     def _goes_on(self) -> bool:
-        """Return whether the server works. After a reply, it may still show its question."""
+        """Return whether the server is still working, ignoring a question that was already
+        answered.
+        """
         if self._message is not None:
             return False
         status = self._found["status"]
@@ -200,13 +211,13 @@ class _ServerTask:
         return is_same and bool(status.get("timestamp") or is_early)
 
     def _take(self, event: Json) -> bool:
-        """Note one event; return True if the server has ended or asks."""
+        """Apply an event from the server. Return True if its task has ended or asks a question."""
         if "task" in event:
             self._found = event["task"]
         elif update := event.get("statusUpdate"):
             self._begin(update)
-            if said := self._found["status"].get("message"):
-                self._found["history"] = [said]
+            if previous := self._found["status"].get("message"):
+                self._found["history"] = [previous]
             self._found["status"] = update["status"]
             self._answered = None
         elif update := event.get("artifactUpdate"):
@@ -220,7 +231,7 @@ class _ServerTask:
         return not self._goes_on()
 
     def _begin(self, update: Json) -> None:
-        """Make up the task for a stream that begins with an update."""
+        """Create a placeholder task if the stream starts with an update instead of a task."""
         if not self._found:
             ids = {"id": update["taskId"], "contextId": update.get("contextId", "")}
             self._found = ids | {"status": {"state": min(RUNNING)}}
@@ -228,7 +239,7 @@ class _ServerTask:
     def _add(self, artifact: Json, *, is_appended: bool) -> None:
         artifacts = self._found["artifacts"] = self._found.get("artifacts") or []
         name = artifact.get("artifactId")
-        known = next((one for one in reversed(artifacts) if one.get("artifactId") == name), None)
+        known = next((old for old in reversed(artifacts) if old.get("artifactId") == name), None)
         if known is None:
             artifacts.append(known := {})
         if is_appended and known:
@@ -238,12 +249,13 @@ class _ServerTask:
             self._streamed_bytes += _size(artifact) - _size(known)
             known.update(artifact)
         if self._streamed_bytes > ANSWER_BYTES_MAX:
-            raise ProtocolBroken(SERVER, why=f"an answer over {ANSWER_BYTES_MAX} bytes")
+            raise ProtocolBroken(SERVER, why=f"the response exceeds {ANSWER_BYTES_MAX} bytes")
 
     async def _show_events(self) -> None:
         calls = self._task.calls
         async with self._showing:
-            with suppress(ActFailed, *WRONG_SHAPE):  # it may hold a secret
+            # The gate may reject text that contains a secret.
+            with suppress(ActFailed, *WRONG_SHAPE):
                 is_working = self._found["status"]["state"] in RUNNING
                 progress = progress_of(self._found)[:PROGRESS_CHARS_MAX] if is_working else ""
                 if progress and progress != self._progress:
@@ -262,7 +274,7 @@ def _size(value: object) -> int:
 
 
 async def _written(calls: HostCalls, parts: list[Json]) -> str:
-    """Return `parts` as JSON, with the longest contents as blobs until the rest fits."""
+    """Serialize `parts` as JSON, moving the largest contents to blobs until the rest fits."""
     sizes = [len(guest_json.write(part).encode()) + 1 for part in parts]
     for at in sorted(range(len(parts)), key=lambda at: -sizes[at]):
         kind = next((kind for kind in ("text", "raw", "data") if kind in parts[at]), None)
@@ -277,8 +289,8 @@ async def _stored(calls: HostCalls, kind: str, content: object) -> str:
     data = (guest_json.write(content) if kind == "data" else str(content)).encode()
     data = base64.b64decode(data) if kind == "raw" else data
     url = ""
-    for at in range(0, len(data), _PIECE_BYTES):
-        piece = base64.b64encode(data[at : at + _PIECE_BYTES]).decode()
-        put = {"url": f"{_BLOBS}/{len(data)}/{at}", "method": "PUT", "body_base64": piece}
+    for offset in range(0, len(data), _PIECE_BYTES):
+        chunk = base64.b64encode(data[offset : offset + _PIECE_BYTES]).decode()
+        put = {"url": f"{_BLOBS}/{len(data)}/{offset}", "method": "PUT", "body_base64": chunk}
         url = json.loads(await calls.call("http-fetch.fetch", json_cbor.dumps(put)))["body"]
     return url.replace("raw", kind, 1)

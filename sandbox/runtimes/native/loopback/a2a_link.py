@@ -1,6 +1,6 @@
-"""Send requests to a program that is an A2A server on its own loopback, several at a time.
+"""An HTTP client for a native agent that runs an A2A server on its jail's loopback interface.
 
-It speaks A2A 1.0 or 0.3 with JSON-RPC, as its card says.
+It uses JSON-RPC with A2A 1.0 or 0.3, according to the agent card. Requests can run concurrently.
 """
 
 from collections.abc import Awaitable, Callable
@@ -24,27 +24,27 @@ from sandbox.runtimes.native.loopback.server import HEAD_BYTES_MAX, LOOPBACK
 
 ANSWER_BYTES_MAX: Final = 1 << 20
 SERVER: Final = "its A2A server"
-_PAUSE_S: Final = 0.1  # between two attempts to connect
+_PAUSE_S: Final = 0.1  # between connection attempts
 _READ_BYTES: Final = 16 << 10
-_REDIRECTS: Final = frozenset({307, 308})  # as a framework sends them to add or drop a last slash
+_REDIRECTS: Final = frozenset({307, 308})  # frameworks use these to add or remove a trailing slash
 _REDIRECTS_MAX: Final = 3
-_SPARE_SOCKETS_MAX: Final = 4  # each counts as memory of the program
+_SPARE_SOCKETS_MAX: Final = 4  # each counts against the agent's memory limit
 _STREAM: Final = "SendStreamingMessage"
-_UNSUPPORTED: Final = (-32004, -32601)  # the errors of a server that does not stream after all
+_UNSUPPORTED: Final = (-32004, -32601)  # returned by servers that wrongly advertise streaming
 Socket = trio.socket.SocketType
-OnData = Callable[[bytes], Awaitable[bool]]  # takes a piece of a stream; True: that is enough
+OnData = Callable[[bytes], Awaitable[bool]]  # consumes a stream chunk; returns True to stop
 
 
 class A2ALink:
-    """The way to the server at `port` of a program's network.
+    """Sends A2A requests to the server on `port` in an agent's network namespace.
 
-    Its methods raise ProtocolBroken, MalformedInput, one of WRONG_SHAPE, h11.ProtocolError or
-    OSError. Their `name` is the id of the node's task, which the server finds in a header.
+    Methods raise ProtocolBroken, MalformedInput, one of WRONG_SHAPE, h11.ProtocolError or OSError.
+    Their `name` argument is the node's task id, which is sent in a header.
 
     Args:
-        new_socket: returns a TCP socket of that network.
-        port: where the program listens.
-        on_card: called with what the server says of itself, before it gets its first task.
+        new_socket: returns a TCP socket in that namespace.
+        port: the port that the agent listens on.
+        on_card: called with the profile from the agent card, before the first task is sent.
     """
 
     def __init__(
@@ -65,14 +65,16 @@ class A2ALink:
             self._spare.pop().close()
 
     async def call(self, method: str, params: Json, name: str) -> Json:
-        """Return the result of one operation; wait until the program listens."""
+        """Call an A2A method and return its result, first waiting for the server to start
+        listening.
+        """
         server = await self._server()
         return _result(server, method, await self._post(server, method, params, name))
 
     async def send(self, message: Json, name: str, take: Callable[[Json], bool]) -> None:
-        """Send a message, and give `take` each event about it until it returns True.
+        """Send a message, and pass each resulting event to `take` until that returns True.
 
-        A server that does not stream has one event, and may go on after it.
+        A non-streaming server produces a single event, and may still be working afterward.
         """
         server = await self._server()
         if self._streams:
@@ -84,8 +86,8 @@ class A2ALink:
                 self._streams = False
             else:
                 return
-        order = {"message": message, "configuration": {"returnImmediately": True}}
-        take(await self.call("SendMessage", order, name))
+        params = {"message": message, "configuration": {"returnImmediately": True}}
+        take(await self.call("SendMessage", params, name))
 
     async def _server(self) -> Interface:
         self._interface = self._interface or await self._read_card()
@@ -101,7 +103,9 @@ class A2ALink:
         self._on_card(Profile.read(card))
         found = interface_in(card, (RPC,))
         if found is None:
-            raise ProtocolBroken(SERVER, why="its card names no JSON-RPC of A2A 1.0 or 0.3")
+            raise ProtocolBroken(
+                SERVER, why="its agent card lists no JSON-RPC interface for A2A 1.0 or 0.3"
+            )
         self._streams = (card.get("capabilities") or {}).get("streaming") is True
         return found
 
@@ -123,7 +127,10 @@ class A2ALink:
         body: bytes = b"",
         on_data: OnData | None = None,
     ) -> tuple[int, Json]:
-        """Return the status of an answer, and its JSON if that is 200. Only paths of URLs count."""
+        """Return the response's status, and its JSON body if the status is 200.
+
+        Only the path of `url` or of a redirect is used, so requests always go to the agent's port.
+        """
         headers = [
             *headers,
             ("host", f"{LOOPBACK}:{self._port}"),
@@ -142,7 +149,7 @@ class A2ALink:
         if head.status_code != 200 or data is None:
             return head.status_code, {}
         if guest_json.is_costly(data):
-            why = f"an answer with more than {guest_json.VALUES_MAX} values"
+            why = f"the response has more than {guest_json.VALUES_MAX} values"
             raise ProtocolBroken(SERVER, why=why)
         return 200, guest_json.read(data.decode(), chars_max=ANSWER_BYTES_MAX)
 
@@ -153,32 +160,32 @@ class A2ALink:
         sent = b"".join(
             http.send(event) or b"" for event in (request, h11.Data(data=body), h11.EndOfMessage())
         )
-        way = self._spare.pop() if self._spare else await self._new_socket()
+        sock = self._spare.pop() if self._spare else await self._new_socket()
         try:
-            await self._connect(way)
+            await self._connect(sock)
             while sent:
-                sent = sent[await way.send(sent) :]
-            return await _read(way, http, on_data)
+                sent = sent[await sock.send(sent) :]
+            return await _read(sock, http, on_data)
         finally:
             if len(self._spare) < _SPARE_SOCKETS_MAX:
-                libc.disconnect(way.fileno())
-                self._spare.append(way)
+                libc.disconnect(sock.fileno())
+                self._spare.append(sock)
             else:
-                way.close()
+                sock.close()
 
-    async def _connect(self, way: Socket) -> None:
+    async def _connect(self, sock: Socket) -> None:
         while True:
             try:
-                await way.connect((LOOPBACK, self._port))
+                await sock.connect((LOOPBACK, self._port))
             except (ConnectionRefusedError, ConnectionAbortedError):
-                # The program still loads its libraries. Linux reports each refusal twice.
+                # The agent is still starting. Linux reports each refused connection twice.
                 await trio.sleep(_PAUSE_S)
             else:
                 return
 
 
 class _NotOffered(ProtocolBroken):
-    """The server does not know the operation."""
+    """The A2A server does not support the requested method."""
 
 
 def _result(server: Interface, method: str, answer: Json) -> Json:
@@ -199,23 +206,25 @@ def _event_reader(take: Callable[[Json], bool]) -> OnData:
                 if any(event is None or take(event) for event in await events.read(line)):
                     return True
         except (LineTooLong, RequestFailed) as failure:
-            raise ProtocolBroken(SERVER, why="an event that is too long, or not JSON") from failure
+            raise ProtocolBroken(
+                SERVER, why="a streamed event is too long, or not JSON"
+            ) from failure
         return False
 
     return on_data
 
 
 async def _read(
-    way: Socket, http: h11.Connection, on_data: OnData | None
+    sock: Socket, http: h11.Connection, on_data: OnData | None
 ) -> tuple[h11.Response, bytes | None]:
-    """Return the head and the body of an answer; a stream goes to `on_data` instead."""
+    """Read a response's head and body. An event stream goes to `on_data`, and its body is None."""
     head = None
     body = bytearray()
     while True:
         await settle()  # one read can hold thousands of events
         match http.next_event():
             case h11.NEED_DATA:
-                http.receive_data(await way.recv(_READ_BYTES))
+                http.receive_data(await sock.recv(_READ_BYTES))
             case h11.Response() as response:
                 head = response
                 if not dict(head.headers).get(b"content-type", b"").startswith(b"text/event-"):
@@ -226,7 +235,9 @@ async def _read(
             case h11.Data(data=data):
                 body += data
                 if len(body) > ANSWER_BYTES_MAX:
-                    raise ProtocolBroken(SERVER, why=f"an answer over {ANSWER_BYTES_MAX} bytes")
+                    raise ProtocolBroken(
+                        SERVER, why=f"the response exceeds {ANSWER_BYTES_MAX} bytes"
+                    )
             case h11.EndOfMessage():
-                assert head is not None, "h11 ends no message without one"
+                assert head is not None, "h11 always emits a Response before EndOfMessage"
                 return head, None if on_data else bytes(body)

@@ -1,7 +1,7 @@
-"""Requests of a native agent as host calls, and the answers to these as responses.
+"""Convert a native agent's HTTP requests to host calls, and their results to HTTP responses.
 
-Each endpoint translates one protocol. So whatever a program asks for goes through the gate, with
-its rules, approvals, budgets and records, and credentials never reach the program.
+Every request thus passes through the gate, with its rules, approvals, budgets and audit log, and
+credentials never reach the agent.
 """
 
 import base64
@@ -26,24 +26,27 @@ from sandbox.runtimes.native.loopback.downloads import INDEX_HEADERS, BodyPipe
 from sandbox.runtimes.native.loopback.server import WebRequest, WebResponse
 
 JSON_HEADERS: Final = (("content-type", "application/json"),)
-TASK_HEADER: Final = "akshi-task"  # names the task of a request, and never leaves the node
+TASK_HEADER: Final = "akshi-task"  # identifies a request's task; never forwarded
 ENDED: Final = Fault(FaultCode.CANCELLED, "the task of this request has ended")
-_CUT_OFF: Final = Fault(FaultCode.UNKNOWN, "it was cut off: its task has ended")
+_CUT_OFF: Final = Fault(FaultCode.UNKNOWN, "the request was cut off because its task has ended")
 _FETCH: Final = "http-fetch.fetch"
-_RANGES: Final = "accept-ranges"  # an index gets no header that asks for one
-_MARK: Final = "task.random"  # no request of a program becomes this call
+_RANGES: Final = "accept-ranges"  # removed, as Range headers are not forwarded to package indexes
+_MARK: Final = "task.random"  # an agent's own requests never produce this call
 _SHOWN: Final = ("task.progress", "task.write", "task.step")  # these may differ between attempts
 _QUICK: Final = (*_SHOWN, "task.history", _MARK)
 
 
 class OpenCall:
-    """A host call that was made. A model's text or a `body` arrives here before the answer."""
+    """A host call in progress.
+
+    Streamed model text or a download `body` arrives before its result.
+    """
 
     def __init__(self) -> None:
         self.ended = trio.Event()
         self.body: BodyPipe | None = None
         self._result: str | Fault = ""
-        self._text = io.StringIO()  # not read yet; an answer has a limit
+        self._text = io.StringIO()  # unread text, bounded by the limit on model responses
         self._changed = Signal()
 
     def add_text(self, text: str) -> None:
@@ -58,7 +61,10 @@ class OpenCall:
         self._changed.notify()
 
     async def text(self) -> str:
-        """Return the text that has arrived since the last time; nothing after the end."""
+        """Wait for new streamed text and return it.
+
+        Returns an empty string at the end of the call.
+        """
         while not self._text.tell() and not self.ended.is_set():
             self._changed.clear()
             await self._changed.wait()
@@ -67,7 +73,7 @@ class OpenCall:
         return text
 
     async def answer(self) -> str:
-        """Return the answer, or raise ActFailed with the fault."""
+        """Wait for the call's result and return it, or raise ActFailed."""
         await self.ended.wait()
         result = self._result
         if not isinstance(result, Fault):
@@ -78,10 +84,10 @@ class OpenCall:
 
 
 class HostCalls(ABC):
-    """Makes the host calls for one request of a program."""
+    """Makes the host calls for one HTTP request from a native agent."""
 
     async def call(self, function: str, *arguments: Argument) -> str:
-        """Return the answer to a call, or raise ActFailed with its fault."""
+        """Make a host call and return its result, or raise ActFailed."""
         return await (await self.start(function, *arguments)).answer()
 
     @abstractmethod
@@ -92,22 +98,26 @@ class HostCalls(ABC):
         streams: bool = False,
         original: Original | None = None,
     ) -> OpenCall:
-        """Make a call, and return at once. Raises ActFailed if no task can make it."""
+        """Start a host call without waiting for its result.
+
+        Raises ActFailed if no task can make it.
+        """
 
 
 class TaskCalls(HostCalls):
-    """The host calls of one task, which go to `frames` and overlap.
+    """Makes one task's host calls concurrently, by sending them to `frames`.
 
-    Statements of SQL go one after the other, as do questions, and progress with text. None of these
-    waits behind calls of another kind.
+    SQL statements, questions, and progress or text updates each have their own serial queue, so
+    they stay in order and never wait for calls of another kind.
 
-    Threads do not repeat their order. So in a later attempt, a call gets the number of the stored
-    call that is equal to it. While stored calls are left, any other call fails the task.
+    Threads may make their calls in a different order when a task is retried. Each call is therefore
+    matched to a stored call by its hash. While unmatched stored calls remain, a new call fails the
+    task.
 
     Attributes:
-        waiting: the number of calls that wait for others than the node itself.
-        active_s: when the last of these began or ended, or the task began.
-        has_diverged: a call differs from those of an earlier attempt.
+        waiting: the number of pending calls, excluding those that the node answers immediately.
+        active_s: when such a call last started or ended, or else when the task started.
+        has_diverged: whether a call did not match the earlier attempt.
     """
 
     def __init__(
@@ -120,7 +130,7 @@ class TaskCalls(HostCalls):
         self.has_ended = self.has_diverged = False
         self._frames = frames
         self._earlier_calls = earlier_calls
-        self._next = -1  # until the stored calls are read
+        self._next = -1  # the next call number; -1 until the stored calls are loaded
         self._unrepeated: dict[bytes, list[int]] = {}  # the numbers of stored calls, by hash
         self._open: dict[int, tuple[OpenCall, trio.Semaphore]] = {}
         self._quick, self._sql, self._question = (trio.Semaphore(1) for _ in range(3))
@@ -154,12 +164,14 @@ class TaskCalls(HostCalls):
         return opened
 
     async def mark(self) -> None:
-        """Make a call that no later attempt repeats, so that it can make no new one."""
-        # With stored calls left, it must not be equal to a stored mark.
+        """Store a call that a retry can never match, which stops the retry from making new
+        calls.
+        """
+        # During a retry, use a different argument so that this cannot match the stored marker.
         await self.call(_MARK, 2 if self._read_earlier() else 1)
 
     def answered(self, frame: Answer) -> None:
-        """Take the answer to a call; the task may have ended in the meantime."""
+        """Deliver a host call's result. It is ignored if the task has already ended."""
         if frame.number in self._open:
             opened, slots = self._open.pop(frame.number)
             self._count(slots, -1)
@@ -185,7 +197,7 @@ class TaskCalls(HostCalls):
             self.active_s = trio.current_time()
 
     def _read_earlier(self) -> bool:
-        """Read the stored calls, once; return True if some of them were not repeated yet."""
+        """Load the stored calls on first use, and return whether any are still unmatched."""
         if self._next < 0:
             earlier = self._earlier_calls()
             self._next = max(earlier, default=-1) + 1
@@ -200,7 +212,7 @@ class TaskCalls(HostCalls):
             return self._next - 1
         digest = read_request(call, is_held=False).hash
         if digest not in self._unrepeated:
-            self.has_diverged = True  # the gate ends the task at the number of another call
+            self.has_diverged = True  # reusing another call's number makes the gate fail the task
             return min(numbers[0] for numbers in self._unrepeated.values())
         number = self._unrepeated[digest].pop(0)
         if not self._unrepeated[digest]:
@@ -209,7 +221,7 @@ class TaskCalls(HostCalls):
 
 
 async def web(request: WebRequest, calls: HostCalls, *, is_index: bool = False) -> WebResponse:
-    """Answer a request to any host through `http_fetch`; that to an index as a stream."""
+    """Forward a request through `http_fetch`. Downloads from a package index are streamed."""
     headers = _headers(request)
     fetch: dict[str, object] = {
         "url": request.url,
@@ -223,23 +235,31 @@ async def web(request: WebRequest, calls: HostCalls, *, is_index: bool = False) 
     call = await calls.start(_FETCH, json_cbor.dumps(fetch), streams=streams)
     if call.body is not None and await call.body.next() is not None:
         return _streamed(call, call.body)
-    got = json.loads(await call.answer())
-    if "bytes" in got:  # an earlier attempt has made this call
-        raise ActFailed(FaultCode.UNAVAILABLE, "the node keeps no download; ask for it again")
+    result = json.loads(await call.answer())
+    if "bytes" in result:  # replayed from an earlier attempt, without the body
+        raise ActFailed(
+            FaultCode.UNAVAILABLE,
+            "the node does not store downloads for replay; request the file again",
+        )
     if is_index:
-        got["headers"].pop(_RANGES, None)
-    body = base64.b64decode(got["body_base64"]) if "body_base64" in got else got["body"].encode()
-    return WebResponse(got["status"], tuple(got["headers"].items()), body)
+        result["headers"].pop(_RANGES, None)
+    body = (
+        base64.b64decode(result["body_base64"])
+        if "body_base64" in result
+        else result["body"].encode()
+    )
+    return WebResponse(result["status"], tuple(result["headers"].items()), body)
 
 
 def _streamed(call: OpenCall, body: BodyPipe) -> WebResponse:
     async def write_all(write: Write) -> None:
         try:
             await write(b"")
-            while (piece := await body.next()) is not None:
-                await write(piece)
+            while (chunk := await body.next()) is not None:
+                await write(chunk)
             await call.answer()
-        except ActFailed as failure:  # without its last chunk, no client takes the file for whole
+        # Omit the final chunk, so that the client sees an incomplete download.
+        except ActFailed as failure:
             raise trio.BrokenResourceError from failure
         finally:
             body.drop()
@@ -251,7 +271,7 @@ def _streamed(call: OpenCall, body: BodyPipe) -> WebResponse:
 
 
 def _headers(request: WebRequest) -> dict[str, str]:
-    """Return the headers that a guest may set; clients send others by themselves."""
+    """Return the request headers that a guest may set, dropping others that HTTP libraries add."""
     found: dict[str, str] = {}
     for name, value in request.headers:
         if name == TASK_HEADER:
@@ -262,7 +282,7 @@ def _headers(request: WebRequest) -> dict[str, str]:
 
 
 def refusal(fault: Fault) -> WebResponse:
-    """Return a response that says why there is none, in the form that clients of models show."""
+    """Return an error response for `fault`, in the format that LLM client libraries display."""
     error = {"message": f"akshi: {fault.why}", "type": "akshi", "code": fault.code.value}
     return json_response({"error": error}, STATUS_OF[fault.code])
 

@@ -1,9 +1,8 @@
-"""Certificates for the hosts that a native agent connects to, so that the node can read https.
+"""Issue certificates for the hosts that a native agent contacts, so the node can terminate TLS.
 
-Each agent has an authority of its own, whose key never leaves the node's memory. Only this agent is
-told to trust it.
+Each agent has a private CA that only this agent trusts. Its key never leaves the node's memory.
 
-cryptography takes 40 ms to import, so only a node with native agents loads it.
+`cryptography` takes 40 ms to import, so it is imported lazily.
 """
 
 import os
@@ -19,11 +18,11 @@ if TYPE_CHECKING:
     from cryptography import x509
     from cryptography.hazmat.primitives.asymmetric import ec
 
-CONTEXTS_MAX: Final = 256  # for each agent; then the oldest are made anew
-# Valid at any time, so that a clock can be set right; the key lives only as long as the node runs.
+CONTEXTS_MAX: Final = 256  # cached per agent; the oldest is evicted
+# Always valid, so that clock corrections do no harm. The key is discarded when the node stops.
 _NOT_BEFORE: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _NOT_AFTER: Final = datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC)  # RFC 5280 §4.1.2.5
-_NAME_CHARS_MAX: Final = 64  # of a common name; the whole name is in the extension
+_NAME_CHARS_MAX: Final = 64  # the limit for a common name; the SAN has the full name
 
 
 class Authority:
@@ -33,7 +32,7 @@ class Authority:
         from cryptography import x509
         from cryptography.hazmat.primitives.asymmetric import ec
 
-        # Not Ed25519: clients with BoringSSL, such as Bun, do not offer it.
+        # Clients that use BoringSSL, such as Bun, do not support Ed25519.
         self._key, self._leaf_key = (ec.generate_private_key(ec.SECP256R1()) for _ in range(2))
         self._name = f"Akshi node, for agent {agent}"
         self._contexts: dict[str, ssl.SSLContext] = {}
@@ -57,7 +56,7 @@ class Authority:
         )
 
     def context(self, host: str) -> ssl.SSLContext:
-        """Return the TLS settings of a server that is `host` for the agent."""
+        """Return a server TLS context with a certificate for `host`."""
         context = self._contexts.get(host)
         if context is None:
             if len(self._contexts) >= CONTEXTS_MAX:
@@ -86,7 +85,7 @@ class Authority:
         key = self._leaf_key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.set_alpn_protocols(["http/1.1"])
-        # OpenSSL reads keys only from files; this one is in memory.
+        # The ssl module only loads keys from files. A memfd keeps the key off the disk.
         descriptor = libc.memfd_create("certificate")
         try:
             os.write(descriptor, certificate.encode() + key)
@@ -101,7 +100,10 @@ class Authority:
         key: "ec.EllipticCurvePrivateKey",
         *extensions: "tuple[x509.ExtensionType, bool]",
     ) -> str:
-        """Return a certificate as PEM. Each extension comes with True if it is critical."""
+        """Sign a certificate and return it as PEM.
+
+        `extensions` are (extension, is_critical) pairs.
+        """
         from cryptography import x509
         from cryptography.hazmat.primitives.hashes import SHA256
         from cryptography.hazmat.primitives.serialization import Encoding

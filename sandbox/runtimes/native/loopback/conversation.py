@@ -1,13 +1,13 @@
-"""Let a program talk with the sender of its task.
+"""HTTP endpoints through which a native agent talks to the sender of its task.
 
-GET  /task/current     the task, with its context and metadata
-GET  /task/history     the earlier messages of its conversation
-POST /task/ask         {"text": "..."} or {"parts": [...]}; waits for the reply,
-                       or answers null after "timeout_ms"
-POST /task/write       {"text": "..."}, the next piece of the answer
-POST /task/progress    {"text": "..."}
-POST /task/step        a step of a coding agent; answers {"number": N}
-GET  /task/last-prompt why the last prompt of a coding agent got no answer
+GET  /task/current      the task, with its context and metadata
+GET  /task/history      the earlier messages in its conversation
+POST /task/ask          {"text": "..."} or {"parts": [...]}; returns the reply,
+                        or null after "timeout_ms"
+POST /task/write        {"text": "..."}; streams text to the sender
+POST /task/progress     {"text": "..."}
+POST /task/step         records a coding agent's step; returns {"number": N}
+GET  /task/last-prompt  why a coding agent's last model request failed
 """
 
 import json
@@ -23,11 +23,11 @@ from sandbox.runtimes.native.loopback.tasks import Message, ProgramTask, name_in
 
 PREFIX: Final = "/task/"
 HISTORY_LENGTH: Final = 100
-_WRITTEN_CHARS_MAX: Final = 8 << 10  # of one call, in any script
+_WRITTEN_CHARS_MAX: Final = 8 << 10  # fits in one call, even at 4 bytes per character
 
 
 async def converse(request: WebRequest, finder: TaskFinder) -> WebResponse:
-    """Return the response to a request below `PREFIX`. Raises MalformedInput, ActFailed."""
+    """Handle a request for a path under `PREFIX`. Raises MalformedInput, ActFailed."""
     task = await _task_of(request, finder)
     match request.method, request.path.removeprefix(PREFIX):
         case "GET", "current":
@@ -58,18 +58,18 @@ async def converse(request: WebRequest, finder: TaskFinder) -> WebResponse:
 
 
 async def ask(calls: HostCalls, parts: object) -> Message:
-    """Ask the sender, and return its reply. Raises ActFailed."""
+    """Ask the task's sender a question, and return the reply. Raises ActFailed."""
     return dict(json.loads(await calls.call("task.ask", json_cbor.dumps(parts))))
 
 
 async def write(calls: HostCalls, text: str) -> None:
-    """Show the sender the next piece of the answer. Raises ActFailed."""
-    for at in range(0, len(text), _WRITTEN_CHARS_MAX):
-        await calls.call("task.write", text[at : at + _WRITTEN_CHARS_MAX])
+    """Stream text to the task's sender. Raises ActFailed."""
+    for start in range(0, len(text), _WRITTEN_CHARS_MAX):
+        await calls.call("task.write", text[start : start + _WRITTEN_CHARS_MAX])
 
 
 async def _task_of(request: WebRequest, finder: TaskFinder) -> ProgramTask:
-    """Return the task of the request, and never guess: the words of one must not go to another."""
+    """Return the request's task. This never guesses, as that could leak text between tasks."""
     name, _ = name_in(request)
     if name:
         if task := finder.named_in(request):
@@ -77,7 +77,9 @@ async def _task_of(request: WebRequest, finder: TaskFinder) -> ProgramTask:
         raise ActFailed(FaultCode.CANCELLED, "the task of this request has ended")
     task, *others = await finder.wait_candidates()
     if others:
-        raise MalformedInput(f"name the task in the header {TASK_HEADER} while tasks overlap")
+        raise MalformedInput(
+            f"several tasks are running, so pass the task id in the header {TASK_HEADER}"
+        )
     return task
 
 

@@ -1,7 +1,7 @@
-"""Answers of a package index, which pass to the program while they arrive.
+"""Stream downloads from a package index to a native agent.
 
-The request is a call of `http_fetch` like any other. Its body does not pass through the answer of
-the call, so the node holds only a few pieces of it and stores none.
+The request is an ordinary `http_fetch` call, but the response body bypasses the call's result. The
+node buffers only a few chunks and stores none.
 """
 
 from collections.abc import Mapping
@@ -11,15 +11,15 @@ import trio
 
 from sandbox.errors import ActFailed, FaultCode
 
-# Installers add headers of their own, which would each need an approval. None needs them.
+# Only these are forwarded. Installers add other, optional headers that would each need approval.
 INDEX_HEADERS: Final = frozenset({"accept", "if-modified-since", "if-none-match", "user-agent"})
 
 
 class BodyPipe:
-    """Passes one answer from the node's client to the program: a `BodySink`.
+    """Pipes one response from the node's HTTP client to the agent. Implements `BodySink`.
 
     Attributes:
-        head: the status and the headers, once `next` has returned for the first time.
+        head: the status and headers, available once `next` has returned a chunk.
     """
 
     def __init__(self) -> None:
@@ -34,19 +34,19 @@ class BodyPipe:
         try:
             await self._writer.send(piece)
         except (trio.BrokenResourceError, trio.ClosedResourceError) as gone:
-            raise ActFailed(FaultCode.UNKNOWN, "the program has stopped reading") from gone
+            raise ActFailed(FaultCode.UNKNOWN, "the agent stopped reading the download") from gone
 
     def end(self) -> None:
-        """Say that the call has ended, well or not."""
+        """Signal to the reader that the call has ended, successfully or not."""
         self._writer.close()
 
     async def next(self) -> bytes | None:
-        """Return the next piece, which may be empty; None after the end of the call."""
+        """Return the next chunk, which may be empty, or None once the call has ended."""
         try:
             return await self._reader.receive()
         except trio.EndOfChannel:
             return None
 
     def drop(self) -> None:
-        """Say that nobody reads any more."""
+        """Close the reading end, so that further writes fail."""
         self._reader.close()

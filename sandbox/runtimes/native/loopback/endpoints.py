@@ -1,12 +1,12 @@
-"""Choose the capability that answers a request of a native agent.
+"""Route each HTTP request from a native agent to a capability.
 
     api.openai.com, api.anthropic.com, akshi.internal/v1    inference
-    akshi.internal/mcp/SERVER, the `url` of this server     mcp
+    akshi.internal/mcp/SERVER, or that server's `url`       mcp
     akshi.internal/mcp                                      the other capabilities, as MCP tools
     akshi.internal/a2a/NODE/AGENT                           a2a
     any other host                                          http_fetch
 
-This only translates: the gate decides each call, by the rules that hold at that time.
+This module only translates. The gate authorizes each call under the current rules.
 """
 
 from collections.abc import Awaitable, Callable, Collection
@@ -32,7 +32,7 @@ from sandbox.runtimes.native.loopback.tasks import HOST
 from sandbox.runtimes.native.loopback.tools import serve_tools, tools_of_node, tools_of_server
 
 _NODE: Final = f"http://{HOST}"
-# With these variables, also clients that do not trust the node's certificates reach its models.
+# These environment variables give model access to clients that do not trust the node's CA.
 MODEL_HOSTS: Final = {
     "api.openai.com": {"OPENAI_BASE_URL": f"{_NODE}/v1", "OPENAI_API_BASE": f"{_NODE}/v1"},
     "api.anthropic.com": {"ANTHROPIC_BASE_URL": _NODE},
@@ -40,15 +40,15 @@ MODEL_HOSTS: Final = {
 _PORTS: Final = (80, 443)
 _ONE_MODEL: Final = "/v1/models/"
 
-FindTraits = Callable[[str, str], Awaitable[ModelTraits]]  # by the agent and the name of a model
+FindTraits = Callable[[str, str], Awaitable[ModelTraits]]  # takes the agent name and model name
 
 
 class Endpoints:
-    """The endpoints in the network of `agent`; `routes` returns the names of the node's models.
+    """The HTTP endpoints that `agent` can reach. `routes` returns the node's model route names.
 
     Attributes:
-        ports: on which the node listens.
-        environment: the variables that tell the program where the endpoints are.
+        ports: the ports that the node listens on in the jail.
+        environment: environment variables with the endpoints' URLs.
     """
 
     def __init__(
@@ -65,7 +65,7 @@ class Endpoints:
         ]
         urls = {}
         for server in agent.mcp_servers:
-            with suppress(MalformedInput):  # it is a program, or no request can have this URL
+            with suppress(MalformedInput):  # a stdio server, or a URL that no request can match
                 urls[server.name] = Url.parse(server.url or "")
         self._servers = {str(url).removesuffix("/"): name for name, url in urls.items()}
         listed = [rule.port for rule in agent.endpoints] + [url.port for url in urls.values()]
@@ -77,17 +77,18 @@ class Endpoints:
     async def respond(
         self, request: WebRequest, calls: HostCalls, last: LastPrompt | None = None
     ) -> WebResponse:
-        """Return the response to a request of the program, or the reason why there is none.
+        """Handle a request from the agent, converting refusals to error responses.
 
-        `last` is told how a prompt ends.
+        The outcome of a model request is recorded in `last`.
         """
         try:
             if self._is_for_models(request):
                 return await self._models(request, calls, last or LastPrompt())
             if request.host == HOST:
                 return await self._node(request, calls)
-            if len(request.body) > BODY_BYTES_MAX:  # it only has the path of a request to a model
-                raise MalformedInput(f"a request over {BODY_BYTES_MAX} bytes")
+            # A model path on another host must not get the higher limit.
+            if len(request.body) > BODY_BYTES_MAX:
+                raise MalformedInput(f"the request exceeds {BODY_BYTES_MAX} bytes")
             if server := self._servers.get(request.url.removesuffix("/")):
                 return await serve_tools(request, tools_of_server(server, calls))
             return await web(request, calls, is_index=self._is_index(request))
@@ -103,7 +104,7 @@ class Endpoints:
 
     def _is_index(self, request: WebRequest) -> bool:
         rules = [rule for rule in self._agent.endpoints if rule.is_index]
-        with suppress(MalformedInput):  # the gate refuses it, and records that
+        with suppress(MalformedInput):  # the gate rejects and audits a malformed URL
             return any(rule.covers(Url.parse(request.url), request.method) for rule in rules)
         return False
 
@@ -119,7 +120,9 @@ class Endpoints:
             case ["a2a", node, agent]:
                 self._require(Capability.A2A)
                 return json_response(card_of(f"{node}/{agent}", _NODE + path))
-        raise MalformedInput(f"{HOST} has /v1, /mcp, /mcp/SERVER, /a2a/NODE/AGENT, /task, /answer")
+        raise MalformedInput(
+            f"unknown path; {HOST} has /v1, /mcp, /mcp/SERVER, /a2a/NODE/AGENT, /task, /answer"
+        )
 
     async def _models(self, request: WebRequest, calls: HostCalls, last: LastPrompt) -> WebResponse:
         if (request.method, request.path) == ("GET", "/v1/models"):
@@ -133,7 +136,10 @@ class Endpoints:
         return replace(response, holds_status=self._agent.release_defaults.holds_status)
 
     def _require(self, capability: Capability) -> None:
-        """Refuse to describe what the agent cannot use."""
+        """Raise ActFailed unless the agent has `capability`.
+
+        For requests that make no host call.
+        """
         if capability not in self._agent.capabilities:
             why = str(MissingRight(self._agent.name, capability))
             raise ActFailed(FaultCode.CAPABILITY_DENIED, why)

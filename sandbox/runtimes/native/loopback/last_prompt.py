@@ -1,6 +1,6 @@
-"""Fail the task of a coding agent if its last prompt got no answer, whatever the agent says.
+"""Fail a coding agent's task if its last model request failed, even if the agent reports success.
 
-Some agents print a refusal as if the model had said it, and end their turn as usual.
+Some agents print the error as if it were model output, and end their turn normally.
 """
 
 from dataclasses import dataclass, replace
@@ -15,20 +15,23 @@ from sandbox.models.provider_refusals import TOO_LONG
 KEPT: Final = "its files are kept, and the next message of the conversation goes on"
 _CUT: Final = "the answer of model {} was cut off before its end"
 _WINDOW: Final = (
-    "give the model a context window of 32,768 tokens or more,"
-    " and write it as `context_tokens` into its route"
+    "give the model a context window of 32,768 tokens or more, and set that as `context_tokens` "
+    "in its route"
 )
 
 
 @dataclass(slots=True)
 class LastPrompt:
-    """Remembers how the latest prompt of one task has ended; `why` is empty after an answer."""
+    """The outcome of a task's latest model request. `why` is empty after a success."""
 
     why: str = ""
     is_invalid: bool = False  # the same prompt would be refused again
 
     def answered(self, api: ModelApi, answer: Answer) -> None:
-        """Note an answer. In the Responses API, one that is cut off is no success."""
+        """Record a model response.
+
+        In the Responses API, a truncated response counts as a failure.
+        """
         is_cut = answer["finish"] in CUT_OFF or answer.get("passed", {}).get("incomplete_details")
         self.why = _CUT.format(answer["model"]) if is_cut and api == "responses" else ""
         self.is_invalid = False
@@ -40,7 +43,7 @@ class LastPrompt:
             self.why += f"; {_WINDOW}"
 
     def judged(self, outcome: GuestReturned) -> GuestReturned:
-        """Return the outcome of the task, for the one that its program reports."""
+        """Return the agent's `outcome`, changed to a failure if its last model request failed."""
         if not self.why:
             return outcome
         return replace(outcome, ok=False, text=f"AgentFailed: {self.why}; {KEPT}")

@@ -1,7 +1,7 @@
-"""The hosts of model providers, which are the models of the node for a native agent.
+"""Emulate the OpenAI and Anthropic APIs for a native agent, backed by the node's models.
 
-So a program with any of the usual clients asks through `inference`, even if the address is a fixed
-part of it: with the routes, budgets and records of the node, and without a key.
+Standard client libraries then use the `inference` capability, even with a hard-coded provider URL.
+The node's routes, budgets and audit log apply, and the agent needs no API key.
 """
 
 import json
@@ -33,7 +33,7 @@ from sandbox.runtimes.native.loopback.server import WebRequest, WebResponse
 _PROMPT: Final = "inference.prompt"
 _EMBEDDINGS: Final = "/v1/embeddings"
 _COUNT: Final = "/v1/messages/count_tokens"
-# Of one response. All vectors are in memory at once, and writing them as numbers is slow.
+# Limits per response. All embeddings are held in memory, and formatting them as numbers is slow.
 _VECTOR_CHARS_MAX: Final = 4 << 20
 _NUMBER_CHARS_MAX: Final = 128 << 10
 _PROTOCOLS: Final = {
@@ -41,7 +41,7 @@ _PROTOCOLS: Final = {
     "/v1/responses": responses.RESPONSES,
     "/v1/messages": anthropic.MESSAGES,
 }
-LONG_PATHS: Final = (*_PROTOCOLS, _COUNT)  # their requests may hold photos
+LONG_PATHS: Final = (*_PROTOCOLS, _COUNT)  # these requests may contain images
 _STREAM: Final = (("content-type", "text/event-stream"),)
 _ID_BYTES: Final = 12
 
@@ -49,14 +49,16 @@ _ID_BYTES: Final = 12
 async def ask_model(
     request: WebRequest, calls: HostCalls, routes: Collection[str], last: LastPrompt
 ) -> WebResponse:
-    """Answer a request to a model through `inference`, and tell `last` how a prompt ends.
+    """Handle a model API request through `inference`, and record a prompt's outcome in `last`.
 
     Raises:
-        MalformedInput: no such path.
+        MalformedInput: the method or path is not supported.
     """
     paths = (*LONG_PATHS, _EMBEDDINGS)
     if request.method != "POST" or request.path not in paths:
-        raise MalformedInput(f"this node answers only POST to {', '.join(paths)}")
+        raise MalformedInput(
+            f"unsupported model request; this node accepts only POST to {', '.join(paths)}"
+        )
     protocol = _PROTOCOLS.get(request.path.removesuffix("/count_tokens"), openai.CHAT)
     try:
         if request.path == _EMBEDDINGS:
@@ -108,7 +110,9 @@ async def _embed(
     for prompt in asked.prompts:
         if chars_left < 0:
             fitting = sum(len(answer["embeddings"]) for answer in answers)
-            raise MalformedInput(f"input: too many vectors for one response; send {fitting} texts")
+            raise MalformedInput(
+                f"input: too many embeddings for one response; send {fitting} texts at a time"
+            )
         answer = await calls.call(_PROMPT, await _routed(prompt, routes))
         chars_left -= len(answer)
         answers.append(json.loads(answer))
@@ -119,13 +123,13 @@ async def _embed(
 async def _write(
     calls: HostCalls, argument: bytes, asked: ProgramRequest, last: LastPrompt, write: Write
 ) -> StreamEnd[WebResponse] | None:
-    """Ask the model, and write the events of its answer."""
+    """Call the model, and stream its response as server-sent events."""
     try:
         call = await calls.start(_PROMPT, argument, streams=True, original=asked.original)
         while text := await call.text():
             await write(asked.text(text, _encoded))
         answer = json.loads(await call.answer())
-        last.answered(asked.protocol.api, answer)  # before the program can know
+        last.answered(asked.protocol.api, answer)  # record this before the agent sees the end
         await write(asked.end(answer, _encoded))
     except ActFailed as refused:
         last.refused(refusal := _refusal(refused))
@@ -137,7 +141,10 @@ async def _write(
 
 
 async def _routed(prompt: Json, routes: Collection[str]) -> bytes:
-    """Return the argument of the call. Programs name models of providers: the default route."""
+    """Encode a prompt for the host call.
+
+    A model name that is not a route gets the default route.
+    """
     return await argument_of({k: v for k, v in prompt.items() if k != "model" or v in routes})
 
 

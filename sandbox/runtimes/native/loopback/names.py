@@ -1,34 +1,34 @@
-"""The name server of a native agent: each name has an address of its own.
+"""A DNS server for a native agent, which gives each hostname its own loopback address.
 
-It resolves nothing. Whoever connects to an address has said which host it means, in any protocol.
-Source: RFC 1035 §4.
+It never makes a real lookup. The address that the agent then connects to identifies the intended
+host, whatever the protocol. Source: RFC 1035 §4.
 """
 
 import struct
 from typing import Final
 
-NAMES_MAX: Final = 4_096  # then new names have no address
+NAMES_MAX: Final = 4_096  # queries for any more names are refused
 QUERY_BYTES_MAX: Final = 512
 _HEAD_BYTES: Final = 12
 _FIRST: Final = 0x7F40_0001  # 127.64.0.1
 _ADDRESS_TYPE: Final = 1  # A; there are no IPv6 addresses here
-_ANSWER: Final = struct.Struct("!HHHIHI")  # name, type, class, seconds, length, address
-_POINTER: Final = 0xC00C  # to the name in the question
+_ANSWER: Final = struct.Struct("!HHHIHI")  # name, type, class, TTL, length, address
+_POINTER: Final = 0xC00C  # a compression pointer to the name in the question
 _TTL_S: Final = 60
-_RESPONSE: Final = 0x8180  # an answer, with recursion
+_RESPONSE: Final = 0x8180  # flags: response, recursion desired, recursion available
 _REFUSED: Final = 5
 _LABEL_MAX: Final = 63
 
 
 class NameServer:
-    """The names that one program has asked for, with their addresses."""
+    """Assigns and remembers an address for each hostname that an agent looks up."""
 
     def __init__(self) -> None:
         self._numbers: dict[str, int] = {}
         self._names: list[str] = []
 
     def name_of(self, address: str) -> str | None:
-        """Return the name whose address this is, or None.
+        """Return the hostname that was assigned `address`, or None.
 
         >>> names = NameServer()
         >>> names.address_of("api.example.org")
@@ -45,7 +45,7 @@ class NameServer:
         return None if number is None else ".".join(map(str, (_FIRST + number).to_bytes(4)))
 
     def answer(self, query: bytes) -> bytes | None:
-        """Return the answer to a DNS message; None if it is not a question."""
+        """Return the response to a DNS query, or None if the query is malformed."""
         found = _question(query)
         if found is None:
             return None
@@ -67,20 +67,20 @@ class NameServer:
 
 
 def _question(query: bytes) -> tuple[str, int, int] | None:
-    """Return the name, the type, and the end of the only question in `query`."""
+    """Parse a query's single question into (name, type, end offset), or return None."""
     if not _HEAD_BYTES < len(query) <= QUERY_BYTES_MAX or query[4:6] != b"\0\1":
         return None
     labels = []
-    at = _HEAD_BYTES
-    while at < len(query) and (length := query[at]):
-        if length > _LABEL_MAX:  # a pointer, which no question needs
+    offset = _HEAD_BYTES
+    while offset < len(query) and (length := query[offset]):
+        if length > _LABEL_MAX:  # a compression pointer, which a lone question never needs
             return None
-        labels.append(query[at + 1 : at + 1 + length])
-        at += 1 + length
-    end = at + 5
+        labels.append(query[offset + 1 : offset + 1 + length])
+        offset += 1 + length
+    end = offset + 5
     if end > len(query) or not labels:
         return None
     name = b".".join(labels)
     if not name.isascii():
         return None
-    return name.decode().lower(), int.from_bytes(query[at + 1 : at + 3]), end
+    return name.decode().lower(), int.from_bytes(query[offset + 1 : offset + 3]), end

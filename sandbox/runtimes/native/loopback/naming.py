@@ -1,9 +1,9 @@
-"""Find the task that a request of a program belongs to.
+"""Attribute each HTTP request from a native agent to one of its tasks.
 
-A request that names a task of its process belongs to it. So does any request while the process has
-one task. Otherwise the node cannot know, and one of the tasks *carries* the request. All tasks of a
-process have the same sender and the same rights, so the choice changes no right and no budget.
-docs/adr/0035-one-program-serves-many-tasks.md has the reasons.
+A request belongs to the task in its `akshi-task` header, or to the process's only task. Otherwise
+the node cannot tell, and picks the likeliest task to *carry* the request. All tasks in a process
+have the same sender and permissions, so the choice affects neither access nor budgets. See
+docs/adr/0035-one-program-serves-many-tasks.md.
 """
 
 from typing import Final
@@ -15,15 +15,16 @@ from sandbox.runtimes.native.loopback.calls import ENDED, TASK_HEADER, HostCalls
 from sandbox.runtimes.native.loopback.server import WebRequest
 from sandbox.runtimes.native.loopback.tasks import ProgramTask, TaskTable, name_in
 
-CANCELLED_MAX: Final = 1_024  # tasks of one process; then the next ones get another process
-_OF_ONE_TASK: Final = ("task.", "database.", "journal.", "a2a.")  # no other task can carry these
+CANCELLED_MAX: Final = 1_024  # after this many cancellations, new tasks get a new process
+_OF_ONE_TASK: Final = ("task.", "database.", "journal.", "a2a.")  # these calls need the exact task
 
 
 class TaskFinder:
-    """Finds the task of each request of one process.
+    """Attributes one process's requests to its tasks.
 
     Attributes:
-        is_worn: the program works on for a cancelled task, or has had too many of them.
+        is_worn: whether the process should be replaced, because it is still working on a
+            cancelled task or has had too many cancellations.
     """
 
     def __init__(self, table: TaskTable) -> None:
@@ -34,16 +35,18 @@ class TaskFinder:
 
     @property
     def names_tasks(self) -> bool:
-        """True if the program has made requests, and all of them have named their task."""
+        """Whether the agent has made requests, and every one of them identified its task."""
         return self._has_named and not self._has_unnamed
 
     def refuse_later(self, task: ProgramTask) -> None:
-        """Let no other task carry the requests of `task`, which was cancelled."""
+        """Reject future requests for the cancelled `task`, instead of attributing them to
+        another.
+        """
         self._cancelled.add(task.id)
         self.is_worn |= len(self._cancelled) >= CANCELLED_MAX
 
     def named_in(self, request: WebRequest) -> ProgramTask | None:
-        """Return the task of this process that `request` names, or None."""
+        """Return the task identified by the request's `akshi-task` header, or None."""
         name, blocks = name_in(request)
         task = self._table.tasks.get(name)
         if task is not None:
@@ -52,7 +55,10 @@ class TaskFinder:
         return task
 
     def calls_for(self, request: WebRequest) -> HostCalls:
-        """Return what makes the calls of `request`. Raises ActFailed if its task is cancelled."""
+        """Return the `HostCalls` to use for `request`.
+
+        Raises ActFailed if its task was cancelled.
+        """
         if task := self.named_in(request):
             return task.calls
         if name_in(request)[0] in self._cancelled:
@@ -61,7 +67,7 @@ class TaskFinder:
         return _UnnamedCalls(self)
 
     async def wait_candidates(self) -> list[ProgramTask]:
-        """Return the tasks that the program works on; between two tasks, wait for the next one."""
+        """Return the tasks that the agent is working on, waiting until there is at least one."""
         table = self._table
         self._has_unnamed |= table.stays.is_set()
         while True:
@@ -76,7 +82,7 @@ class TaskFinder:
 
 
 class _UnnamedCalls(HostCalls):
-    """The calls of a request that names no task."""
+    """Makes the host calls for a request that does not identify its task."""
 
     def __init__(self, finder: TaskFinder) -> None:
         self._finder = finder
@@ -94,21 +100,32 @@ class _UnnamedCalls(HostCalls):
                 function, *arguments, streams=streams, original=original
             )
         if function.startswith(_OF_ONE_TASK):
-            why = f"{function} needs the header {TASK_HEADER} while tasks overlap; or workers = 1"
+            why = (
+                f"{function} needs the header {TASK_HEADER} while tasks overlap; add it, or set "
+                "workers = 1"
+            )
             raise ActFailed(FaultCode.INVALID, why)
         for task in tasks:
             await _mark(task)
-        # After a crash, the request may be one that a task made before and another one carried.
+        # Before a crash, this request may already have been recorded under a different task.
         if any(task.calls.has_diverged for task in tasks):
-            raise ActFailed(FaultCode.UNKNOWN, "it may have been made before, and is not repeated")
+            raise ActFailed(
+                FaultCode.UNKNOWN,
+                "the request may have been sent before an interruption, and is not repeated",
+            )
         carrier = max(tasks, key=_likelihood)
         call = await carrier.calls.start(function, *arguments, streams=streams, original=original)
-        carrier.carried = [*(one for one in carrier.carried if not one.ended.is_set()), call]
+        carrier.carried = [
+            *(earlier for earlier in carrier.carried if not earlier.ended.is_set()),
+            call,
+        ]
         return call
 
 
 async def _mark(task: ProgramTask) -> None:
-    """Store that the task cannot run again: another task's record may have its effects."""
+    """Durably mark a task as unsafe to retry, since its calls may be recorded under another
+    task.
+    """
     if task.is_marked or task.calls.has_ended:
         return
     try:
@@ -122,6 +139,6 @@ async def _mark(task: ProgramTask) -> None:
 
 
 def _likelihood(task: ProgramTask) -> tuple[bool, bool, float]:
-    """Rank first the task that waits for nothing, and that has last got an answer or begun."""
+    """Return a sort key that favors live tasks, then those not waiting, then the latest active."""
     is_wanted = not (task.calls.has_ended or task.cancelled.is_set())
     return is_wanted, not task.calls.waiting, task.calls.active_s

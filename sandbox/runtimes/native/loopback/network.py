@@ -1,4 +1,4 @@
-"""The node's end of the network of one native program."""
+"""Accept DNS queries and TCP connections from a native agent's network namespace."""
 
 import socket
 from typing import Final, NoReturn
@@ -20,32 +20,32 @@ from sandbox.runtimes.native.loopback.server import (
     serve_connection,
 )
 
-CONNECTIONS_MAX: Final = 128  # of one program at the same time; further ones wait
+CONNECTIONS_MAX: Final = 128  # concurrent connections per process; any more have to wait
 _SOCKETS_MAX: Final = 64
 
 
 class JailSockets:
-    """The sockets that the launcher has made in the network of a program."""
+    """The sockets that the launcher created in an agent's network namespace."""
 
     def __init__(self, channel: socket.socket) -> None:
-        """Receive the sockets that the launcher has sent before the program started."""
+        """Receive the sockets that the launcher sent over `channel` before it started the agent."""
         _, descriptors, _, _ = socket.recv_fds(channel, 1, _SOCKETS_MAX)
-        made = [trio.socket.from_stdlib_socket(socket.socket(fileno=one)) for one in descriptors]
+        made = [trio.socket.from_stdlib_socket(socket.socket(fileno=fd)) for fd in descriptors]
         self.names, self.way_in, *self.listeners = made
 
     def close(self) -> None:
-        """Close the sockets, since they keep the network alive."""
-        for one in (self.names, self.way_in, *self.listeners):
-            one.close()
+        """Close the sockets, which would otherwise keep the network namespace alive."""
+        for sock in (self.names, self.way_in, *self.listeners):
+            sock.close()
 
 
 class ProgramNetwork:
-    """Answers names and connections of one program.
+    """Serves DNS and HTTP for one agent process.
 
     Args:
-        authority: signs the certificates of all hosts.
-        respond: answers one HTTP request.
-        share: pays for the time on the loop.
+        authority: issues the certificates for all hosts.
+        respond: handles one HTTP request.
+        share: is charged for the event loop time.
     """
 
     def __init__(self, authority: Authority, respond: Respond, share: LoopShare) -> None:
@@ -67,17 +67,17 @@ class ProgramNetwork:
         return self._connections.borrowed_tokens
 
     def make_room(self, tasks: int) -> None:
-        """Allow one more connection and request for each of `tasks`."""
+        """Raise the connection and request limits to their defaults plus one per task."""
         self._connections.total_tokens = max(
             self._connections.total_tokens, CONNECTIONS_MAX + tasks
         )
         self._turns.total_tokens = REQUESTS_MAX + tasks
 
     async def new_socket(self, sockets: JailSockets) -> trio.socket.SocketType:
-        """Return one more socket that can connect to the program; the caller closes it.
+        """Return a new socket that can connect to the agent. The caller must close it.
 
-        The node cannot enter this network. But a socket that it accepts there belongs to it, and
-        can connect anew once it is disconnected.
+        The node cannot enter the agent's network namespace. However, a socket accepted there
+        belongs to that namespace, and can connect elsewhere once it has been disconnected.
         """
         async with self._making:
             self._maker, self._made = sockets.way_in, trio.Event()
@@ -94,7 +94,7 @@ class ProgramNetwork:
                 libc.disconnect(sockets.way_in.fileno())
 
     async def run(self, sockets: JailSockets) -> NoReturn:
-        """Serve names and connections until cancelled."""
+        """Serve DNS queries and HTTP connections until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._answer_names, sockets.names)
             for listener in sockets.listeners:
@@ -115,6 +115,7 @@ class ProgramNetwork:
             await self._share.settle()
             await self._connections.acquire_on_behalf_of(slot := object())
             connected, peer = await listener.accept()
+            # `new_socket` connects to this listener in order to obtain the accepted socket.
             if self._maker is not None and peer == self._maker.getsockname():
                 self._connections.release_on_behalf_of(slot)
                 self._accepted.append(connected)

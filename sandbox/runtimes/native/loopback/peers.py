@@ -1,7 +1,7 @@
-"""Other agents as A2A servers for a native agent, through the capability `a2a`.
+"""Present other agents to a native agent as A2A servers, backed by the `a2a` capability.
 
-They speak A2A 1.0 and 0.3 with JSON-RPC; the name of a method tells its version.
-Each message begins a new task.
+The endpoints accept JSON-RPC for A2A 1.0 and 0.3, distinguished by the method name. Each message
+starts a new task.
 """
 
 import json
@@ -22,13 +22,14 @@ _MODES: Final = ("text/plain", "application/json")
 
 
 def card_of(target: str, url: str) -> Json:
-    """Return the card of the agent `target`. It does not tell whether there is such an agent."""
+    """Return a generic agent card for `target`, which does not reveal whether the agent exists."""
     about = {"name": target, "description": f"The agent {target} of an Akshi mesh"}
     card = {
         **about,
         "version": program_info()["version"],
         "supportedInterfaces": [
-            {"url": url, "protocolBinding": RPC, "protocolVersion": one} for one in (V1_0, V0_3)
+            {"url": url, "protocolBinding": RPC, "protocolVersion": version}
+            for version in (V1_0, V0_3)
         ],
         "capabilities": {"streaming": False},
         "defaultInputModes": _MODES,
@@ -39,7 +40,7 @@ def card_of(target: str, url: str) -> Json:
 
 
 async def ask_peer(request: WebRequest, calls: HostCalls, target: str) -> WebResponse:
-    """Answer one message of an A2A client; raise MalformedInput if it is not a JSON object."""
+    """Handle an A2A JSON-RPC request. Raises MalformedInput if the body is not a JSON object."""
     message = table_of(body_of(request.body), "body")
     try:
         params = table_of(message.get("params"), "params")
@@ -63,7 +64,7 @@ def _new_params(method: str, params: Json) -> Json:
     try:
         return v0_3.new_params(method, params)
     except WRONG_SHAPE as wrong:
-        raise MalformedInput(f"params: not as A2A 0.3 has them ({wrong!r:.80})") from wrong
+        raise MalformedInput(f"params: not valid for A2A 0.3 ({wrong!r:.80})") from wrong
 
 
 async def _perform(method: str, params: Json, calls: HostCalls, target: str) -> Json:
@@ -72,7 +73,9 @@ async def _perform(method: str, params: Json, calls: HostCalls, target: str) -> 
             message = table_of(params.get("message"), "message")
             wanted = table_of(params.get("configuration") or {}, "configuration")
             if message.get("taskId"):
-                raise RpcError(_UNSUPPORTED, "a task takes one message; leave out taskId")
+                raise RpcError(
+                    _UNSUPPORTED, "follow-up messages to a task are not supported; leave out taskId"
+                )
             id = await calls.call("a2a.send", target, json_cbor.dumps(message.get("parts")))
             wait_ms = 0 if wanted.get("returnImmediately") else WAIT_MS_MAX
             return {"task": await _task(id, calls, wait_ms)}

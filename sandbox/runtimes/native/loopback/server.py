@@ -1,8 +1,8 @@
-"""HTTP/1.1 connections of a native agent, as requests and responses.
+"""An HTTP/1.1 server for a native agent's connections. Source: RFC 9112.
 
-Source: RFC 9112. The size of all that a program sends is limited, and its work on the loop is
-charged to its share. The node holds the bodies of REQUESTS_MAX requests and their responses; those
-of further requests wait in the buffers of the kernel, which count as memory of the program.
+Everything that the agent sends is size-limited, and the event loop time is charged to the agent.
+The node buffers at most REQUESTS_MAX requests and their responses. Any more wait in kernel buffers,
+which count against the agent's memory limit.
 """
 
 import re
@@ -19,26 +19,26 @@ import trio
 from sandbox.pacing.keep_alive import COMMENT, StreamWork, send_stream
 from sandbox.pacing.rate import LoopShare
 
-REQUESTS_MAX: Final = 64  # of one program at the same time: as many as a task may have open calls
+REQUESTS_MAX: Final = 64  # concurrent requests per process; matches a task's limit on open calls
 HEAD_BYTES_MAX: Final = 32 << 10
-HEADERS_MAX: Final = 128  # each takes 200 bytes, however short it is
+HEADERS_MAX: Final = 128  # each header takes at least 200 bytes of memory
 BODY_BYTES_MAX: Final = 1 << 20  # the largest host call without images
-REST_BYTES_MAX: Final = 256 << 20  # of a prompt that is too long; then its connection ends
+REST_BYTES_MAX: Final = 256 << 20  # how much of an oversized prompt is drained before closing
 LOOPBACK: Final = "127.0.0.1"
-_PIECE_BYTES: Final = 16 << 10  # one record of TLS, whose buffers never shrink
+_PIECE_BYTES: Final = 16 << 10  # one TLS record, because TLS buffers never shrink
 _BODILESS: Final = frozenset({204, 304})
-# This client gives up after 5 s without a byte, unless its user has changed that. Others wait
-# longer, and some fail if they are told to wait.
+# By default, httpx times out after 5 s without data, so it gets keepalives. Other clients wait
+# longer, and some fail on an unexpected 100 Continue.
 _SHORT_TIMEOUT_CLIENT: Final = b"python-httpx/"
 _SIGN_S: Final = 3.0
-# Names of headers. A server's may hold a secret, which the node has replaced by other characters.
+# A valid header name. Redacting a secret in an upstream header name can make it invalid.
 _TOKEN: Final = re.compile(r"[-!#$%&'*+.^_`|~0-9A-Za-z]+")
 _TLS_HANDSHAKE: Final = b"\x16"  # the first byte of a TLS connection
 
 
 @dataclass(frozen=True, slots=True)
 class WebRequest:
-    """One request of a program; header names are in lower case."""
+    """An HTTP request from a native agent. Header names are lowercase."""
 
     scheme: str
     host: str
@@ -50,7 +50,7 @@ class WebRequest:
 
     @property
     def path(self) -> str:
-        """The target without its query, and without a slash at its end."""
+        """The request target without its query string or trailing slash."""
         return self.target.partition("?")[0].removesuffix("/")
 
     @property
@@ -62,12 +62,15 @@ class WebRequest:
 
 @dataclass(frozen=True, slots=True)
 class WebResponse:
-    """The response to one request. Its length is added when it is sent.
+    """An HTTP response to a native agent. Content-Length is added when it is sent.
 
-    A stream of server-sent events has `events`, which writes them, in place of a `body`.
-    `late_headers` returns further ones when it begins. Any other stream has an empty `sign`,
-    which fills its silences; if its `events` raise BrokenResourceError, the connection breaks.
-    With `holds_status`, no sign begins the stream, unless the program would give up without one.
+    Attributes:
+        events: writes a streamed body in place of `body`. Raising BrokenResourceError aborts
+            the connection.
+        late_headers: returns additional headers when the stream starts.
+        sign: the keepalive for an idle stream; empty unless it consists of server-sent events.
+        holds_status: do not let a keepalive start the stream, and so fix its status code, unless
+            the client would otherwise time out.
     """
 
     status: int
@@ -85,7 +88,7 @@ Respond = Callable[[WebRequest], Awaitable[WebResponse]]
 
 @dataclass(frozen=True, slots=True)
 class Destination:
-    """The host and port that a program asked for; `context` returns its TLS settings."""
+    """The host and port that an agent connected to. `context` returns the TLS context for it."""
 
     host: str
     port: int
@@ -94,7 +97,7 @@ class Destination:
 
 @dataclass(frozen=True, slots=True)
 class LongBodies:
-    """The `paths` whose requests may have `bytes_max`. Only the holder of `turn` is in memory."""
+    """Allows bodies of up to `bytes_max` on `paths`. The `turn` lock admits one at a time."""
 
     paths: tuple[str, ...] = ()
     bytes_max: int = BODY_BYTES_MAX
@@ -110,9 +113,9 @@ async def serve_connection(
     *,
     long: LongBodies | None = None,
 ) -> None:
-    """Answer the requests of one connection until either side ends it, and close it.
+    """Serve requests on a connection until either side ends it, then close the socket.
 
-    `share` pays for the time on the loop. Each request needs one of `turns`.
+    `share` is charged for the event loop time, and `turns` limits concurrent requests.
     """
     stream: trio.abc.Stream = trio.SocketStream(connected)
     with share.charged():
@@ -126,13 +129,13 @@ async def serve_connection(
             requests = _RequestStream(stream, origin, share, long or LongBodies())
             await requests.serve(respond, turns)
         except* (trio.BrokenResourceError, trio.ClosedResourceError, OSError):
-            pass  # the program has hung up, or does not trust the certificate
+            pass  # the agent disconnected, or does not trust the certificate
         finally:
             await trio.aclose_forcefully(stream)
 
 
 class _RequestStream:
-    """The requests on one stream, one after the other."""
+    """Serves the HTTP requests on one connection, in order."""
 
     def __init__(
         self,
@@ -158,7 +161,7 @@ class _RequestStream:
             text = f"{failure}\n".encode(errors="replace")
         else:
             return
-        # Here the traceback is gone, which holds the body.
+        # Respond outside the `except` block, whose traceback keeps the request body in memory.
         if self._http.our_state in {h11.IDLE, h11.SEND_RESPONSE}:
             await self._send(WebResponse(400, (("content-type", "text/plain"),), text))
 
@@ -176,7 +179,9 @@ class _RequestStream:
             await self._send(response, quiet_s=_SIGN_S if _is_impatient(head) else None)
 
     async def _awaited(self, head: h11.Request, coming: Awaitable[ResultT]) -> ResultT:
-        """Return the result of `coming`, which may wait for a person."""
+        """Await `coming`, which may need an approval, sending keepalives if the client needs
+        them.
+        """
         async with trio.open_nursery() as nursery:
             if _is_impatient(head):
                 nursery.start_soon(self._keep_waiting)
@@ -190,7 +195,10 @@ class _RequestStream:
             await self._write(h11.InformationalResponse(status_code=100, headers=[]))
 
     async def _read(self, head: h11.Request, turn: AsyncExitStack) -> WebRequest:
-        """Return the request with its body. A long one waits for its turn, which joins `turn`."""
+        """Read a request's body.
+
+        For a large one, acquire the large-body lock and add it to `turn`.
+        """
         if self._http.they_are_waiting_for_100_continue:
             await self._write(h11.InformationalResponse(status_code=100, headers=[]))
         body = bytearray()
@@ -205,17 +213,19 @@ class _RequestStream:
             if len(body) > bytes_max:
                 body.clear()
                 await self._drop_rest(REST_BYTES_MAX if bytes_max > BODY_BYTES_MAX else 0)
-                raise h11.RemoteProtocolError(f"a request over {bytes_max} bytes")
+                raise h11.RemoteProtocolError(f"the request exceeds {bytes_max} bytes")
         headers = tuple((name.decode(), value.decode("latin-1")) for name, value in head.headers)
         scheme, host, port = self._origin
         if host == LOOPBACK and dict(headers).get("host", "").partition(":")[0] == "localhost":
-            host = "localhost"  # a name without an address of its own
+            host = "localhost"  # resolved by /etc/hosts, so our DNS server never saw it
         return WebRequest(
             scheme, host, port, self._method, head.target.decode(), headers, bytes(body)
         )
 
     async def _drop_rest(self, bytes_max: int) -> None:
-        """Read on, since many clients send everything before they read the answer."""
+        """Discard the rest of the body, as many clients only read the response after sending it
+        all.
+        """
         while bytes_max > 0 and isinstance(event := await self._event(), h11.Data):
             bytes_max -= len(event.data)
 
@@ -258,8 +268,8 @@ class _RequestStream:
         await self._write(h11.Response(status_code=status, headers=encoded))
 
     async def _send_body(self, body: bytes) -> None:
-        for at in range(0, len(body), _PIECE_BYTES):
-            await self._write(h11.Data(data=body[at : at + _PIECE_BYTES]))
+        for start in range(0, len(body), _PIECE_BYTES):
+            await self._write(h11.Data(data=body[start : start + _PIECE_BYTES]))
         if body:
             await self._share.settle()
 

@@ -1,11 +1,11 @@
-"""The tasks of one process, and how a program that stays takes and answers them.
+"""Track a process's tasks, and serve the endpoints that a long-running agent polls.
 
     GET  http://akshi.internal/task      waits for the next task
-    POST http://akshi.internal/answer    ends it: {"parts": [...]} or {"error": "..."}
+    POST http://akshi.internal/answer    finishes it: {"parts": [...]} or {"error": "..."}
 
-With `/task?tasks=one`, the program also gets {"cancel": ID}. With `/task?tasks=many`, it also gets
-tasks while earlier ones wait, and names the task of each answer in the header `akshi-task`.
-`akshi_agent.serve` calls these.
+`/task?tasks=one` can also return {"cancel": ID}. `/task?tasks=many` additionally returns new tasks
+while earlier ones are waiting; each answer must then identify its task in the `akshi-task` header.
+`akshi_agent.serve` is a client for these endpoints.
 """
 
 import math
@@ -26,11 +26,11 @@ from sandbox.runtimes.native.loopback.server import WebRequest, WebResponse
 
 HOST: Final = "akshi.internal"
 PATHS: Final = ("/task", "/answer")
-Message = dict[str, Any]  # of A2A 1.0
+Message = dict[str, Any]  # an A2A 1.0 Message
 
 
 def text_of(parts: Sequence[Message]) -> str:
-    r"""Return the parts of a message as text: other parts than text as one line of JSON each.
+    r"""Join a message's parts into text, with each non-text part as a line of JSON.
 
     >>> text_of([{"text": "Weather?"}, {"data": {"city": "Bergen"}}])
     'Weather?\n{"data":{"city":"Bergen"}}'
@@ -41,24 +41,24 @@ def text_of(parts: Sequence[Message]) -> str:
 
 
 def name_in(request: WebRequest) -> tuple[str, bool]:
-    """Return the task that a request names, and whether the program stands still meanwhile."""
+    """Return the task id in a request's header, and whether the request blocks the whole agent."""
     name, _, note = dict(request.headers).get(TASK_HEADER, "").partition(";")
     return name, note.strip() == "blocks"
 
 
 class ProgramTask:
-    """A task that a process has; `facts` are those of its `Run` frame.
+    """A task assigned to an agent process. `facts` comes from the task's `Run` frame.
 
     Attributes:
-        frames: its host calls and its outcome.
-        waits: call it when the task waits without a host call.
-        is_taken: the program has got it.
-        is_killed: the node has ended it, and the program may still work on it.
-        is_marked: its next attempt can make no new call.
-        is_resting: the program does nothing for it until the node sends a reply.
-        blocks: while it waits, the program stands still.
-        carried: its calls for requests that may be those of other tasks.
-        last_prompt: only followed in a workspace, where a process has one task at a time.
+        frames: yields the task's host calls, then its outcome.
+        waits: call this when the task is waiting without a pending host call.
+        is_taken: the agent has received the task.
+        is_killed: the node has ended the task, though the agent may still be working on it.
+        is_marked: a retry of the task may not make new calls.
+        is_resting: the agent does no work on the task until the node sends a reply.
+        blocks: the whole process is blocked while this task waits.
+        carried: calls attributed to this task that may really belong to another.
+        last_prompt: only tracked in a workspace, where a process runs one task at a time.
     """
 
     def __init__(self, facts: Message, assignment: Assignment, waits: Callable[[], None]) -> None:
@@ -66,8 +66,8 @@ class ProgramTask:
         self.facts = facts
         self.assignment = assignment
         self.waits = waits
-        self.on_resume: Callable[[], None] = lambda: None  # after `is_resting`
-        self._frames, self.frames = trio.open_memory_channel[Frame](math.inf)  # `calls` limits it
+        self.on_resume: Callable[[], None] = lambda: None  # called when `is_resting` ends
+        self._frames, self.frames = trio.open_memory_channel[Frame](math.inf)  # bounded by `calls`
         self.calls = TaskCalls(self._frames, assignment.earlier_calls)
         self.cancelled = trio.Event()
         self.is_taken = self.is_killed = self.is_marked = self.is_resting = self.blocks = False
@@ -76,7 +76,7 @@ class ProgramTask:
 
     @property
     def described(self) -> Message:
-        """The task as the program gets it."""
+        """The task in the JSON form that the agent receives."""
         message = self.facts["message"]
         return {
             "id": self.id,
@@ -91,7 +91,10 @@ class ProgramTask:
         }
 
     def end(self, outcome: Faulted | GuestReturned | None) -> None:
-        """End the task, if it has not ended; without an outcome, its worker is lost."""
+        """End the task unless it has already ended.
+
+        An outcome of None means the worker was lost.
+        """
         if not self.calls.has_ended:
             self.calls.end()
             if outcome is not None and not self.is_killed:
@@ -100,11 +103,11 @@ class ProgramTask:
 
 
 class TaskTable:
-    """The tasks that one process has not answered. `finish` is called with each answer.
+    """One process's unfinished tasks. `finish` is called with each result.
 
     Attributes:
-        stays: set when the program has asked for a task, so it stays between them.
-        overlaps: the program takes a task while others wait.
+        stays: set once the agent polls for a task, which shows that it is long-running.
+        overlaps: whether the agent accepts new tasks while others are waiting.
     """
 
     def __init__(self, finish: Callable[[ProgramTask, GuestReturned], None]) -> None:
@@ -112,7 +115,7 @@ class TaskTable:
         self.stays = trio.Event()
         self.overlaps = False
         self._finish = finish
-        self._cancels: deque[str] = deque()  # of tasks in the table; the program has not heard
+        self._cancels: deque[str] = deque()  # cancellations not yet delivered to the agent
         self._changed = Signal()
 
     def add(self, task: ProgramTask) -> None:
@@ -125,21 +128,21 @@ class TaskTable:
             self._cancels.remove(task.id)
 
     def cancel(self, task: ProgramTask) -> None:
-        """Tell the program that nobody wants the answer to `task`."""
+        """Mark `task` as cancelled, and queue a notification for the agent."""
         if task.id in self.tasks and not task.cancelled.is_set():
             task.cancelled.set()
             self._cancels.append(task.id)
             self.notify()
 
     def notify(self) -> None:
-        """Wake those in `wait_changed`."""
+        """Wake all callers of `wait_changed`."""
         self._changed.notify()
 
     async def wait_changed(self) -> None:
         await self._changed.watch().wait()
 
     async def next(self, *, with_cancels: bool = False) -> ProgramTask | str:
-        """Return the next task when there is one, or the id of a task that is cancelled."""
+        """Wait for the next task or, if `with_cancels` is set, the id of a cancelled task."""
         self.stays.set()
         while True:
             for task in self.tasks.values():
@@ -170,25 +173,27 @@ class TaskTable:
                 return json_response({"error": "expected GET /task or POST /answer"}, 404)
 
     def _take_answer(self, request: WebRequest) -> None:
-        """End the task of an answer, if it is here: a program may answer twice."""
+        """Finish the task that a POST /answer refers to. Duplicate answers are ignored."""
         name, _ = name_in(request)
         if not name and len(self.tasks) > 1:
-            raise MalformedInput(f"name the task of the answer in the header {TASK_HEADER}")
+            raise MalformedInput(
+                f"several tasks are running, so pass the task id in the header {TASK_HEADER}"
+            )
         answer = _read_answer(request.body)
         if task := self.tasks.get(name or next(iter(self.tasks), "")):
             self._finish(task, answer)
 
 
 def _read_answer(body: bytes) -> GuestReturned:
-    """Return the outcome in the body of an answer.
+    """Parse the body of a POST /answer.
 
     Raises:
-        MalformedInput: neither parts nor an error.
+        MalformedInput: the body contains neither valid parts nor an error.
     """
     try:
         answer = guest_json.read(body.decode(), chars_max=2 * guest_json.PARTS_BYTES_MAX)
     except UnicodeDecodeError as malformed:
-        raise MalformedInput("not UTF-8") from malformed
+        raise MalformedInput("the answer is not UTF-8") from malformed
     if isinstance(answer, dict) and isinstance(answer.get("error"), str):
         return GuestReturned(ok=False, text=answer["error"], fuel_used=0)
     parts = answer.get("parts") if isinstance(answer, dict) else None

@@ -1,6 +1,6 @@
-"""MCP for a native agent: the tools of its servers, and its capabilities as tools.
+"""MCP endpoints for a native agent: its configured servers, and its capabilities as tools.
 
-A refused call is a result with `isError`, so that the program's model reads the reason.
+A denied call returns a result with `isError`, so that the agent's model can read the reason.
 """
 
 import inspect
@@ -20,7 +20,7 @@ from sandbox.models.protocol import body_of
 from sandbox.runtimes.native.loopback.calls import JSON_HEADERS, HostCalls
 from sandbox.runtimes.native.loopback.server import WebRequest, WebResponse
 
-# Providers of models accept no dot in the name of a tool.
+# Model providers do not allow dots in tool names.
 TOOLS: Final = {
     name.replace(".", "_").replace("-", "_"): function
     for name, function in FUNCTIONS.items()
@@ -36,8 +36,8 @@ _SCHEMAS: Final[dict[type, Json]] = {
 
 
 async def serve_tools(request: WebRequest, server: ToolServer) -> WebResponse:
-    """Answer one message of an MCP client; raise MalformedInput if it is not JSON."""
-    if request.method != "POST":  # no stream is kept open, and no session can be ended
+    """Handle one MCP request. Raises MalformedInput if the body is not JSON."""
+    if request.method != "POST":  # this server has no event stream (GET) and no sessions (DELETE)
         return WebResponse(405, (("allow", "POST"),), b"")
     status, body = await server.answer(body_of(request.body), dict(request.headers))
     if body is None:
@@ -46,7 +46,7 @@ async def serve_tools(request: WebRequest, server: ToolServer) -> WebResponse:
 
 
 def tools_of_server(server: str, calls: HostCalls) -> ToolServer:
-    """Return one of `[[agents.mcp_servers]]`, through the capability `mcp`."""
+    """Return a proxy for one of `[[agents.mcp_servers]]`, backed by the `mcp` capability."""
 
     async def list_tools() -> list[Json]:
         try:
@@ -60,16 +60,24 @@ def tools_of_server(server: str, calls: HostCalls) -> ToolServer:
             answer = await calls.call("mcp.call-tool", server, name, json_cbor.dumps(given))
         except ActFailed as refused:
             return tool_result(f"akshi: {refused.fault.why}", is_error=True)
-        return dict(await long_json.read(answer.encode(), values_max=len(answer)))  # with a photo
+        # May hold an image.
+        return dict(await long_json.read(answer.encode(), values_max=len(answer)))
 
     return ToolServer(_INSTRUCTIONS, list_tools, call_tool)
 
 
 def tools_of_node(held: Collection[Capability], calls: HostCalls) -> ToolServer:
-    """Return the host functions as tools. `held` only shortens the list: the gate decides."""
+    """Expose host functions as MCP tools.
+
+    `held` only filters the list; the gate checks each call.
+    """
 
     async def list_tools() -> list[Json]:
-        return [_listed(name) for name, one in TOOLS.items() if one.capability in (None, *held)]
+        return [
+            _listed(name)
+            for name, function in TOOLS.items()
+            if function.capability in (None, *held)
+        ]
 
     async def call_tool(params: Json) -> Json:
         name, given = _read_call(params)
@@ -95,7 +103,7 @@ def _read_call(params: Json) -> tuple[str, Json]:
 
 @cache
 def example_of(tool: str) -> dict[str, Any]:
-    """Return the example of a tool, under the names of its parameters."""
+    """Return a tool's example arguments, keyed by parameter name."""
     function = TOOLS[tool]
     return dict(
         zip(inspect.signature(function.read).parameters, function.example or (), strict=False)
@@ -116,7 +124,7 @@ def _listed(tool: str) -> Json:
 
 
 def _arguments(tool: str, given: Json) -> list[Argument]:
-    """Return the arguments of the host call, or raise MalformedInput."""
+    """Convert a tool call's arguments to host call arguments. Raises MalformedInput."""
     example = example_of(tool)
     if given.keys() != example.keys() or any(
         type(value) is not type(example[name]) or (type(value) is int and not 0 <= value < 1 << 32)

@@ -156,7 +156,7 @@ def test_the_branch_follows_the_agent_and_keeps_the_owners_commits(ends):
     ends.owner("git switch -q coder/fix; echo o > o; git add o; git commit -qm Mine")
     assert " task push server/coder --conversation fix" in ends.checkout()
     ends.agent("echo 3 > a")
-    with pytest.raises(Refused, match="has work that coder/fix lacks"):
+    with pytest.raises(Refused, match="has work that is not on coder/fix"):
         ends.push()
     assert not (ends.project / "o").exists()
     said = ends.checkout()
@@ -181,7 +181,7 @@ def test_the_branch_follows_the_agent_and_keeps_the_owners_commits(ends):
 
     ends.owner("git switch -q main")
     ends.agent("git reset -q --hard HEAD~")
-    assert "2 commits that the conversation lacks" in ends.checkout()
+    assert "2 commits that the agent's workspace is missing" in ends.checkout()
     assert "Mine" in ends.subjects()
 
 
@@ -209,7 +209,7 @@ def test_the_hint_moves_the_branch_of_another_work_tree_and_not_main(fetched):
 def test_a_branch_stays_during_its_rebase(fetched):
     fetched.owner(f"echo m > a; {COMMIT} M; ! git rebase main coder/fix >/dev/null 2>&1")
     fetched.agent(f"echo b > b; {COMMIT} B")
-    assert "first end the rebase" in fetched.checkout()
+    assert "first finish rebasing" in fetched.checkout()
     fetched.owner("git add a; GIT_EDITOR=true git rebase --continue")
 
 
@@ -257,14 +257,14 @@ def test_a_push_says_what_it_leaves_and_that_it_begins_a_conversation(fetched):
     fetched.owner("git reset -q --hard HEAD~; echo >> calc.py")
     fetched.session.call = lambda *_, **__: []
     said = fetched.push()
-    for words in ("uncommitted changes are not pushed", "--force drops it", "has begun one"):
+    for words in ("uncommitted changes are not pushed", "--force drops it", "this push started it"):
         assert words in said
 
 
 def test_a_request_says_that_it_waits_for_the_running_turn(capsys):
     task = {"id": "0", "final": False, "why": "", "direction": "sent"}
     remote = branch.Remote(SimpleNamespace(call=lambda *_, **__: task), "a/b", "c", "5m", None)
-    with pytest.raises(Unreachable, match="that task goes on"):
+    with pytest.raises(Unreachable, match="has to finish first"):
         remote.ask("task checkout", {})
     assert "waiting up to 5m" in capsys.readouterr().err
 
@@ -350,12 +350,12 @@ def test_a_bad_bundle_is_refused_and_the_repository_is_unchanged(ends, monkeypat
         ("corrupt", facts, good[:-30]),
         ("index-pack", facts, good[:-5]),
         ("corrupt", facts, good[:-60] + bytes([good[-60] ^ 1]) + good[-59:]),
-        ("no git bundle", facts, b"diff --git"),
+        ("not a git bundle", facts, b"diff --git"),
         ("other refs", facts, good.replace(BUNDLE_REF.encode(), b"refs/heads/main")),
         ("other refs", facts, good.replace(line, line + f"{tip} refs/tags/v1\n".encode())),
-        ("over 32 MiB", facts, good + bytes(32 << 20)),
+        ("exceeds 32 MiB", facts, good + bytes(32 << 20)),
         ("does not contain commit", facts, b""),
-        ("expected the id of a commit", {"tip": "--all"}, good),
+        ("expected a commit id", {"tip": "--all"}, good),
         ("hasDotgit", *bundle_of(b"100644 .git\0")),
         ("hasDotdot", *bundle_of(b"100644 ..\0")),
     ]

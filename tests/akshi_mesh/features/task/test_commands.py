@@ -127,7 +127,7 @@ def test_watch_distinguishes_a_stopped_node_from_a_missing_one(
     half_way = step("TASK_STATE_WORKING", "half way", None)
     answers = {operations.watch: steps(half_way), operations.get: {"id": "64f24a2f"}}
     monkeypatch.setattr(Session, "call", lambda _, operation, *__: answers[operation])
-    with pytest.raises(Unreachable, match="the node ended before the task did"):
+    with pytest.raises(Unreachable, match="the node stopped before the task finished"):
         commands.watch(session, "64f24a2f")
     assert capsys.readouterr().out == "working  half way\n"
 
@@ -156,7 +156,7 @@ def test_a_folder_that_cannot_be_used_is_refused_before_the_task_is_sent(tmp_pat
     for stream in ("stdin", "stdout"):
         monkeypatch.setattr(f"sys.{stream}.isatty", lambda: True)
     answers.require_folder(tmp_path / "new/out")
-    with pytest.raises(UsageError, match="is no directory; nothing was sent"):
+    with pytest.raises(UsageError, match="is not a directory; nothing was sent"):
         commands.send(None, "self/coder", "go", save=tmp_path / "file/out")
 
 

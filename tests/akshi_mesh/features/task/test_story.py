@@ -86,7 +86,7 @@ def test_only_a_task_that_has_ended_has_a_result_for_its_sender(state: TaskState
     facts: dict[str, Fact] = {"state": state, "reason": "", "agent": "reader", "agent_ready": True}
     facts |= {"cancel_asked": False, "result_delivered": False, "running": True, "expires_in_s": 60}
     told = received(facts, "bob")
-    assert ("its result is offered" in told) == (state in FINAL_STATES)
+    assert ("the sender has not acknowledged its result yet" in told) == (state in FINAL_STATES)
     assert any("expires in" in line for line in told) == (state not in FINAL_STATES)
 
 
@@ -95,7 +95,7 @@ def test_a_cancel_that_its_node_has_not_heard_says_so(state: TaskState, capsys) 
     is_final = state in FINAL_STATES
     task: Any = {"id": "ab", "state": state.value, "direction": "sent", "final": is_final}
     commands._print_cancelled(task)
-    assert ("it is being cancelled" in capsys.readouterr().err) != is_final
+    assert ("the task is being cancelled" in capsys.readouterr().err) != is_final
 
 
 def mesh_with(views: object) -> SimpleNamespace:
@@ -121,7 +121,9 @@ def test_a_task_that_waits_for_room_says_so_in_the_words_of_the_peer() -> None:
     explainer.name_of, explainer._hint = lambda _: "bob", lambda _: ""
     explainer.state_there = lambda _peer, _agent: ""
     waiting = REFUSED._replace(state=TaskState.SUBMITTED, reason="", ended_ms=None)
-    assert explainer.briefly(waiting)[0] == 'it waits for room: bob says "its queue is full"'
+    assert (
+        explainer.briefly(waiting)[0] == 'it is waiting for capacity: bob says "its queue is full"'
+    )
 
 
 @pytest.mark.parametrize(("who", "is_ours"), [("acme --tag ci", True), ("evil --tag '*'", False)])

@@ -56,4 +56,4 @@ async def test_a_card_with_a_malformed_path_fails_only_the_task(
 ) -> None:
     monkeypatch.setattr(a2a, "END_S", 0)
     card = b'{"supportedInterfaces": [{"protocolBinding": "JSONRPC", "url": "http://x/a b"}]}'
-    assert "did not answer in HTTP" in await failure_of(OK + card, LoopShare())
+    assert "sent invalid HTTP" in await failure_of(OK + card, LoopShare())

@@ -89,7 +89,7 @@ def test_an_inner_repository_comes_as_files_and_the_rest_is_named(work, tmp_path
         "Left out, other branches: fix.",
         "changes.patch has 102 files.",
         "Git or an editor may run these, so read them first: .husky/post-applypatch."
-        " This runs no hook: git -c core.hooksPath=/dev/null am",
+        " To apply the patch without hooks: git -c core.hooksPath=/dev/null am",
     ]
 
 
@@ -99,7 +99,7 @@ def test_messages_arrive_whole(work, tmp_path):
     git(tmp_path / "shop", *remark.partition(": git ")[2].split(), stdin=patch)
     message = git(tmp_path / "shop", "log", "-1", "--format=%B", "HEAD~")
     assert message.replace("\n ", "\n") == f"[SHOP-12] Fix\n\n{body}"
-    assert "a space stands before each line" in remark
+    assert "indented by a space" in remark
 
 
 def test_a_large_file_that_was_removed_again_costs_only_the_commits(work, monkeypatch):

@@ -129,7 +129,7 @@ async def test_a_prompt_that_is_too_long_is_read_before_it_is_refused() -> None:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(serve, server, to, echo, LoopShare(), trio.CapacityLimiter(1))
             await trio.SocketStream(client).send_all(head.encode() + bytes(size))
-        assert b"a request over %d bytes" % long.bytes_max in await _receive(client)
+        assert b"the request exceeds %d bytes" % long.bytes_max in await _receive(client)
 
 
 async def test_headers_have_a_limit() -> None:

@@ -1,4 +1,4 @@
-"""Give the tasks of one conversation to an agent that speaks the Agent Client Protocol, version 1.
+"""Pass one conversation's tasks to an agent that speaks the Agent Client Protocol, version 1.
 
     akshi_acp.py NAME SOURCE DISK_BYTES PROGRAM [ARGUMENT ...]
 
@@ -7,8 +7,8 @@
     the workspace ──▶ changes.patch             session/request_permission ──▶ task.ask
     a fetch or a push ──▶ `akshi_branch.py`
 
-This runs in the jail, and has no right that the agent lacks. So the node trusts nothing here, and
-parses nothing new. Needs Python 3.8. Spec: docs/spec/acp.md.
+This runs in the jail with the agent's permissions, so the node never has to parse ACP itself. It
+must work on Python 3.8. Spec: docs/spec/acp.md.
 """
 
 from __future__ import annotations
@@ -36,15 +36,15 @@ from akshi_settings import ModelSettings
 from akshi_steps import StepReporter
 
 VERSION = 1
-SILENT_S_MAX = 180.0  # while the agent starts; it needs 2 to 10 s on a quiet machine
-POLL_S = 0.05  # for a cancel, after which the node waits half a second
+SILENT_S_MAX = 180.0  # startup timeout; agents take 2 to 10 s on an idle machine
+POLL_S = 0.05  # checks for cancellation; the node kills this process half a second later
 TITLE_CHARS_MAX = 2_000
-HISTORY_CHARS_MAX = 100_000  # for a session that has lost its own; the latest count
-_TOKENS_A_CHAR = 4  # of the context, after a refusal; an agent's own prompt may take most of it
+HISTORY_CHARS_MAX = 100_000  # the most recent history that is passed to a replacement session
+_TOKENS_A_CHAR = 4  # context tokens per character of history; the system prompt needs the rest
 KEPT = "its files are kept, and the next message of the conversation goes on"
-_OF_THE_NODE = "akshi: "  # begins each refusal of the node
+_OF_THE_NODE = "akshi: "  # the prefix of errors that come from the node
 _NO_METHOD, _NEEDS_LOGIN = -32_601, -32_000
-# The kinds of options that each reply chooses, the best one first.
+# The ACP permission options that each reply selects, in order of preference.
 _YES, _NO = ("allow_once",), ("reject_once",)
 _CHOICES = {"yes": _YES, "y": _YES, "always": ("allow_always", *_YES), "no": _NO, "n": _NO}
 _NEW_CLONE = "The earlier files of this conversation are gone: this is a new clone."
@@ -53,10 +53,10 @@ _NEW_SESSION = (
     " with the same files and the latest messages, but without its earlier steps."
 )
 _NO_IMAGES = (
-    "The model sees no pictures, so the agent gets only the file."
-    " If it does see them, write `images = true` into its route."
+    "The model does not accept images, so the agent gets only the file. If it does accept them, "
+    "set `images = true` in its route."
 )
-# Without this, Codex says its warnings as a part of the answer.
+# Without this capability, Codex includes its warnings in the answer.
 _CAN: Json = {"session": {"notices": {}}}
 _RESUMED = (
     "Your work on the next message was interrupted, and the commands that were running were killed."
@@ -65,14 +65,14 @@ _RESUMED = (
 
 
 class AgentFailed(Exception):
-    """The agent has ended, is silent, or has answered with an error."""
+    """The agent exited, timed out or responded with an error."""
 
 
 def main(name: str, source: str, disk_bytes: str, *argv: str) -> None:
-    """Answer the tasks of the conversation until the node ends this program."""
-    for who in ("AUTHOR", "COMMITTER"):
-        if os.environ.get(f"GIT_{who}_NAME", "agent") == "agent":
-            os.environ[f"GIT_{who}_NAME"] = name
+    """Serve the conversation's tasks until the node stops this process."""
+    for role in ("AUTHOR", "COMMITTER"):
+        if os.environ.get(f"GIT_{role}_NAME", "agent") == "agent":
+            os.environ[f"GIT_{role}_NAME"] = name
     # No other process runs in this jail yet, so any lock was left by a git that was killed.
     for locked in ("index", TURNS):
         with suppress(OSError):
@@ -81,7 +81,7 @@ def main(name: str, source: str, disk_bytes: str, *argv: str) -> None:
 
 
 class _Session:
-    """The session of the conversation; it outlasts the agent's process."""
+    """A conversation's ACP session, which survives restarts of the agent process."""
 
     def __init__(self, argv: tuple[str, ...], source: Path, disk_bytes: int) -> None:
         self._argv = argv
@@ -90,14 +90,14 @@ class _Session:
         self._source = source
         self._project, self._home = Path.cwd(), Path.home()
         self._own = self._home / ".akshi"
-        self._unfinished = self._own / "unfinished"  # the node's history lacks failed tasks
+        self._unfinished = self._own / "unfinished"  # failed tasks, which the node's history omits
         self._agent: _AgentProcess | None = None
-        self._takes: Json = {}  # the kinds of content that the agent reads
+        self._takes: Json = {}  # the content types that the agent accepts
         self._settings = ModelSettings(source / "home", self._home)
 
     def answer(self, task: Task) -> list[Json]:
-        """Return the agent's text for `task`, and the patch if anything has changed."""
-        if KEY in task.metadata:  # of `task checkout` or `task push`
+        """Handle `task`, and return the agent's text, plus a patch if any file has changed."""
+        if KEY in task.metadata:  # sent by `task checkout` or `task push`
             done = answer_request(self._project, task.metadata[KEY], bundle_in(task))
             return list(git_parts(*done))
         task.progress("reads the message")  # so `task send --save` waits for the patch
@@ -150,7 +150,10 @@ class _Session:
         return parts
 
     def _in_new_session(self, old: _AgentProcess, prompt: list[Json], turn: _Turn) -> object:
-        """Run the turn in a new session. If that is refused, too, the old session stays."""
+        """Retry the turn in a new session.
+
+        If the model rejects that too, restore the old session.
+        """
         stored = self._own / "session"
         old.end()
         stored.unlink(missing_ok=True)
@@ -165,7 +168,7 @@ class _Session:
                 stored.write_text(old.session, "utf-8")
 
     def _taken(self, turn: _Turn) -> Json:
-        """Return the kinds of content that both the agent and its model read."""
+        """Return the content types that both the agent and its model accept."""
         if self._settings.takes_images:
             return self._takes
         if any(part.get("mediaType", "").startswith("image/") for part in turn.task.parts):
@@ -173,7 +176,7 @@ class _Session:
         return {**self._takes, "image": False}
 
     def _has_begun(self, task: Task) -> bool:
-        """Return whether the agent has got `task` before; note that it gets it now."""
+        """Record that `task` has started, and return whether it had already started before."""
         with suppress(OSError), (self._own / "task").open("a+b") as file:
             file.seek(0)
             if file.read() == task.id.encode():
@@ -185,7 +188,9 @@ class _Session:
         return False
 
     def _start(self, turn: _Turn, chars_max: int = HISTORY_CHARS_MAX) -> tuple[_AgentProcess, str]:
-        """Start the agent; return it, and what it must be told of the conversation so far."""
+        """Start the agent. Return it, with a transcript to prepend if its session was not
+        restored.
+        """
         is_new = not self._own.exists()
         if is_new:
             if (self._source / "home").is_dir():
@@ -199,50 +204,53 @@ class _Session:
             agent.end()
             raise
         history = [] if remembers else turn.task.history
-        if is_new and any(one.role == "agent" for one in history):
+        if is_new and any(message.role == "agent" for message in history):
             turn.note(_NEW_CLONE)
-        said = "\n\n".join(f"{one.role}: {_words(one.parts)}" for one in history)
+        transcript = "\n\n".join(f"{message.role}: {_words(message.parts)}" for message in history)
         if not remembers and self._unfinished.is_file():
-            said = (said + self._unfinished.read_text("utf-8", "replace")).lstrip()
+            transcript = (transcript + self._unfinished.read_text("utf-8", "replace")).lstrip()
         end = f"\n\n{_NEW_CLONE}" if is_new else ""
-        return agent, said and f"The conversation so far:\n\n{said[-chars_max:]}{end}"
+        return agent, transcript and f"The conversation so far:\n\n{transcript[-chars_max:]}{end}"
 
     def _open(self, agent: _AgentProcess) -> bool:
-        """Go on with the stored session and return True, or begin a new one."""
-        # The agent uses its own files and terminals: they are in the same jail.
+        """Resume the stored session and return True, or start a new one and return False."""
+        # We offer no file or terminal access, because the agent has its own in the same jail.
         hello = agent.call("initialize", {"protocolVersion": VERSION, "clientCapabilities": _CAN})
         if (version := hello.get("protocolVersion")) != VERSION:
-            raise AgentFailed(f"the agent speaks version {version} of ACP, and the node {VERSION}")
-        can = _table(hello, "agentCapabilities")
-        self._takes = _table(can, "promptCapabilities")
-        # Qwen Code drops a link to a file outside of the project, and says nothing.
+            raise AgentFailed(
+                f"the agent speaks version {version} of ACP, but the node needs version {VERSION}"
+            )
+        capabilities = _table(hello, "agentCapabilities")
+        self._takes = _table(capabilities, "promptCapabilities")
+        # Qwen Code silently drops links to files outside the project.
         self._takes["links"] = _text(_table(hello, "agentInfo"), "name") != "qwen-code"
         where, stored = {"cwd": str(self._project), "mcpServers": []}, self._own / "session"
-        ways = {
-            "session/resume": _table(can, "sessionCapabilities").get("resume") is not None,
-            "session/load": can.get("loadSession"),
+        methods = {
+            "session/resume": _table(capabilities, "sessionCapabilities").get("resume") is not None,
+            "session/load": capabilities.get("loadSession"),
         }
-        for way in filter(ways.get, ways) if stored.is_file() else ():
+        for method in filter(methods.get, methods) if stored.is_file() else ():
             agent.session = stored.read_text("utf-8", "replace")
             try:
-                agent.call(way, {"sessionId": agent.session, **where})
+                agent.call(method, {"sessionId": agent.session, **where})
             except AgentFailed as failure:
-                if not agent.is_usable():  # it would end at this session each time
+                if not agent.is_usable():  # this session would crash the agent on every start
                     stored.unlink()
                     raise
-                _log(f"{way}: {failure}")
+                _log(f"{method}: {failure}")
             else:
                 return True
         agent.session = str(agent.call("session/new", where).get("sessionId"))
         stored.write_text(agent.session, "utf-8")
-        if _table(can, "sessionCapabilities").get("title") is not None:
-            with suppress(AgentFailed):  # without a title, it pays the model for one
+        if _table(capabilities, "sessionCapabilities").get("title") is not None:
+            # Without a title, the agent makes a paid model call to generate one.
+            with suppress(AgentFailed):
                 agent.call("session/set_title", {"sessionId": agent.session, "title": "Akshi"})
         return False
 
 
 class _AgentProcess:
-    """The agent, and JSON-RPC with it: one message in each line of its input and output."""
+    """The agent's process, spoken to in newline-delimited JSON-RPC over stdin and stdout."""
 
     def __init__(self, argv: tuple[str, ...]) -> None:
         pipe = subprocess.PIPE
@@ -251,7 +259,7 @@ class _AgentProcess:
                 argv, stdin=pipe, stdout=pipe, stderr=pipe, start_new_session=True
             )
         except OSError as failure:
-            raise AgentFailed(f"the agent does not start: {failure}") from None
+            raise AgentFailed(f"could not start the agent: {failure}") from None
         self.session = ""
         self._inbox: queue.SimpleQueue[Json] = queue.SimpleQueue()
         self._number = 0
@@ -263,7 +271,9 @@ class _AgentProcess:
             reader.start()
 
     def is_usable(self) -> bool:
-        """Refuse what the agent has asked between two tasks; return False if it has ended."""
+        """Reject requests that the agent sent between tasks, and return whether it is still
+        running.
+        """
         while not self._inbox.empty():
             self._take(self._inbox.get(), None)
         if self._process.poll() is not None:
@@ -277,7 +287,9 @@ class _AgentProcess:
         self._process.wait()
 
     def prompt(self, blocks: list[Json], turn: _Turn) -> object:
-        """Run one turn, and return the reason for its end; or None, if `turn.refusal` has it."""
+        """Run one turn and return its stop reason, or None if it failed because of
+        `turn.refusal`.
+        """
         params = {"sessionId": self.session, "prompt": blocks}
         try:
             result = self.call("session/prompt", params, turn)
@@ -290,20 +302,23 @@ class _AgentProcess:
         return result.get("stopReason")
 
     def call(self, method: str, params: Json, turn: _Turn | None = None) -> Json:
-        """Return the result. Without a `turn`, updates are dropped: they repeat earlier turns."""
+        """Send a JSON-RPC request and return its result.
+
+        Without a `turn`, session updates are dropped, because they only replay earlier turns.
+        """
         self._number += 1
         self._send(id=self._number, method=method, params=params)
         while True:
-            got = self._next(method, turn)
-            if "method" in got or got.get("id") != self._number:
-                self._take(got, turn)
-            elif got.get("error") is not None:
-                raise AgentFailed(_why_failed(_table(got, "error")))
+            message = self._next(method, turn)
+            if "method" in message or message.get("id") != self._number:
+                self._take(message, turn)
+            elif message.get("error") is not None:
+                raise AgentFailed(_why_failed(_table(message, "error")))
             else:
-                return _table(got, "result")
+                return _table(message, "result")
 
     def _next(self, method: str, turn: _Turn | None) -> Json:
-        late_s = time.monotonic() + SILENT_S_MAX
+        deadline_s = time.monotonic() + SILENT_S_MAX
         while True:
             if turn is not None:
                 self._pass_on_cancel(turn)
@@ -319,7 +334,7 @@ class _AgentProcess:
                 if self._inbox.empty():
                     how = f"by signal {-code}" if code < 0 else f"with exit code {code}"
                     raise AgentFailed(f"the agent ended {how}{self._last_line}")
-            elif turn is None and time.monotonic() > late_s:
+            elif turn is None and time.monotonic() > deadline_s:
                 self.end()
                 why = f"no answer to {method} in {SILENT_S_MAX:g} s{self._last_line}"
                 raise AgentFailed(f"{why}; does its command speak ACP?")
@@ -329,18 +344,18 @@ class _AgentProcess:
             turn.is_told = True
             self._send(method="session/cancel", params={"sessionId": self.session})
 
-    def _take(self, got: Json, turn: _Turn | None) -> None:
-        """Handle a request or a notification of the agent."""
-        method, params = got.get("method"), _table(got, "params")
+    def _take(self, message: Json, turn: _Turn | None) -> None:
+        """Handle a request or notification from the agent."""
+        method, params = message.get("method"), _table(message, "params")
         if method == "session/request_permission":
             option = turn and turn.ask(params)
             if turn is not None:
                 self._pass_on_cancel(turn)
             chosen = {"outcome": "selected", "optionId": option}
             outcome = {"outcome": "cancelled"} if option is None else chosen
-            self._send(id=got.get("id"), result={"outcome": outcome})
-        elif method and "id" in got:
-            self._send(id=got["id"], error={"code": _NO_METHOD, "message": "Method not found"})
+            self._send(id=message.get("id"), result={"outcome": outcome})
+        elif method and "id" in message:
+            self._send(id=message["id"], error={"code": _NO_METHOD, "message": "Method not found"})
         elif (update := _table(params, "update")).get("sessionUpdate") == "notice":
             _log(f"{_text(update, 'title')} {_text(update, 'description')}".strip())
         elif method == "session/update" and turn and params.get("sessionId") == self.session:
@@ -348,19 +363,19 @@ class _AgentProcess:
 
     def _send(self, **message: object) -> None:
         assert self._process.stdin is not None, "it is a pipe"
-        with suppress(BrokenPipeError):  # `_next` finds that it has ended
+        with suppress(BrokenPipeError):  # `_next` detects that the agent has exited
             self._process.stdin.write(json.dumps({"jsonrpc": "2.0", **message}).encode() + b"\n")
             self._process.stdin.flush()
 
     def _read(self) -> None:
         for line in self._process.stdout or ():
             try:
-                got = json.loads(line)
+                message = json.loads(line)
             except (ValueError, RecursionError):
-                got = None
-            if isinstance(got, dict):
-                self._inbox.put(got)
-            else:  # some agents print other things, too
+                message = None
+            if isinstance(message, dict):
+                self._inbox.put(message)
+            else:  # some agents also log to stdout
                 self._log(line)
 
     def _read_log(self) -> None:
@@ -374,13 +389,13 @@ class _AgentProcess:
 
 
 class _Turn:
-    """Shows the sender of `task` what the agent does.
+    """Relays the agent's text, tool calls and permission requests to the sender of `task`.
 
     Attributes:
-        text: all that the agent has said.
-        is_told: the agent has heard of a cancel.
-        has_acted: it has called a tool, other than to sum up.
-        refusal: of its last prompt.
+        text: the agent's output so far.
+        is_told: whether session/cancel has been sent.
+        has_acted: whether the agent has called a tool, other than to compact its context.
+        refusal: tracks whether the agent's last model request failed.
     """
 
     def __init__(self, task: Task) -> None:
@@ -388,14 +403,14 @@ class _Turn:
         self.text = ""
         self.is_told = self.has_acted = False
         self.refusal = RefusalWatch(task)
-        self._written = 0  # characters of `text`
+        self._written = 0  # characters of `text` that have been streamed
         self._has_paused = False  # the next text begins a paragraph
-        self._titles: dict[str, str] = {}  # of the tool calls
+        self._titles: dict[str, str] = {}  # by tool call id
         self._steps = StepReporter(task)
 
     @property
     def is_refused_at_once(self) -> bool:
-        """True if the model does not take the prompt, and a second try would repeat no command."""
+        """Whether the model rejected the prompt before any tool ran, so that a retry is safe."""
         return self.refusal.is_invalid and not self.has_acted and not self.task.is_cancelled
 
     def show(self, update: Json) -> None:
@@ -414,32 +429,32 @@ class _Turn:
                     self.task.progress(title)
 
     def note(self, text: str) -> None:
-        """Add a paragraph of our own."""
+        """Add a paragraph from this client to the agent's answer."""
         self._has_paused = True
         self._say(text)
         self._has_paused = True
 
     def flush(self, *, ends_line: bool = False) -> None:
-        """Show the text that has come since the last time.
+        """Stream the text that has accumulated since the last flush.
 
-        The node's search for secrets holds back the last word of a line. With `ends_line`, the
-        first line feed of the next paragraph goes ahead.
+        The node's secret redactor buffers the last word of an unfinished line. `ends_line` releases
+        that word by sending the next paragraph's first newline early.
         """
         text = self.text + "\n" * (ends_line and self.text[-1:] not in ("", "\n"))
-        if piece := text[self._written :]:
+        if chunk := text[self._written :]:
             self._written = len(text)
-            with suppress(RefusedByNode):  # the answer has all of it
-                self.task.write(piece)
+            with suppress(RefusedByNode):  # the final answer still contains the text
+                self.task.write(chunk)
 
     def ask(self, request: Json) -> str | None:
-        """Ask the sender for a permission; return the id of the option, or None to cancel."""
+        """Ask the sender for permission. Return the chosen option's id, or None to cancel."""
         self.flush()
         call, options = _table(request, "toolCall"), request.get("options")
         title = self._title_of(call) or "a tool"
         offered = {
-            _text(one, "kind"): _text(one, "optionId")
-            for one in reversed(options if isinstance(options, list) else [])
-            if isinstance(one, dict)
+            _text(option, "kind"): _text(option, "optionId")
+            for option in reversed(options if isinstance(options, list) else [])
+            if isinstance(option, dict)
         }
         about = {"permission": {"title": title, "kind": _text(call, "kind")[:40] or "other"}}
         question = f"Allow {title}? (yes, always, no)"
@@ -449,7 +464,8 @@ class _Turn:
             except RefusedByNode:
                 return None
             if kinds := _CHOICES.get(reply.text.strip().rstrip(".!").lower()):
-                with suppress(RefusedByNode):  # the question has replaced the progress
+                # Restore the progress text, which the question replaced.
+                with suppress(RefusedByNode):
                     self.task.progress(title)
                 return next((offered[kind] for kind in kinds if kind in offered), None)
             question = f"Please answer with one word. Allow {title}? (yes, always, no)"
@@ -461,7 +477,9 @@ class _Turn:
         self.text += text
 
     def _title_of(self, call: Json) -> str:
-        """Return the title of a tool call with its command, or the last one that it had."""
+        """Return a tool call's title including its command, or its previous title if it has
+        none.
+        """
         name, title = _text(call, "toolCallId"), _text(call, "title")
         command = _text(_table(call, "rawInput"), "command")
         if title:
@@ -486,27 +504,27 @@ def _text_blocks(*texts: str) -> list[Json]:
 
 
 def _words(parts: list[Json]) -> str:
-    return "\n".join(_text(one, "text") or f"({one.get('filename', 'a part')})" for one in parts)
+    return "\n".join(_text(part, "text") or f"({part.get('filename', 'a part')})" for part in parts)
 
 
 def _why_failed(error: Json) -> str:
     if refusal := _text(error, "message").partition(_OF_THE_NODE)[2]:
-        return refusal[:1_000]  # such as a budget that is used up; agents call it an internal error
+        return refusal[:1_000]  # such as an exhausted budget, which agents call an internal error
     data: Any = error.get("data")
     why = f"{_text(error, 'message')} {json.dumps(data) if data else ''}".strip()[:1_000]
     if error.get("code") == _NEEDS_LOGIN and "auth" in why.lower():
-        return f"{why}; no login works here: set the agent to the model at http://akshi.internal/v1"
-    return why or "the agent has answered with an error"
+        return f"{why}; logins do not work in the jail: point the agent at http://akshi.internal/v1"
+    return why or "the agent returned an error without a message"
 
 
 def _copy(source: Path, target: Path) -> None:
-    """Copy files so that they can be changed; the originals may be read-only."""
+    """Copy a directory tree, making the copies writable even if the originals are not."""
     target.mkdir(exist_ok=True)
     for path in source.iterdir():
         copy = target / path.name
         if path.is_symlink():
             with suppress(FileExistsError):
-                copy.symlink_to(os.readlink(path))  # noqa: PTH115 - of Python 3.8, too
+                copy.symlink_to(os.readlink(path))  # noqa: PTH115 - for Python 3.8
         elif path.is_dir():
             _copy(path, copy)
         else:

@@ -1,7 +1,7 @@
-"""Answer the tasks of `task checkout` and `task push`, which the agent never sees.
+"""Record each turn as a commit, and serve `task checkout` and `task push` without the agent.
 
-    fetch {have}             ──▶ the tip, remarks, and a bundle with what the sender lacks
-    push {commit, on} bundle ──▶ if the clone is at `on`, it moves to `commit`; else its tip
+    fetch {have}             ──▶ the tip, remarks, and a bundle of the commits the sender needs
+    push {commit, on} bundle ──▶ moves the clone to `commit` if it is at `on`; returns the tip
 
 This runs in the jail; see `akshi_acp.py`. Spec: docs/spec/acp.md.
 """
@@ -12,7 +12,7 @@ import time
 from contextlib import suppress
 from itertools import islice
 from pathlib import Path
-from typing import Any, Dict  # noqa: UP035 - of Python 3.8, too
+from typing import Any, Dict  # noqa: UP035 - for Python 3.8
 
 from akshi_git import (
     BASE,
@@ -32,12 +32,12 @@ Json = Dict[str, Any]  # noqa: UP006 - likewise
 TURNS = "refs/akshi/turns"  # the last commit that `record_turn` made
 TURN_BYTES_MAX = 20 << 20  # new file contents in one such commit; this much fits in a bundle
 SUBJECT_CHARS_MAX = 72
-REPLACED = "refs/akshi/replaced"  # the tip before the last push by force
-_NEWS = ".git/akshi-pushed"  # what the agent is told with its next prompt
+REPLACED = "refs/akshi/replaced"  # the tip before the last force push
+_NEWS = ".git/akshi-pushed"  # a summary of pushes, for the agent's next prompt
 
 
 def answer_request(project: Path, request: object, bundle: bytes) -> tuple[str, Json, bytes]:
-    """Return the text of the answer, its facts, and its bundle. Raises GitFailed."""
+    """Handle a fetch or push. Return the response's text, metadata and bundle. Raises GitFailed."""
     if isinstance(request, dict) and len(request) == 1:
         if isinstance(fetch := request.get("fetch"), dict) and isinstance(fetch.get("have"), list):
             with snapshot_of(project) as snapshot:
@@ -45,7 +45,7 @@ def answer_request(project: Path, request: object, bundle: bytes) -> tuple[str, 
         if isinstance(push := request.get("push"), dict) and is_id(push.get("commit")):
             with snapshot_of(project, keeps_objects=True) as snapshot:
                 return (*_push(snapshot, push["commit"], push.get("on"), bundle), b"")
-    raise GitFailed("expected a request to fetch or to push")
+    raise GitFailed("invalid git request: expected a fetch or a push")
 
 
 def record_turn(project: Path, message: str | None, bytes_max: int = TURN_BYTES_MAX) -> None:
@@ -90,7 +90,7 @@ def _parents(snapshot: Snapshot) -> list[str]:
 
 
 def take_news(project: Path) -> str:
-    """Return what the agent must be told of pushes since its last prompt, once."""
+    """Return and clear the summary of pushes since the agent's last prompt."""
     news = ""
     with suppress(OSError):
         news = (project / _NEWS).read_text("utf-8", "replace")
@@ -101,24 +101,24 @@ def take_news(project: Path) -> str:
 def _fetch(snapshot: Snapshot, have: list[object]) -> tuple[str, Json, bytes]:
     git = snapshot.git
     known = git.commits_among(have)
-    if have and not known:  # the whole history would be the wrong answer to a wrong folder
-        return "No commit is in common.", {"base": snapshot.base}, b""
+    if have and not known:  # probably the wrong repository, so do not send the whole history
+        return "The repositories have no commit in common.", {"base": snapshot.base}, b""
     parents = _parents(snapshot)
     start = git.word_or_none("merge-base", parents[0], *known) or snapshot.base
     remarks = snapshot.remarks()
-    for tip, lacks in snapshot.versions(parents, start, BUNDLE_BYTES_MAX):
+    for tip, omissions in snapshot.versions(parents, start, BUNDLE_BYTES_MAX):
         with suppress(TooMuchOutput):
-            bundle = git.bundle(tip, [*known, *(one for one in have if one == tip)])
-            facts = {"tip": tip, "known": known, "remarks": [*lacks, *remarks]}
+            bundle = git.bundle(tip, [*known, *(commit for commit in have if commit == tip)])
+            facts = {"tip": tip, "known": known, "remarks": [*omissions, *remarks]}
             return f"The work is at commit {tip[:12]}.", facts, bundle
     raise GitFailed(
-        f"the commits that you lack have over {BUNDLE_BYTES_MAX >> 20} MiB;"
-        f" first get commit {snapshot.base[:12]} from the agent's repository, as with git fetch"
+        f"the commits that you are missing exceed {BUNDLE_BYTES_MAX >> 20} MiB; first get "
+        f"commit {snapshot.base[:12]} from the agent's repository with git fetch"
     )
 
 
 def _push(snapshot: Snapshot, commit: str, on: object, bundle: bytes) -> tuple[str, Json]:
-    """Move the clone to `commit`, if the sender has seen all its work, which is at `on`."""
+    """Move the clone to `commit`, but only if its work is still at `on`, as the sender expects."""
     git, project = snapshot.git, snapshot.git.folder
     parents = _parents(snapshot)
     tips = [tip for tip, _ in islice(snapshot.versions(parents, parents[0], BUNDLE_BYTES_MAX), 2)]
@@ -129,20 +129,20 @@ def _push(snapshot: Snapshot, commit: str, on: object, bundle: bytes) -> tuple[s
         return "Nothing is new.", {**facts, "tip": commit}
     if bundle:
         git.run("index-pack", "--stdin", stdin=pack_in(bundle, commit))
-    git.run("rev-list", "--quiet", "--objects", commit, f"^{on}")  # all objects are here
+    git.run("rev-list", "--quiet", "--objects", commit, f"^{on}")  # fails if an object is missing
     subjects = git.word("log", "--no-show-signature", "--format=%s", f"{on}..{commit}", "--")
     paths = [path for path, _, _ in snapshot.changes(on, commit)]
     git.run("read-tree", "--reset", on)
     git.word_or_none("update-index", "-q", "--refresh")
-    git.run("read-tree", "-m", "-u", on, commit)  # it changes all files, or none
-    own = Git(project)  # with the agent's index
+    git.run("read-tree", "-m", "-u", on, commit)  # changes either all files or none
+    own = Git(project)  # uses the agent's real index
     if not own.is_ancestor(on, commit):
         own.run("update-ref", REPLACED, on)
     own.run("reset", "--quiet", commit, "--")
     own.run("update-ref", BASE, commit)
     own.run("update-ref", "-d", TURNS)  # the pushed commit contains those turns, or replaces them
-    said = f"The branch is at commit {commit[:12]}"
-    said += f", with: {listed(subjects.splitlines())}." if subjects else "."
+    summary = f"The branch is at commit {commit[:12]}"
+    summary += f", with: {listed(subjects.splitlines())}." if subjects else "."
     with (project / _NEWS).open("a", encoding="utf-8") as news:
-        news.write(f"The user has pushed commits. {said} Changed files: {listed(paths)}.\n")
-    return said, {**facts, "tip": commit}
+        news.write(f"The user has pushed commits. {summary} Changed files: {listed(paths)}.\n")
+    return summary, {**facts, "tip": commit}

@@ -1,7 +1,7 @@
-"""Run git with bounds, and write and read the bundles in which a conversation's commits travel.
+"""Run git with time and output limits, and read and write git bundles.
 
-Both ends use this: the client of ACP in the jail, and `task checkout` and `task push` in the
-sender's repository. So it needs nothing but Python 3.8. Spec: docs/spec/acp.md.
+This is used both by the ACP client in the jail and by `task checkout` and `task push` on the
+sender's machine. It must work on Python 3.8 without dependencies. Spec: docs/spec/acp.md.
 """
 
 from __future__ import annotations
@@ -15,18 +15,19 @@ from collections.abc import Iterable, Mapping, Sequence
 from fnmatch import translate
 from pathlib import Path
 
-KEY = "akshi.git"  # in the metadata of a request, and of the text part of its answer
+KEY = "akshi.git"  # the metadata key in a git request, and in the text part of its response
 BASE = "refs/akshi/base"  # in the clone: the commit that was cloned, or pushed last
 BUNDLE_REF = "refs/akshi/work"  # the only ref of a bundle
 BUNDLE_PART = {"filename": "work.bundle", "mediaType": "application/x-git-bundle"}
-BUNDLE_BYTES_MAX = 32 << 20  # of a blob
-UNCOMMITTED, ALL_CHANGES = "Uncommitted changes", "Changes of the conversation"  # our subjects
-OUTPUT_BYTES_MAX = 128 << 20  # the names of half a million files fit
-NAMES_MAX = 10  # in one remark
+BUNDLE_BYTES_MAX = 32 << 20  # the maximum size of a blob
+# Subjects of temporary snapshots. Other releases match on them, so they must not change.
+UNCOMMITTED, ALL_CHANGES = "Uncommitted changes", "Changes of the conversation"
+OUTPUT_BYTES_MAX = 128 << 20  # enough for the names of half a million files
+NAMES_MAX = 10  # names listed per remark
 _NAME_CHARS_MAX = 120
-# What the first lines of a bundle are, by the length of an object's id.
+# Bundle headers, by the length of an object id (SHA-1 or SHA-256).
 _SIGNATURES = {40: b"# v2 git bundle\n", 64: b"# v3 git bundle\n@object-format=sha256\n"}
-# Git, a manager of its hooks, a shell or an editor runs these, or what they name, unasked.
+# Files that can make git, a hook manager, a shell or an editor run code automatically.
 _RUN_UNASKED = (
     *(".husky/*", ".githooks/*", ".git-hooks/*", ".hooks/*", ".lefthook/*", "*lefthook*.y*ml"),
     *(".pre-commit-config.y*ml", ".lintstagedrc*", "lint-staged.config.*", ".overcommit.yml"),
@@ -41,18 +42,18 @@ _RUN_UNASKED_PATH = re.compile("|".join(translate(f"*/{pattern}") for pattern in
 
 
 class GitFailed(Exception):
-    """Git has failed, or a bundle is malformed; the message says why."""
+    """A git command failed, or a bundle is malformed."""
 
 
 class TooMuchOutput(GitFailed):
-    """Git has written more than its caller takes."""
+    """A git command exceeded its output limit."""
 
 
 class Git:
-    """Runs git in `folder`, with further variables, and `options` before each command.
+    """Runs git in `folder`, with extra environment `variables` and global `options`.
 
     Attributes:
-        warnings: what the last command has written to standard error.
+        warnings: the end of the last command's stderr.
     """
 
     def __init__(
@@ -75,13 +76,14 @@ class Git:
         return Git(self.folder, merged, options=self._options, timeout_s=self._timeout_s)
 
     def run(self, *argv: str, stdin: bytes = b"", bytes_max: int = OUTPUT_BYTES_MAX) -> bytes:
-        """Return the output of a command. Raises GitFailed, TooMuchOutput."""
+        """Run a git command and return its stdout. Raises GitFailed, TooMuchOutput."""
         try:
+            # With files for stdin and stderr, git cannot block on a pipe that we do not serve.
             with tempfile.TemporaryFile() as given, tempfile.TemporaryFile() as errors:
                 given.write(stdin)
                 given.seek(0)
                 with subprocess.Popen(
-                    ["git", *self._options, *argv],  # noqa: S607 - the one that the user has
+                    ["git", *self._options, *argv],  # noqa: S607 - found on the user's PATH
                     cwd=self.folder,
                     env={**os.environ, **self.variables},
                     stdin=given,
@@ -92,11 +94,15 @@ class Git:
                 errors.seek(max(os.fstat(errors.fileno()).st_size - 300, 0))
                 self.warnings = " ".join(errors.read().decode(errors="replace").split())
         except OSError as failure:
-            raise GitFailed(f"git does not start: {failure.strerror}") from None
+            raise GitFailed(f"could not run git: {failure.strerror}") from None
         if len(data) > bytes_max:
-            raise TooMuchOutput(f"git {argv[0]}: it has over {bytes_max >> 20} MiB")
+            raise TooMuchOutput(f"git {argv[0]}: the output exceeds {bytes_max >> 20} MiB")
         if process.returncode:
-            how = "it was killed, or took too long" if process.returncode < 0 else "it has failed"
+            how = (
+                "killed or timed out"
+                if process.returncode < 0
+                else "failed without an error message"
+            )
             raise GitFailed(f"git {argv[0]}: {self.warnings or how}")
         return data
 
@@ -115,26 +121,27 @@ class Git:
         return data
 
     def word(self, *argv: str, stdin: bytes = b"") -> str:
+        """Run a git command and return its stdout as stripped text."""
         return os.fsdecode(self.run(*argv, stdin=stdin)).strip()
 
     def word_or_none(self, *argv: str) -> str | None:
-        """Return the output of a command that answers no by its exit code."""
+        """Return a git command's output as text, or None if the command fails."""
         try:
             return self.word(*argv)
         except GitFailed:
             return None
 
     def names(self, *argv: str, stdin: bytes = b"") -> list[str]:
-        """Return the fields of a command with `-z`."""
+        """Return the NUL-separated fields that a git command prints with `-z`."""
         return [name for name in os.fsdecode(self.run(*argv, stdin=stdin)).split("\0") if name]
 
     def commit_of(self, name: str) -> str:
-        """Return the id of the commit with this name, or an empty text."""
+        """Resolve `name` to a commit id, or return an empty string."""
         return self.word_or_none("rev-parse", "-q", "--verify", f"{name}^{{commit}}") or ""
 
     def commits_among(self, ids: Iterable[object]) -> list[str]:
-        """Return those of `ids` that are commits here."""
-        asked = "".join(f"{one}\n" for one in ids if is_id(one)).encode()
+        """Return the `ids` that identify commits in this repository."""
+        asked = "".join(f"{value}\n" for value in ids if is_id(value)).encode()
         found = self.word("cat-file", "--batch-check=%(objectname) %(objecttype)", stdin=asked)
         return [line.split()[0] for line in found.split("\n") if line.endswith(" commit")]
 
@@ -142,18 +149,20 @@ class Git:
         return self.word_or_none("merge-base", "--is-ancestor", older, newer) is not None
 
     def bundle(self, tip: str, known: Sequence[str]) -> bytes:
-        """Return a bundle with the commits of `tip` that those in `known` lack; else nothing.
+        """Return a bundle of the commits reachable from `tip` but not from `known`, or b"" if none.
 
         Raises:
-            TooMuchOutput: it would have more than `BUNDLE_BYTES_MAX`.
+            TooMuchOutput: the bundle would exceed `BUNDLE_BYTES_MAX`.
         """
-        revisions = "".join(f"{one}\n" for one in (tip, *(f"^{one}" for one in known))).encode()
+        revisions = "".join(
+            f"{commit}\n" for commit in (tip, *(f"^{commit}" for commit in known))
+        ).encode()
         commits = self.word("rev-list", "--boundary", "--stdin", stdin=revisions).split()
         if not commits:
             return b""
-        lines = [*(one for one in commits if one.startswith("-")), f"{tip} {BUNDLE_REF}"]
+        lines = [*(commit for commit in commits if commit.startswith("-")), f"{tip} {BUNDLE_REF}"]
         header = _SIGNATURES[len(tip)] + "\n".join((*lines, "\n")).encode()
-        # Not thin: a partial clone may lack the files that the deltas would need.
+        # Avoid --thin, because a partial clone may be missing the bases of the deltas.
         pack = ("pack-objects", "--quiet", "--revs", "--stdout", "--delta-base-offset")
         return header + self.run(*pack, stdin=revisions, bytes_max=BUNDLE_BYTES_MAX - len(header))
 
@@ -161,32 +170,36 @@ class Git:
 def pack_in(bundle: bytes, tip: str) -> bytes:
     """Return the pack of a bundle whose only ref is `BUNDLE_REF`, at `tip`. Raises GitFailed."""
     if len(bundle) > BUNDLE_BYTES_MAX:
-        raise GitFailed(f"it has over {BUNDLE_BYTES_MAX >> 20} MiB")
+        raise GitFailed(f"the bundle exceeds {BUNDLE_BYTES_MAX >> 20} MiB")
     header, _, pack = bundle.partition(b"\n\n")
     signature = _SIGNATURES.get(len(tip))
     if not (signature and header.startswith(signature) and pack.startswith(b"PACK")):
-        raise GitFailed("it is no git bundle")
+        raise GitFailed("the data is not a git bundle")
     refs = [line for line in header[len(signature) :].split(b"\n") if not line.startswith(b"-")]
     if refs != [f"{tip} {BUNDLE_REF}".encode()]:
-        raise GitFailed(f"it names other refs than {BUNDLE_REF} at {tip[:12]}")
+        raise GitFailed(
+            f"the bundle must contain only {BUNDLE_REF} at {tip[:12]}, and no other refs"
+        )
     return pack
 
 
 def is_fetch(message: Mapping[str, object]) -> bool:
-    """Return whether an A2A Message asks for the commits of its conversation."""
+    """Return whether an A2A Message is a fetch request from `task checkout`."""
     metadata = message.get("metadata")
     request = metadata.get(KEY) if isinstance(metadata, dict) else None
     return isinstance(request, dict) and list(request) == ["fetch"]
 
 
 def is_id(value: object) -> bool:
-    """Return whether `value` is the whole id of an object, and so no option or other name."""
+    """Return whether `value` is a full object id, which git cannot mistake for an option or a
+    ref.
+    """
     is_long = isinstance(value, str) and len(value) in _SIGNATURES
     return is_long and not str(value).strip("0123456789abcdef")
 
 
 def is_run_unasked(path: str) -> bool:
-    """Return whether git or an editor may run this file, or what it names, in any folder.
+    """Return whether a file at `path` can make git or an editor run code automatically.
 
     >>> [is_run_unasked(path) for path in (".husky/pre-commit", "web/.VSCode/tasks.json", "a.py")]
     [True, True, False]
@@ -197,12 +210,12 @@ def is_run_unasked(path: str) -> bool:
 
 
 def listed(names: Sequence[str]) -> str:
-    """Return the first names as a phrase.
+    """Join the first few names with commas, and count the rest.
 
     >>> listed([str(number) for number in range(12)])
     '0, 1, 2, 3, 4, 5, 6, 7, 8, 9, and 2 more'
     """
     texts = [os.fsencode(name).decode(errors="replace") for name in names[:NAMES_MAX]]
-    shown = [one[:_NAME_CHARS_MAX] + "…" * (len(one) > _NAME_CHARS_MAX) for one in texts]
+    shown = [text[:_NAME_CHARS_MAX] + "…" * (len(text) > _NAME_CHARS_MAX) for text in texts]
     rest = len(names) - len(shown)
     return ", ".join(shown + [f"and {rest:,} more"] * bool(rest))

@@ -1,6 +1,6 @@
-"""Turn the parts of a task into a prompt of ACP, and a text and a patch into those of an answer.
+"""Convert a task's A2A parts to an ACP prompt, and the agent's text and patch to result parts.
 
-This runs in the jail; see `akshi_acp.py`. Long parts are blobs: docs/spec/blobs.md.
+This runs in the jail; see `akshi_acp.py`. Large parts are stored as blobs: docs/spec/blobs.md.
 """
 
 from __future__ import annotations
@@ -10,22 +10,22 @@ import http.client
 import json
 from contextlib import closing
 from pathlib import Path
-from typing import Any, Dict  # noqa: UP035 - of Python 3.8, too
+from typing import Any, Dict  # noqa: UP035 - for Python 3.8
 
 from akshi_agent import RefusedByNode, Task
 from akshi_git import BUNDLE_PART, KEY
 
 Json = Dict[str, Any]  # noqa: UP006 - likewise
 
-INLINE_BYTES_MAX = 22 << 10  # of each of two parts as JSON; an answer has 48 KiB
-IMAGE_BYTES_MAX = 5 << 20  # that providers take; a larger image is only a file
+INLINE_BYTES_MAX = 22 << 10  # per part, as JSON; two parts must fit in a 48 KiB result
+IMAGE_BYTES_MAX = 5 << 20  # the providers' limit; a larger image is passed as a file
 _BLOB, _BLOBS = "akshi-blob:", "blobs.akshi.internal"
 _PIECE_BYTES = 240 << 10
 _NAME_BYTES_MAX = 200
 
 
 def prompt_blocks(task: Task, attachments: Path, takes: Json) -> list[Json]:
-    """Return the content blocks for `task`. Its files are stored below `attachments`."""
+    """Return the ACP content blocks for `task`, saving its files under `attachments`."""
     blocks: list[Json] = []
     for number, part in enumerate(task.parts):
         kind, data = _content(part)
@@ -49,7 +49,7 @@ def prompt_blocks(task: Task, attachments: Path, takes: Json) -> list[Json]:
 
 
 def answer_parts(text: str, patch: bytes) -> list[Json]:
-    """Return the parts of an answer; the text says so if the node refuses the patch."""
+    """Return the parts of a result. If the node rejects the patch, the text gives the reason."""
     files: list[Json] = []
     if patch:
         try:
@@ -62,8 +62,8 @@ def answer_parts(text: str, patch: bytes) -> list[Json]:
 
 
 def bundle_in(task: Task) -> bytes:
-    """Return the bundle that comes with a push, or nothing."""
-    parts = (one for one in task.parts if one.get("mediaType") == BUNDLE_PART["mediaType"])
+    """Return the git bundle attached to a push request, or empty bytes."""
+    parts = (part for part in task.parts if part.get("mediaType") == BUNDLE_PART["mediaType"])
     return next((_content(part)[1] for part in parts), b"")
 
 
@@ -83,18 +83,19 @@ def _fits(part: Json) -> bool:
 
 
 def _content(part: Json) -> tuple[str, bytes]:
-    """Return the kind of a part, and its bytes; a link has none."""
+    """Return a part's kind and content, downloading it if it is a blob. Links have no content."""
     if "text" in part:
         return "text", part["text"].encode(errors="replace")
     if "data" in part:
         return "data", json.dumps(part["data"], ensure_ascii=False).encode(errors="replace")
     if "raw" in part:
-        return "raw", base64.urlsafe_b64decode(part["raw"] + "==")  # both alphabets
+        # Accepts standard base64 as well.
+        return "raw", base64.urlsafe_b64decode(part["raw"] + "==")
     if not part["url"].startswith(_BLOB):
         return "url", b""
     kind, cid, size = part["url"][len(_BLOB) :].split("/")
-    pieces = range(0, int(size), _PIECE_BYTES)
-    return kind, b"".join(_request("GET", f"/{cid}/{at}") for at in pieces)
+    offsets = range(0, int(size), _PIECE_BYTES)
+    return kind, b"".join(_request("GET", f"/{cid}/{offset}") for offset in offsets)
 
 
 def _file_name(given: str) -> str:
@@ -106,8 +107,8 @@ def _file_name(given: str) -> str:
 def _stored(data: bytes) -> str:
     """Store a blob, and return its URL."""
     url = b""
-    for at in range(0, len(data), _PIECE_BYTES):
-        url = _request("PUT", f"/{len(data)}/{at}", data[at : at + _PIECE_BYTES])
+    for offset in range(0, len(data), _PIECE_BYTES):
+        url = _request("PUT", f"/{len(data)}/{offset}", data[offset : offset + _PIECE_BYTES])
     return url.decode()
 
 

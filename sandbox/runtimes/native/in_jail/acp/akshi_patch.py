@@ -1,7 +1,7 @@
-"""Make `changes.patch`: all that a conversation has changed in its clone, for `git am`.
+"""Build `changes.patch`, which has all of a conversation's changes in `git am` format.
 
-This runs in the jail, because the clone's hooks and settings are the agent's; see `akshi_acp.py`.
-Its index, its branches and its files stay as they are.
+This runs in the jail, because the agent controls the clone's hooks and configuration. The clone's
+index, branches and files are left unchanged.
 """
 
 from __future__ import annotations
@@ -12,19 +12,21 @@ from pathlib import Path
 from akshi_git import ALL_CHANGES, Git, GitFailed, TooMuchOutput, is_run_unasked, listed
 from akshi_snapshot import Snapshot, snapshot_of
 
-PATCH_BYTES_MAX = 32 << 20  # of a blob
-MANY_FILES = 100  # from here on, the answer says how many a patch has
-# These undo the settings with which `git am` could not read the patch.
+PATCH_BYTES_MAX = 32 << 20  # the maximum size of a blob
+MANY_FILES = 100  # the answer mentions the file count of patches at least this large
+# These options override any configuration that would make the patch unreadable to `git am`.
 _FORMAT = (
     *("format-patch", "--stdout", "--binary", "--no-signature", "--no-cover-letter", "--no-color"),
     *("--no-ext-diff", "--no-textconv", "--no-attach", "--no-relative", "-U3"),
     *("--src-prefix=a/", "--dst-prefix=b/"),
 )
-# For `git am`, such a line ends the message, or begins the next one.
+# `git am` takes these lines for the end of a commit message or the start of the next one.
 _ENDS_MESSAGE = re.compile(rb"^(?=---(?:\s|$)|diff -|Index: |From [0-9a-f]{40})", re.MULTILINE)
 _CARRIAGE_RETURNS = "Some lines end with CR LF, so apply changes.patch with: git am --keep-cr"
 _BRACKETS = "A subject begins with [, so apply changes.patch with: git am --keep-non-patch"
-_INDENTED = "In changes.patch, a space stands before each line that would end a commit's message."
+_INDENTED = (
+    "In changes.patch, commit message lines that would confuse git am are indented by a space."
+)
 
 
 class NoPatch(Exception):
@@ -32,40 +34,46 @@ class NoPatch(Exception):
 
 
 def make_patch(project: Path) -> tuple[bytes, str]:
-    """Return the patch, which is empty if nothing has changed, and remarks for its reader.
+    """Return the patch (empty if nothing changed) and remarks for the user. Raises NoPatch.
 
-    It has the commits since the base, and one more with the rest. If they are no straight line from
-    the base, or are too large, it has one commit with all changes.
+    The patch has the commits since the base, plus one for uncommitted changes. They are squashed
+    into one commit if they are too large or do not form a linear history on top of the base.
     """
     try:
         with snapshot_of(project) as snapshot:
             remarks = snapshot.remarks()
-            for tip, lacks in snapshot.versions([snapshot.head], snapshot.base, PATCH_BYTES_MAX):
+            for tip, omissions in snapshot.versions(
+                [snapshot.head], snapshot.base, PATCH_BYTES_MAX
+            ):
                 try:
                     patch, advice = _patch_of(snapshot, tip)
                 except TooMuchOutput:
                     continue
-                return patch, "\n".join((*lacks, *remarks, *advice))
+                return patch, "\n".join((*omissions, *remarks, *advice))
     except GitFailed as failure:
         raise NoPatch(str(failure)) from None
-    raise NoPatch(f"it would have over {PATCH_BYTES_MAX >> 20} MiB; let the agent remove files")
+    raise NoPatch(
+        f"the patch would exceed {PATCH_BYTES_MAX >> 20} MiB; ask the agent to remove files"
+    )
 
 
 def _patch_of(snapshot: Snapshot, tip: str) -> tuple[bytes, list[str]]:
-    """Return the patch from the base to `tip`, and what its reader must know to apply it."""
+    """Return the patch from the base commit to `tip`, and advice on applying it."""
     git, base = snapshot.git, snapshot.base
     paths = [path for path, _, _ in snapshot.changes(base, tip)]
     if not paths:
         return b"", []
-    is_line = git.is_ancestor(base, tip) and not git.word("rev-list", "--merges", f"{base}..{tip}")
-    if not (is_line and git.commit_of("HEAD")):
+    is_linear = git.is_ancestor(base, tip) and not git.word(
+        "rev-list", "--merges", f"{base}..{tip}"
+    )
+    if not (is_linear and git.commit_of("HEAD")):
         tree = f"{tip}^{{tree}}"
         tip = git.word("commit-tree", "--no-gpg-sign", "-p", base, "-m", ALL_CHANGES, tree)
     log = ("log", "-z", "--no-show-signature", f"{base}..{tip}")
     messages = git.run(*log, "--format=%B").split(b"\0")
     touched = git.names(*log, "--format=", "--name-only", "--no-renames")
     advice = []
-    if any(_ENDS_MESSAGE.search(one.partition(b"\n")[2]) for one in messages):
+    if any(_ENDS_MESSAGE.search(message.partition(b"\n")[2]) for message in messages):
         tip = _with_indented_messages(git, base, tip)
         advice.append(_INDENTED)
     patch = git.run(*_FORMAT, f"--base={base}", f"{base}..{tip}", bytes_max=PATCH_BYTES_MAX)
@@ -73,15 +81,15 @@ def _patch_of(snapshot: Snapshot, tip: str) -> tuple[bytes, list[str]]:
         advice.append(f"changes.patch has {len(paths):,} files.")
     if run := sorted(set(filter(is_run_unasked, touched))):
         advice.append(
-            f"Git or an editor may run these, so read them first: {listed(run)}."
-            " This runs no hook: git -c core.hooksPath=/dev/null am"
+            f"Git or an editor may run these, so read them first: {listed(run)}. To apply "
+            "the patch without hooks: git -c core.hooksPath=/dev/null am"
         )
     advice += [_BRACKETS] * any(one.startswith(b"[") for one in messages)
     return patch, advice + [_CARRIAGE_RETURNS] * (b"\r\n" in patch)
 
 
 def _with_indented_messages(git: Git, base: str, tip: str) -> str:
-    """Return a copy of the line of commits up to `tip`, whose messages `git am` reads whole."""
+    """Copy `base..tip`, indenting message lines that would confuse `git am`. Return the new tip."""
     last = base
     for commit in git.word("rev-list", "--reverse", f"{base}..{tip}").split():
         header, _, message = git.run("cat-file", "commit", commit).partition(b"\n\n")

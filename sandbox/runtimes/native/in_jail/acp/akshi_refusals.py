@@ -1,6 +1,6 @@
-"""Learn from the node why the agent's last prompt got no answer, and show that while it waits.
+"""Ask the node why the agent's last model request failed, and report it during retries.
 
-This runs in the jail; see `akshi_acp.py`. Needs Python 3.8. Spec: docs/spec/acp.md.
+This runs in the jail; see `akshi_acp.py`. Spec: docs/spec/acp.md.
 """
 
 from __future__ import annotations
@@ -11,15 +11,15 @@ from contextlib import suppress
 from akshi_agent import RefusedByNode, Task, _request
 from akshi_steps import StepReporter
 
-POLL_S = 3.0  # most refusals end the turn, or are overcome, before that
+POLL_S = 3.0  # most failures end the turn or clear up sooner than this
 
 
 class RefusalWatch:
-    """Follows the last prompt of one task. Some agents ask again for an hour, and say nothing.
+    """Tracks a task's last model request, because some agents silently retry for an hour.
 
     Attributes:
-        why: the node's reason; empty after an answer.
-        is_invalid: the prompt itself was refused, such as one that is too long.
+        why: the reason for the failure, or empty after a success.
+        is_invalid: whether the prompt itself was rejected, for example as too long.
     """
 
     def __init__(self, task: Task) -> None:
@@ -30,7 +30,10 @@ class RefusalWatch:
         self._due_s = time.monotonic() + POLL_S
 
     def poll(self) -> None:
-        """Keep a step running as long as prompts are refused. Call it while the agent is silent."""
+        """Show a running step while model requests keep failing.
+
+        Call this while the agent is idle.
+        """
         if time.monotonic() < self._due_s:
             return
         was_refused = bool(self.why)
@@ -41,7 +44,7 @@ class RefusalWatch:
             self._steps.take({"sessionUpdate": "tool_call", "title": title})
 
     def refresh(self) -> None:
-        """Ask the node now."""
+        """Fetch the outcome of the last model request from the node."""
         self._due_s = time.monotonic() + POLL_S
         with suppress(RefusedByNode):  # the task has ended
             last = _request("/task/last-prompt", self._task.id)

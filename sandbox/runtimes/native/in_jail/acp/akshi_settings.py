@@ -1,9 +1,9 @@
-"""Tell a coding agent what its model can do: fill in the templates of its settings.
+"""Fill in a coding agent's configuration templates with its model's limits and capabilities.
 
     SOURCE/home/FILE.akshi-template ── GET /v1/models/NAME ──▶ ~/FILE
 
-This runs in the jail before each turn; see `akshi_acp.py`. So a change of the route reaches each
-conversation with its next message.
+This runs in the jail before each turn, so a route change takes effect with a conversation's next
+message.
 """
 
 from __future__ import annotations
@@ -20,15 +20,15 @@ from akshi_agent import HOST, RefusedByNode
 from akshi_parts import Json
 
 SUFFIX = ".akshi-template"
-_SMALL = 32_768  # tokens of a context; qwen.toml says why one just above it is rounded down
+_SMALL = 32_768  # context tokens; qwen.toml explains why slightly larger windows are rounded down
 
 
 class ModelSettings:
-    """The files of `home` that have a template below `source`.
+    """Generates configuration files in `home` from the templates under `source`.
 
     Attributes:
-        takes_images: False if the agent has been told that its model takes no pictures.
-        context_tokens: the context window that it has been told; 0 without templates.
+        takes_images: False if the agent is configured for a model without image input.
+        context_tokens: the configured context window, or 0 if there are no templates.
     """
 
     def __init__(self, source: Path, home: Path) -> None:
@@ -42,7 +42,7 @@ class ModelSettings:
         self._values: dict[str, object] = {}
 
     def has_changed(self) -> bool:
-        """Ask the node for the model; return True if the files must be written again."""
+        """Fetch the model's properties, and return whether the files need to be rewritten."""
         if not self._templates:
             return False
         name = os.environ.get("OPENAI_MODEL") or "default"
@@ -62,7 +62,7 @@ class ModelSettings:
         return values != before
 
     def write(self) -> None:
-        """Write the files. Other words with `$` stay as they are."""
+        """Render the templates, leaving unknown `$` placeholders unchanged."""
         for file, template in self._templates.items():
             text = template.read_text("utf-8", "surrogateescape")
             text = Template(text).safe_substitute(self._values)

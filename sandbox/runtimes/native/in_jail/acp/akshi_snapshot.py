@@ -1,7 +1,7 @@
-"""Turn the files of a clone into commits, and name all that these leave out.
+"""Turn a clone's working tree into commits, and report what they omit.
 
-This runs in the jail; see `akshi_acp.py`. It has an index and objects of its own, so the clone
-stays as it is, and may be read-only.
+This runs in the jail; see `akshi_acp.py`. A snapshot uses a temporary index and object directory,
+so the clone is unchanged and may be read-only.
 """
 
 from __future__ import annotations
@@ -16,12 +16,12 @@ from pathlib import Path, PurePosixPath
 
 from akshi_git import ALL_CHANGES, BASE, UNCOMMITTED, Git, GitFailed, listed
 
-READ_BYTES_MAX = 160 << 20  # of uncommitted files, which are copied; the largest ones stay behind
-DEPTH_MAX = 200  # of a path, as in a workspace that can be measured
-_POINTER_BYTES_MAX = 1_024  # of a file that stands for one in Git LFS
+READ_BYTES_MAX = 160 << 20  # total for uncommitted files; beyond it, the largest are omitted
+DEPTH_MAX = 200  # the deepest path that the node can measure in a workspace
+_POINTER_BYTES_MAX = 1_024  # the maximum size of a Git LFS pointer file
 _GITLINK = "160000"
 _PLACEHOLDER = ".akshi-placeholder"
-# What tools make again is left out, and not named.
+# Generated files and caches, which are not worth mentioning when they are omitted.
 _OF_TOOLS = {"__pycache__", "node_modules", ".venv", ".tox", ".nox", ".gradle", ".DS_Store"}
 _OF_TOOLS |= {".pytest_cache", ".mypy_cache", ".ruff_cache", ".hypothesis", ".coverage"}
 _TOO_LARGE = "files that are too large"
@@ -29,33 +29,36 @@ _TOO_LARGE = "files that are too large"
 
 @contextmanager
 def snapshot_of(project: Path, *, keeps_objects: bool = False) -> Iterator[Snapshot]:
-    """Yield the files of `project` as they are. Raises GitFailed."""
+    """Yield a snapshot of the working tree in `project`. Raises GitFailed.
+
+    New objects are discarded afterward, unless `keeps_objects` is set.
+    """
     with tempfile.TemporaryDirectory() as folder:
         variables = {"GIT_INDEX_FILE": f"{folder}/index"}
         if not keeps_objects:
             Path(folder, "objects").mkdir()
             variables["GIT_OBJECT_DIRECTORY"] = f"{folder}/objects"
             variables["GIT_ALTERNATE_OBJECT_DIRECTORIES"] = str(project / ".git/objects")
-        with suppress(OSError):  # with the agent's index, git reads only the files that are newer
+        with suppress(OSError):  # starting from the agent's index lets git skip unmodified files
             shutil.copy2(project / ".git/index", variables["GIT_INDEX_FILE"])
         yield Snapshot(Git(project, variables, options=("-c", "core.splitIndex=false")))
 
 
 class Snapshot:
-    """The files of a clone as a tree.
+    """A clone's working tree, captured as a git tree.
 
     Attributes:
-        base: the commit that was cloned, or pushed last.
-        head: the agent's last commit; `base` on a branch without one.
-        tree: the files, without the ignored ones.
+        base: the commit that was cloned or last pushed.
+        head: the agent's current commit, or `base` on an unborn branch.
+        tree: the id of the tree, which excludes ignored files.
     """
 
     def __init__(self, git: Git) -> None:
         self.git = git
         self.base = git.word("rev-parse", "--verify", BASE)
         self.head = git.commit_of("HEAD") or self.base
-        self._left_out: dict[str, list[str]] = {}  # names, by what they are
-        self._environments: dict[PurePosixPath, bool] = {}  # whether a folder is in a virtual one
+        self._left_out: dict[str, list[str]] = {}  # omitted names, by category
+        self._environments: dict[PurePosixPath, bool] = {}  # whether each directory is a virtualenv
         self._add_files(self._changed_paths())
         self.tree = git.word("write-tree")
 
@@ -78,7 +81,9 @@ class Snapshot:
                 return
 
     def remarks(self) -> list[str]:
-        """Return a sentence for each kind of work that `tree` and `head` do not have."""
+        """Return one sentence for each category of work that the snapshot omits, such as
+        stashes.
+        """
         git = self.git
         others = ("for-each-ref", "--format=%(refname:short)", "--no-merged", self.head)
         stashes = git.word_or_none("log", "-g", "--format=%gs", "refs/stash", "--") or ""
@@ -91,20 +96,20 @@ class Snapshot:
         remarks = [_left_out(what, names) for what, names in found.items() if names]
         if plain := self._not_in_lfs():
             remarks.append(
-                f"Git LFS tracks these, and they come as plain files: {listed(plain)}."
-                " To mend that, run: git add --renormalize ."
+                f"Git LFS tracks these, but they arrive as plain files: {listed(plain)}. To "
+                "fix that, run: git add --renormalize ."
             )
         return remarks
 
     def changes(self, old: str, new: str) -> list[tuple[str, list[str], int]]:
-        """Return each path that differs, with the fields of git's raw format, and its new size."""
+        """Return (path, raw diff fields, new size) for each file that differs between two trees."""
         found = self.git.names("diff-tree", "-r", "-z", "--no-renames", old, new)
         fields = [line[1:].split() for line in found[::2]]
-        asked = "".join(f"{one[3]}\n" for one in fields).encode()
+        asked = "".join(f"{entry[3]}\n" for entry in fields).encode()
         sizes = self.git.word("cat-file", "--batch-check=%(objectsize)", stdin=asked).split("\n")
         return [
-            (found[2 * at + 1], one, int(sizes[at]) if sizes[at].isdigit() else 0)
-            for at, one in enumerate(fields)
+            (found[2 * index + 1], entry, int(sizes[index]) if sizes[index].isdigit() else 0)
+            for index, entry in enumerate(fields)
         ]
 
     def commit(self, tree: str, parents: list[str], subject: str, date: str = "") -> str:
@@ -123,7 +128,10 @@ class Snapshot:
         return str(git.word("commit-tree", "--no-gpg-sign", *options, tree, stdin=message))
 
     def without_large_files(self, parent: str, bytes_max: int) -> tuple[str, list[str]]:
-        """Return the tree with its largest changes since `parent` undone, and their paths."""
+        """Revert the largest changes since `parent` until the rest fit in `bytes_max`.
+
+        Returns the resulting tree and the reverted paths.
+        """
         changes = self.changes(parent, self.tree)
         large = _largest({path: size for path, _, size in changes}, bytes_max)
         if not large:
@@ -134,25 +142,25 @@ class Snapshot:
         return self.git.word("write-tree"), large
 
     def _changed_paths(self) -> list[str]:
-        """Return the paths that differ from the index, also those in inner repositories."""
+        """Return the paths that differ from the index, including files in nested repositories."""
         git = self.git
         entries = (line.split("\t", 1) for line in git.names("ls-files", "-z", "--stage"))
         links = {path for fields, path in entries if fields.startswith(_GITLINK)}
-        apart = self._work_trees()
-        self._leave_out("work trees", sorted(apart))
-        submodules = self._submodules(links - apart)
+        worktrees = self._work_trees()
+        self._leave_out("work trees", sorted(worktrees))
+        submodules = self._submodules(links - worktrees)
         used = (path for path in submodules if any(git.folder.joinpath(path).glob("*")))
         self._leave_out("files in submodules", sorted(used))
         inner = {path for path in links - submodules if any(git.folder.joinpath(path).glob("*"))}
         self._update("--force-remove", "--stdin", paths=inner)
-        seen = set(apart)
+        seen = set(worktrees)
         while True:
             new = git.names("ls-files", "-z", "--others", "--exclude-standard")
             unread = git.warnings.partition("could not open directory ")[2]
             inner = {path[:-1] for path in new if path.endswith("/")} - seen
             if not inner:
                 break
-            # Git looks into an inner repository once the index has a file there.
+            # Git only descends into a nested repository if the index has a file there.
             empty = git.word("hash-object", "-w", "--stdin")
             lines = (f"100644 {empty}\t{path}/{_PLACEHOLDER}" for path in inner)
             self._update("--index-info", paths=lines)
@@ -163,7 +171,7 @@ class Snapshot:
         return [path for path in dict.fromkeys((*changed, *new)) if path not in submodules]
 
     def _add_files(self, paths: list[str]) -> None:
-        """Put `paths` into the index; no file that git would refuse costs the others."""
+        """Add `paths` to the index, skipping any that would make git reject the whole batch."""
         top = self.git.folder.resolve()
         sizes, gone = {}, []
         for path in paths:
@@ -191,14 +199,16 @@ class Snapshot:
         self._left_out.setdefault(what, []).extend(names)
 
     def _work_trees(self) -> set[str]:
-        """Return the other work trees of the clone; those inside it by their paths there."""
+        """Return the clone's additional worktrees, as relative paths if they are inside the
+        clone.
+        """
         lines = self.git.word("worktree", "list", "--porcelain").split("\n")
         paths = [line.partition(" ")[2] for line in lines if line.startswith("worktree ")]
         top = f"{self.git.folder.resolve()}/"
         return {path[len(top) :] if path.startswith(top) else path for path in paths[1:]}
 
     def _submodules(self, links: set[str]) -> set[str]:
-        """Return the links to commits that are meant as such, and are no inner repository."""
+        """Return the gitlinks that are real submodules, as opposed to nested repositories."""
         if not links:
             return set()
         declared = []
@@ -209,7 +219,7 @@ class Snapshot:
         return links & (known | {line.partition("\n")[2] for line in declared})
 
     def _is_in_environment(self, path: str) -> bool:
-        """Return whether `path` is in a virtual environment of Python, whatever its name."""
+        """Return whether `path` is inside a Python virtualenv, identified by its pyvenv.cfg."""
         for folder in reversed(list(PurePosixPath(path).parents)[:-1][-DEPTH_MAX:]):
             if folder not in self._environments:
                 marker = self.git.folder / folder / "pyvenv.cfg"
@@ -219,13 +229,13 @@ class Snapshot:
         return False
 
     def _ignored(self) -> list[str]:
-        """Return the new files and folders that git ignores, without those of tools."""
+        """Return the untracked paths that git ignores, except for caches and generated files."""
         options = ("--others", "--ignored", "--exclude-standard", "--directory")
         found = sorted(self.git.names("ls-files", "-z", *options))
         return [
             path
-            for at, path in enumerate(found)
-            if not (path.endswith("/") and "".join(found[at + 1 : at + 2]).startswith(path))
+            for index, path in enumerate(found)
+            if not (path.endswith("/") and "".join(found[index + 1 : index + 2]).startswith(path))
             and _OF_TOOLS.isdisjoint(path.split("/"))
             and not path.endswith((".pyc", ".egg-info/"))
             and not self._is_in_environment(f"{path}x")
@@ -233,8 +243,10 @@ class Snapshot:
         ]
 
     def _not_in_lfs(self) -> list[str]:
-        """Return the changed files that belong in Git LFS, and are no pointers to it."""
-        changes = {path: (one[3], size) for path, one, size in self.changes(self.base, self.tree)}
+        """Return the changed files that Git LFS tracks but that are not LFS pointers."""
+        changes = {
+            path: (fields[3], size) for path, fields, size in self.changes(self.base, self.tree)
+        }
         asked = os.fsencode("".join(f"{path}\0" for path, (_, size) in changes.items() if size))
         found = self.git.names("check-attr", "-z", "--stdin", "filter", stdin=asked)
         paths = (found[at - 2] for at in range(2, len(found), 3) if found[at] == "lfs")
@@ -247,7 +259,7 @@ class Snapshot:
 
 
 def _size_of(file: Path) -> int | None:
-    """Return the size of a file or link that git can store, or None if there is none."""
+    """Return the size of a regular file or symlink, or None if git cannot store the path."""
     with suppress(OSError):
         state = file.lstat()
         is_stored = stat.S_ISREG(state.st_mode) or stat.S_ISLNK(state.st_mode)
@@ -257,7 +269,7 @@ def _size_of(file: Path) -> int | None:
 
 
 def _largest(sizes: dict[str, int], bytes_max: int) -> list[str]:
-    """Return the fewest paths without which the others have at most `bytes_max`."""
+    """Return the fewest paths to drop so that the remaining sizes total at most `bytes_max`."""
     total, found = sum(sizes.values()), []
     for path in sorted(sizes, key=lambda path: (-sizes[path], path)):
         if total <= bytes_max:

@@ -1,6 +1,6 @@
-"""Turn the tool calls of an ACP agent into the steps that the node keeps with its task.
+"""Report an ACP agent's tool calls to the node as task steps.
 
-This runs in the jail. Needs Python 3.8. Spec: docs/spec/acp.md.
+This runs in the jail; see `akshi_acp.py`. Spec: docs/spec/acp.md.
 """
 
 from __future__ import annotations
@@ -13,12 +13,13 @@ from typing import Any
 from akshi_agent import RefusedByNode, Task, _request
 from akshi_parts import Json
 
-# The node keeps far less, and cuts after its search for secrets: this cut may split one.
+# Truncating here could split a secret and hide it from redaction. So this limit is far above the
+# node's, which is applied after redaction.
 TEXT_CHARS_MAX = 8_000
 _OF_FILES = ("read", "edit", "delete", "move")
 _COLOUR = re.compile(r"\x1b\[[0-9;]{0,32}[mK]")
 _FENCED = re.compile(r"```[a-z]{0,16}\n(.*)\n```", re.DOTALL)
-# ACP has no field for an exit code, so each agent has its own place.
+# ACP has no field for exit codes, so each agent reports them differently.
 _EXIT_CODES = (
     ("rawOutput", "metadata", "exit"),
     ("rawOutput", "exit_code"),
@@ -35,52 +36,56 @@ _OUTPUTS = (
 
 
 class StepReporter:
-    """Tells the node of each tool call of one task when it begins, changes its title, and ends."""
+    """Notifies the node when one of a task's tool calls starts, changes its title or ends."""
 
     def __init__(self, task: Task) -> None:
         self._task = task
         self._calls: dict[str, Json] = {}  # the latest value of each field
-        self._told: dict[str, tuple[int, Json]] = {}  # the number of each step, and its fields
+        self._told: dict[str, tuple[int, Json]] = {}  # the step number and last reported fields
 
     def take(self, update: Json) -> None:
         """Handle a `tool_call` or a `tool_call_update`."""
         name = _text_at(update, "toolCallId")
-        number, told = self._told.get(name, (0, {}))
-        if update.get("sessionUpdate") == "tool_call" and told.get("status") != "running":
-            number, told, self._calls[name] = 0, {}, {}  # some models repeat their ids
+        number, reported = self._told.get(name, (0, {}))
+        if update.get("sessionUpdate") == "tool_call" and reported.get("status") != "running":
+            number, reported, self._calls[name] = 0, {}, {}  # some models reuse tool call ids
         call = self._calls.setdefault(name, {})
         call.update({key: value for key, value in update.items() if value is not None})
         step = step_of(call)
-        if step != told:
+        if step != reported:
             with suppress(RefusedByNode):
                 reply = _request("/task/step", self._task.id, {**step, "number": number})
                 self._told[name] = reply["number"], step
 
 
 def step_of(call: Json) -> Json:
-    """Return the step for all that is known of a tool call."""
+    """Convert the accumulated fields of an ACP tool call to a step."""
     kind, status = _text_at(call, "kind") or "other", call.get("status")
     step = {"kind": kind[:40], "title": _title(call, kind)[:TEXT_CHARS_MAX], "status": "running"}
     if status not in ("completed", "failed"):
         return step
     codes = (_at(call, *path) for path in _EXIT_CODES)
-    code = next((one for one in codes if type(one) is int and abs(one) < 1 << 31), None)
-    is_told = status == "failed" or kind not in _OF_FILES  # else it is the content of a file
-    output = _output(call)[-TEXT_CHARS_MAX:] if is_told else ""
+    code = next((value for value in codes if type(value) is int and abs(value) < 1 << 31), None)
+    has_output = (
+        status == "failed" or kind not in _OF_FILES
+    )  # omit output that is only file content
+    output = _output(call)[-TEXT_CHARS_MAX:] if has_output else ""
     return {**step, "status": status, "exit_code": code, "output": output}
 
 
 def _title(call: Json, kind: str) -> str:
-    """Return the command or the files of a call; else its title, with what it looks for."""
+    """Return a tool call's command or files, or else its title plus its search pattern or URL."""
     command = _at(call, "rawInput", "command") or _at(call, "rawInput", "cmd")
     if isinstance(command, list):
         command = " ".join(map(str, command))
     if isinstance(command, str) and command and kind not in _OF_FILES:
         return command
-    paths = [_text_at(one, "path") for one in _list_at(call, "locations")]
+    paths = [_text_at(location, "path") for location in _list_at(call, "locations")]
     if kind in _OF_FILES and any(paths):
         project = f"{Path.cwd()}/"
-        short = (one[len(project) :] if one.startswith(project) else one for one in paths if one)
+        short = (
+            path[len(project) :] if path.startswith(project) else path for path in paths if path
+        )
         return ", ".join(dict.fromkeys(short))
     title = _text_at(call, "title")
     wanted = _text_at(call, "rawInput", "pattern") or _text_at(call, "rawInput", "url")
@@ -88,7 +93,7 @@ def _title(call: Json, kind: str) -> str:
 
 
 def _output(call: Json) -> str:
-    texts = (_text_at(one, "content", "text") for one in _list_at(call, "content"))
+    texts = (_text_at(block, "content", "text") for block in _list_at(call, "content"))
     found = ("\n".join(filter(None, texts)), *(_text_at(call, *path) for path in _OUTPUTS))
     text = next(filter(None, found), "").strip("\n")
     fenced = _FENCED.fullmatch(text)
