@@ -270,7 +270,9 @@ def _move(repository: Repository, remote: Remote, branch: str, *, tip: str, old:
 
 
 def _hints(repository: Repository, remote: Remote, branch: str, *, has_hooks: bool) -> BranchHints:
-    command = remote.to_push + f" --branch {shlex.quote(branch)}" * (branch != remote.branch)
+    command = remote.to_push
+    if branch != remote.branch:
+        command += f" --branch {shlex.quote(branch)}"
     return BranchHints(
         repository, branch=branch, tracking=remote.tracking, push=command, has_hooks=has_hooks
     )
@@ -317,8 +319,9 @@ def _lines(title: str, commits: Sequence[GitCommit], noun: str) -> list[str]:
     if not commits:
         return [f"{title} nothing new"]
     lines = [f"  {commit.id[:12]} {commit.subject[:200]}" for commit in commits[:SHOWN_MAX]]
-    rest = [f"  and {len(commits) - SHOWN_MAX:,} more"] * (len(commits) > SHOWN_MAX)
-    return [f"{title} {output.plural(len(commits), noun)}", *lines, *rest]
+    if len(commits) > SHOWN_MAX:
+        lines.append(f"  and {len(commits) - SHOWN_MAX:,} more")
+    return [f"{title} {output.plural(len(commits), noun)}", *lines]
 
 
 def _id_in(facts: Facts, key: str) -> str:

@@ -23,7 +23,8 @@ class BranchHints:
     has_hooks: bool
 
     def __post_init__(self) -> None:
-        self._git, self._name = self.repository.git, shlex.quote(self.branch)
+        self._git = self.repository.git
+        self._name = shlex.quote(self.branch)
         self._ref = "HEAD" if self.branch == "HEAD" else f"refs/heads/{self.branch}"
         self._tip = self._git.commit_of(f"refs/remotes/{self.tracking}")
 

@@ -150,7 +150,8 @@ def send(
     more: dict[str, Any] = {} if metadata is None else {"metadata": _json("--metadata", metadata)}
     if conversation is not None and expires is None:
         more["is_lasting"] = True
-    more |= {"at_least_once": True} if at_least_once else {}
+    if at_least_once:
+        more["at_least_once"] = True
     task = session.call(
         operations.send,
         target,
@@ -214,11 +215,17 @@ def conversations(
     found = session.call(operations.conversations, limit=limit, of_devices=of_devices)
     names = _names(session)
 
-    def row(one: operations.ConversationInfo) -> tuple[str, ...]:
-        did, _, agent = one["target"].partition("/")
-        when = output.when(one["updated_ms"])
+    def row(conversation: operations.ConversationInfo) -> tuple[str, ...]:
+        did, _, agent = conversation["target"].partition("/")
+        when = output.when(conversation["updated_ms"])
         target = f"{names(did)}/{agent}"
-        return shown_name(one, names), when, target, one["title"][:60], *expiry_column(one)
+        return (
+            shown_name(conversation, names),
+            when,
+            target,
+            conversation["title"][:60],
+            *expiry_column(conversation),
+        )
 
     session.rows(found, row, empty="no conversations")
 

@@ -40,18 +40,20 @@ AUDIT_KEEPS: Final = (
 )
 
 
-def info_of(one: Conversation, table: ConversationTable) -> ConversationInfo:
+def info_of(conversation: Conversation, table: ConversationTable) -> ConversationInfo:
     info: ConversationInfo = {
-        "context_id": one.context_id,
-        "target": f"{node_of(one.peer)}/{one.agent}",
-        "title": one.title,
-        "updated_ms": one.updated_ms,
+        "context_id": conversation.context_id,
+        "target": f"{node_of(conversation.peer)}/{conversation.agent}",
+        "title": conversation.title,
+        "updated_ms": conversation.updated_ms,
     }
-    if one.account == OF_DEVICES and (context := DeviceContext.parse(one.context_id)):
+    if conversation.account == OF_DEVICES and (
+        context := DeviceContext.parse(conversation.context_id)
+    ):
         info["device"] = str(Did(context.device))
         info["name"] = context.name
-    expires_ms = table.expires_ms(one)
-    if one.updated_ms and expires_ms is not None:
+    expires_ms = table.expires_ms(conversation)
+    if conversation.updated_ms and expires_ms is not None:
         info["expires_ms"] = expires_ms
     return info
 
@@ -137,10 +139,16 @@ class OwnConversations:
             before_ms = more[-1].updated_ms
         return sorted(found + others, key=lambda conversation: -conversation.updated_ms)[:limit]
 
-    def is_shown(self, one: Conversation) -> bool:
+    def is_shown(self, conversation: Conversation) -> bool:
         """Return False for the local copy of a conversation from a former own device."""
-        context = DeviceContext.parse(one.context_id) if one.account == OF_DEVICES else None
-        return context is None or one.peer != self._me or self._devices.share(context.device)
+        context = (
+            DeviceContext.parse(conversation.context_id)
+            if conversation.account == OF_DEVICES
+            else None
+        )
+        return (
+            context is None or conversation.peer != self._me or self._devices.share(context.device)
+        )
 
     def context_of(self, device: str, name: str) -> str:
         """Return the context id for the conversation `name` that was started on `device`."""
@@ -181,7 +189,7 @@ class OwnConversations:
                 await trio.lowlevel.checkpoint()
         return found
 
-    def one(self, target: str, context_id: str) -> ConversationInfo:
+    def get(self, target: str, context_id: str) -> ConversationInfo:
         found = self._table.get(self._named(target, context_id).key)
         if found is None or not self.is_shown(found):
             raise _unknown(target, context_id)
@@ -193,7 +201,7 @@ class OwnConversations:
             raise BadRequest(f"a title must have 1 to {TITLE_CHARS_MAX} characters")
         with self.forgetting.eraser.database.transaction():
             self._table.rename(self._named(target, context_id).key, title)
-        return self.one(target, context_id)
+        return self.get(target, context_id)
 
     async def forget(self, target: str, context_id: str) -> Forgotten:
         named = self._named(target, context_id)

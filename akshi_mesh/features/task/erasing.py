@@ -43,7 +43,7 @@ class TaskEraser:
             task = self.store.sent.get(task_id)
             is_ended = task is None or task.ended_ms is not None
             if is_ended:
-                await self._tell_others(peer, task_id)
+                await self._erase_feature_data(peer, task_id)
             with self.overwriting(), self.database.transaction():
                 self.store.sent.erase(task_id)
                 self.store.steps.drop(task_id)
@@ -67,7 +67,7 @@ class TaskEraser:
         key = received_key(context.device, agent, context.name)
         copy = sent_conversation(self.me, agent, context.at(self.me), None).key
         # The ids come from the peer, which must not be able to erase anyone else's tasks.
-        own = [task_id for task_id in named if self._is_of(task_id, senders, agent, context)]
+        own = [task_id for task_id in named if self._belongs_to(task_id, senders, agent, context)]
         kept = map(self.store.conversations.task_ids, (key, copy))
         task_ids = list(dict.fromkeys(chain(own, *kept)))
         if not all(map(self._is_delivered, task_ids)) or not await self.erase_workspace(key):
@@ -96,7 +96,7 @@ class TaskEraser:
         finally:
             self.database.execute("PRAGMA secure_delete = FAST").fetchall()
 
-    def _is_of(
+    def _belongs_to(
         self, task_id: bytes, senders: Sequence[bytes], agent: str, context: DeviceContext
     ) -> bool:
         """Return whether one of `senders` sent this task in `context`.
@@ -130,7 +130,7 @@ class TaskEraser:
             await self.erase_sent(other, [subtask])
             if other == self.me and self._is_delivered(subtask):
                 inner += [subtask, *await self._erase_with_subtasks(other, subtask)]
-        await self._tell_others(peer, task_id)
+        await self._erase_feature_data(peer, task_id)
         with self.overwriting(), self.database.transaction():
             self.store.running.drop_recording(task_id)
             self.store.steps.drop(task_id)
@@ -139,7 +139,7 @@ class TaskEraser:
         await trio.lowlevel.checkpoint()
         return inner
 
-    async def _tell_others(self, peer: bytes, task_id: bytes) -> None:
+    async def _erase_feature_data(self, peer: bytes, task_id: bytes) -> None:
         for erase in self.others:
             with self.overwriting():
                 await erase(peer, task_id)

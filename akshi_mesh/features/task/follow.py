@@ -71,7 +71,7 @@ def follow(
         task = _wait(session, task, wait_s=span_s(timeout) - FIRST_POLL_S, preview=preview)
         if preview is not None:  # the task may have ended before the first poll
             preview.steps.show(task)
-        keeps_waiting = is_patient and _is_at_work(session, task)
+        keeps_waiting = is_patient and _is_making_progress(session, task)
         if keeps_waiting and has_noted:
             continue
         if preview is not None and task["state"] != TaskState.COMPLETED:
@@ -88,7 +88,7 @@ def follow(
         elif not task.get("question"):
             raise _unanswered(session, task, timeout)
         else:
-            task = _ask_person(session, task, save)
+            task = _prompt_for_reply(session, task, save)
 
 
 def wait_ended(session: Session, task: TaskInfo, *, wait_s: float) -> TaskInfo:
@@ -105,7 +105,7 @@ def _is_patient(save: answers.SaveOptions | None) -> bool:
     return save is not None and source is click.core.ParameterSource.DEFAULT
 
 
-def _is_at_work(session: Session, task: TaskInfo) -> bool:
+def _is_making_progress(session: Session, task: TaskInfo) -> bool:
     """Return whether the agent has reported progress and the task is not blocked."""
     if task["state"] != TaskState.WORKING or task["why"]:
         return False
@@ -116,7 +116,9 @@ def _is_at_work(session: Session, task: TaskInfo) -> bool:
     return step is not None and bool(step.event["text"] or step.event["final"])
 
 
-def _ask_person(session: Session, task: TaskInfo, save: answers.SaveOptions | None) -> TaskInfo:
+def _prompt_for_reply(
+    session: Session, task: TaskInfo, save: answers.SaveOptions | None
+) -> TaskInfo:
     """Print a task's question, and send the user's reply. Raises Unreachable if not interactive."""
     question = task["question"]
     short = task["id"][:8]
@@ -157,7 +159,8 @@ def _wait(
     compiled_s = 0.0
     try:
         while not task["final"] and wait_s > 0 and (preview or not task.get("question")):
-            step_s, began_s = min(wait_s, POLL_S), time.monotonic()
+            step_s = min(wait_s, POLL_S)
+            began_s = time.monotonic()
             passed = {} if preview is None else {"shown": preview.offset}
             task = session.call(operations.wait, task["id"], wait_s=step_s, **passed)
             if preview is not None:
@@ -180,7 +183,7 @@ def _wait(
             output.note(f"task {task['id'][:8]} waits: {last_reason}")
             # An own device can approve the remote request from here.
             is_remote = task["direction"] == "sent"
-            if hint := (is_remote and _question(session, task)) or task["hint"]:
+            if hint := (is_remote and _approval_hint(session, task)) or task["hint"]:
                 output.hint(hint)
     except KeyboardInterrupt:
         if preview is not None:
@@ -203,7 +206,7 @@ def _is_compiled_for(session: Session, task: TaskInfo) -> bool:
     )
 
 
-def _question(session: Session, task: TaskInfo) -> str:
+def _approval_hint(session: Session, task: TaskInfo) -> str:
     """Return the command that shows the approval request blocking a task, or an empty string."""
     waiting = session.call(approvals_operations.list_)
     is_about = approvals_operations.is_about
@@ -216,7 +219,7 @@ def _question(session: Session, task: TaskInfo) -> str:
 
 def _unanswered(session: Session, task: TaskInfo, timeout: str) -> Unreachable:
     """Return the timeout error for a task, including the reason for the delay."""
-    question = _question(session, task)
+    question = _approval_hint(session, task)
     why = task["why"] or ("waiting for approval" if question else "")
     state = TaskState(task["state"]).word
     return Unreachable(

@@ -43,7 +43,7 @@ SCHEMA: Final = (
 TASKS_MAX: Final = 64  # per request
 REQUEST_ID_BYTES: Final = 16
 PAUSE_S: Final = 0.05  # between rounds, so that a peer cannot keep the node busy
-AGAIN: Final = Backoff(0.1, 300.0)
+RETRY: Final = Backoff(0.1, 300.0)
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,10 +81,12 @@ class ForgetService:
     clock: Callable[[], Moment]
 
     def __post_init__(self) -> None:
-        self._db, self._store = self.eraser.database, self.eraser.store
+        self._db = self.eraser.database
+        self._store = self.eraser.store
         self._asked: dict[bytes, ForgetMessage] = {}  # the latest request from each linked peer
         self._done: dict[bytes, bytes] = {}  # the id of the last request that each peer confirmed
-        self._work, self._changed = Signal(), Signal()
+        self._work = Signal()
+        self._changed = Signal()
         self._rounds = 0  # retries since the backoff was last reset
         self._next_s = 0.0  # when our own requests are due
         self._may_wait = True  # False if no request is stored, which saves a query per task
@@ -118,7 +120,7 @@ class ForgetService:
                     cancel = self.mesh.tasks.receiver.cancel_here
                     self.mesh.after_commit(cancel(open_task, self.clock()))
             store.conversations.delete(key)
-        self._hurry()
+        self._retry_now()
         for peer, task_ids in by_peer.items():
             await self.eraser.erase_sent(peer, task_ids)
         return sum(map(len, by_peer.values()))
@@ -134,7 +136,7 @@ class ForgetService:
         Nodes whose release cannot delete conversations are not waited for.
         """
         if peers := self.waits_for(key):
-            self._hurry()
+            self._retry_now()
         with trio.move_on_after(wait_s):
             while not all(self.mesh.support.lacks(peer, Feature.FORGET) for peer in peers):
                 await self._changed.watch().wait()
@@ -154,7 +156,7 @@ class ForgetService:
 
     def link_up(self, _peer: bytes) -> None:
         if self._may_wait:
-            self._hurry()
+            self._retry_now()
 
     def link_room(self, _peer: bytes) -> None:
         """Do nothing, because unsent requests are retried on a timer."""
@@ -176,7 +178,7 @@ class ForgetService:
 
     # --- inside -----------------------------------------------------------------------------------
 
-    def _hurry(self) -> None:
+    def _retry_now(self) -> None:
         self._rounds = 0
         self._next_s = 0.0
         self._may_wait = True
@@ -194,19 +196,19 @@ class ForgetService:
         is_due = self._next_s <= trio.current_time()
         if is_due:
             self._rounds += 1
-            self._next_s = trio.current_time() + AGAIN.pause_s(self._rounds)
+            self._next_s = trio.current_time() + RETRY.pause_s(self._rounds)
         for peer, id_ in list(self._done.items()):
             del self._done[peer]
             for request in self._requests("peer = ? AND id = ? AND is_settled", peer, id_):
                 await self._finish(request)
         if is_due:
-            await self._ask()
+            await self._send_requests()
         for peer in list(self._asked):
             if message := self._asked.pop(peer, None):
                 is_done = await self._erase(peer, message)
                 self.send(peer, replace(message, is_done=is_done).encode())
 
-    async def _ask(self) -> None:
+    async def _send_requests(self) -> None:
         """Send each peer its first pending deletion request whose tasks have ended."""
         if self._db.value("SELECT 1 FROM forget_requests LIMIT 1") is None:
             self._next_s = math.inf
@@ -264,4 +266,4 @@ class ForgetService:
         with self._db.transaction():
             self._db.execute("DELETE FROM forget_requests WHERE id = ?", (request.message.id,))
         self._changed.notify()
-        self._hurry()
+        self._retry_now()

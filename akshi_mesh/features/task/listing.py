@@ -34,7 +34,7 @@ from sync.tasks.lists import (
 from sync.tasks.states import FINAL_STATES
 from sync.tasks.views import Role, TaskView
 
-ROWS_A_TURN: Final = 8  # tasks per event loop step; each may have a large result
+BATCH_ROWS: Final = 8  # tasks per event loop step; each may have a large result
 SPANS_MAX: Final = 64
 PAGE_MAX: Final = 100
 PAGE_CHARS: Final = 1 << 20  # a page ends after this much result text, about 10 ms to serialize
@@ -65,7 +65,7 @@ class TaskListing:
         infos: list[TaskInfo] = []
         cursor = ""
         size = 0
-        found = await self._latest(wanted, _place(after), limit + 1)
+        found = await self._latest(wanted, _parse_cursor(after), limit + 1)
         for number, (task_id, place) in enumerate(found, start=1):
             with suppress(UnknownTask):  # the task was purged after it was listed
                 view = self.mesh.tasks.views.get(task_id, "sent")
@@ -78,7 +78,7 @@ class TaskListing:
                 break
         count = len(infos)
         if after or cursor:
-            count = len(await self._latest(wanted, _place(""), COUNTED_MAX))
+            count = len(await self._latest(wanted, _parse_cursor(""), COUNTED_MAX))
         return TaskPage(tuple(infos), cursor, count)
 
     async def _latest(
@@ -133,7 +133,7 @@ class TaskListing:
         while len(found) < limit and below != 0:
             # A local task is both sent and received. List it once, as sent.
             page = self.mesh.tasks.views.list(
-                role, wanted, limit=ROWS_A_TURN, below=below, besides=self.me
+                role, wanted, limit=BATCH_ROWS, below=below, besides=self.me
             )
             found += [view for view in page.tasks if state in {None, OPEN, view.state}]
             below = page.below
@@ -189,7 +189,7 @@ class TaskListing:
         return self._day_counts
 
 
-def _place(cursor: str) -> Place:
+def _parse_cursor(cursor: str) -> Place:
     """Parse a page cursor. An empty cursor means the first page."""
     if not cursor:
         return MS_MAX, MS_MAX

@@ -407,7 +407,7 @@ async def turns(
 @operations.reads()
 async def conversation(tasks: "TaskService", target: str, context_id: str) -> ConversationInfo:
     """Return one of the owner's conversations."""
-    return tasks.kept.one(target, context_id)
+    return tasks.kept.get(target, context_id)
 
 
 @operations.reads()

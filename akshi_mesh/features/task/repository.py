@@ -201,7 +201,8 @@ class Repository:
 def _changed_paths(git: Git, tip: str, head: str) -> list[str]:
     """Return the paths changed by any commit that is reachable from `tip` but not from `head`."""
     names = ("-z", "--name-only", "--no-renames", "--no-ext-diff")
-    paths = git.names("log", *names, "--format=", "-c", "--root", tip, *[f"^{head}"] * bool(head))
+    revisions = [tip, f"^{head}"] if head else [tip]
+    paths = git.names("log", *names, "--format=", "-c", "--root", *revisions)
     if head and (base := git.word_or_none("merge-base", tip, head)):
         paths += git.names("diff-tree", "-r", *names, base, tip)  # a merge can restore a file
     return sorted(set(paths))

@@ -169,7 +169,7 @@ class TaskService:
         elif peer == self._me:
             self._refuse_changed_agent(agent)
         else:
-            self._refuse_stranger(peer)
+            self._require_trusted(peer)
         if context_id is not None and caller.client is None:
             await self.kept.require_usable(peer, agent, context_id)
         now = self.clock()
@@ -307,7 +307,8 @@ class TaskService:
             why = ""
             with suppress(UnknownTask):
                 view = views.get(stored.task_id, None if caller.client is None else "sent")
-                state, why = view.state.value, self.explainer.briefly(view)[0]
+                state = view.state.value
+                why = self.explainer.briefly(view)[0]
             turns.append(
                 {
                     "task_id": stored.task_id.hex(),
@@ -331,7 +332,7 @@ class TaskService:
         """
         return str(self.did), f"{self.did}/{CLIENT}{client}"
 
-    def _refuse_stranger(self, peer: bytes) -> None:
+    def _require_trusted(self, peer: bytes) -> None:
         """Raise Denied if `peer` is neither trusted nor a fleet member, as delivery cannot
         succeed.
         """

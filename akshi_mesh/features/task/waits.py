@@ -16,10 +16,12 @@ from sync.tasks.states import WaitReason
 from sync.tasks.store import TaskStore
 
 SLOW_MS: Final = 5_000  # shorter waits for an agent are not worth two messages
-BRISK: Final = 8  # tasks per second; notifications would slow down a queue that drains this fast
-BRISK_SLOW_MS: Final = 60_000  # replaces SLOW_MS for such a queue
+FAST_QUEUE_TASKS: Final = (
+    8  # tasks per second; notifications would slow down a queue that drains this fast
+)
+FAST_QUEUE_SLOW_MS: Final = 60_000  # replaces SLOW_MS for such a queue
 SUBTASKS_MAX: Final = 1_000  # only the newest open subtasks are polled, which takes about 1 ms
-LOOKED_AT_MAX: Final = 256  # per agent; later tasks are reported once they move up the queue
+POLLED_MAX: Final = 256  # per agent; later tasks are reported once they move up the queue
 
 
 @dataclass(eq=False, repr=False)
@@ -71,9 +73,11 @@ class WaitReporter:
         if condition is Condition.STOPPED or not received.queues(agent):
             return {}  # senders learn about a stopped agent from the agent list
         now_ms = self.clock().wall_ms
-        self._seen[agent] = set(received.lasting(agent, before_ms=now_ms, limit=LOOKED_AT_MAX))
-        before_ms = now_ms - (SLOW_MS if len(seen - self._seen[agent]) < BRISK else BRISK_SLOW_MS)
-        tasks = received.lasting(agent, before_ms=before_ms, limit=LOOKED_AT_MAX)
+        self._seen[agent] = set(received.lasting(agent, before_ms=now_ms, limit=POLLED_MAX))
+        before_ms = now_ms - (
+            SLOW_MS if len(seen - self._seen[agent]) < FAST_QUEUE_TASKS else FAST_QUEUE_SLOW_MS
+        )
+        tasks = received.lasting(agent, before_ms=before_ms, limit=POLLED_MAX)
         is_running = self.mesh.tasks.receiver.is_running
         if condition is not Condition.READY:
             return dict.fromkeys(tasks, WaitReason.START)

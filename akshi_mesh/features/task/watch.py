@@ -44,7 +44,7 @@ class TaskWatcher:
         view = views.get(task_id)
         cursor = STEP_CURSOR.fullmatch(after)
         seen, offset = (int(cursor[1]), int(cursor[2] or 0)) if cursor else (view.step, 0)
-        shown = _said(self._event(view)) if cursor and seen == view.step else None
+        shown = _dedup_key(self._event(view)) if cursor and seen == view.step else None
         pieces = pieces and (cursor is not None or not view.is_ended)
         while True:
             now = self._event(view)
@@ -55,8 +55,8 @@ class TaskWatcher:
                 # before that step.
                 yield TaskStep(f"{seen if shown or cursor else max(0, seen - 1)}.{offset}", piece)
             for step, event in (*self._missed(view, now, after=seen), (view.step, now)):
-                if event["final"] or _said(event) != shown:
-                    shown = _said(event)
+                if event["final"] or _dedup_key(event) != shown:
+                    shown = _dedup_key(event)
                     if event["final"] or event["question"]:
                         await self.flushed()
                     yield TaskStep(f"{step}.{offset}" if offset else str(step), event)
@@ -104,7 +104,7 @@ def _while_working(now: TaskEvent, **changes: str | int) -> TaskEvent:
     return cast(TaskEvent, {**now, **working, "task": None, "question": None, **changes})
 
 
-def _said(event: TaskEvent) -> tuple[str, str, str]:
+def _dedup_key(event: TaskEvent) -> tuple[str, str, str]:
     """Return the fields that are compared to suppress duplicate events."""
     return event["state"], event["text"], event["question"]["id"] if event["question"] else ""
 

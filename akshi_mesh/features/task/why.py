@@ -43,7 +43,7 @@ AGENTS = "akshi-node agents list"
 SLOW_START_MS = 5_000  # only tasks older than this report that a remote agent is starting
 WORDS_CHARACTERS_MAX = 1_000  # limit on text quoted from a peer; the result has all of it
 Facts = Mapping[str, Fact]
-_DELIVERY_WORDS = {
+_DELIVERY_TEXTS = {
     "queued": "it is stored here, and the peer has not acknowledged it yet",
     "posted": "it is posted: a broker stores it, encrypted, until the peer connects",
     "unknown": "it may have reached the peer; if so, the peer's result will replace this status",
@@ -65,7 +65,7 @@ def quoted(name: str, words: str) -> str:
     return f'{name} says "{escape_text(cut.rstrip(), lines=is_traceback)}"'
 
 
-def remedy_there(view: TaskView, *, me: Did | str) -> str:
+def hint_for_peer(view: TaskView, *, me: Did | str) -> str:
     """Return the command for a peer's operator if the peer refused our task for lack of permission.
 
     The peer's text only decides whether there is a hint, never its content. Peers do not reveal
@@ -77,7 +77,7 @@ def remedy_there(view: TaskView, *, me: Did | str) -> str:
     return ""
 
 
-def remedy_of_call(view: TaskView, *, me: Did, as_member: Sequence[str] = ()) -> str:
+def hint_for_denied_call(view: TaskView, *, me: Did, as_member: Sequence[str] = ()) -> str:
     """Return the command that would allow the denied host call that made a task fail, or "".
 
     `as_member` lists the `FLEET --tag TAG` arguments by which the error may identify the sender.
@@ -94,7 +94,7 @@ def remedy_of_call(view: TaskView, *, me: Did, as_member: Sequence[str] = ()) ->
     return f"on the other machine: {command}" if command and not is_here else command
 
 
-def remedy_here(view: TaskView, *, agents: Collection[str], command: str = "") -> str:
+def hint_for_owner(view: TaskView, *, agents: Collection[str], command: str = "") -> str:
     """Return the command that would allow a task that this node refused for lack of permission.
 
     `agents` are this node's agents. `command` is the `trust add` prefix to use if the sender is not
@@ -110,7 +110,7 @@ def remedy_here(view: TaskView, *, agents: Collection[str], command: str = "") -
     return ""
 
 
-def _told(view: TaskView) -> WaitReason | None:
+def _reported_wait(view: TaskView) -> WaitReason | None:
     """Return the wait reason in a task's latest progress update, or None."""
     return (
         WaitReason.of(status_text(view.progress)) if view.progress and not view.is_ended else None
@@ -128,7 +128,7 @@ def sent(facts: Facts, peer: str) -> list[str]:
     return [
         f"sent to agent {facts['agent']} at {peer}",
         f"by call {facts['made_by_call']} of task {made}" if made else "",
-        _DELIVERY_WORDS[str(facts.get("delivery", facts["counted"]))],
+        _DELIVERY_TEXTS[str(facts.get("delivery", facts["counted"]))],
         _state(facts),
         "it is being cancelled" if facts["cancel_asked"] else "",
         f"the link to {peer} is {facts['link']}" if waits else "",
@@ -230,10 +230,10 @@ class Explainer:
         """Refresh the agent states of the peer that runs a task, waiting briefly for its
         response.
         """
-        if self.ask_there and self._is_there(view) and not view.is_placing:
+        if self.ask_there and self._is_open_on_peer(view) and not view.is_placing:
             await self.ask_there(view.peer)
 
-    def _is_there(self, view: TaskView) -> bool:
+    def _is_open_on_peer(self, view: TaskView) -> bool:
         return not view.is_ended and view.role == "sent" and view.peer != self.did.public_key
 
     def _waits_for_agent(self, view: TaskView) -> tuple[str, str]:
@@ -243,15 +243,15 @@ class Explainer:
         if is_submitted and view.progress and status_text(view.progress) == HELD:
             resume = f"on the other machine: akshi-node task resume {view.id.hex()}"
             return quoted(self.name_of(view.peer), HELD), resume
-        state = self.state_there(view.peer, view.agent) if self._is_there(view) else ""
+        state = self.state_there(view.peer, view.agent) if self._is_open_on_peer(view) else ""
         if state == Condition.STARTING and self.clock().wall_ms - view.created_ms >= SLOW_START_MS:
             return f"agent {view.agent} is starting on {self.name_of(view.peer)}", ""
         if state == Condition.STOPPED:
             why = f"agent {view.agent} is stopped on {self.name_of(view.peer)}"
             return why, f"on the other machine: {AGENTS}"
         here = self._waits_here(view)
-        told = self._waits_as_told(view)
-        is_subtask = bool(told[0]) and _told(view) is WaitReason.SUBTASK
+        told = self._reported_wait_text(view)
+        is_subtask = bool(told[0]) and _reported_wait(view) is WaitReason.SUBTASK
         is_exact = is_subtask and not here[1]  # more specific than "parked"
         return here if here[0] and not is_exact else told
 
@@ -262,12 +262,12 @@ class Explainer:
         is_here = view.peer == self.did.public_key
         return f"{progress} on {'this node' if is_here else self.name_of(view.peer)}"
 
-    def _waits_as_told(self, view: TaskView) -> tuple[str, str]:
+    def _reported_wait_text(self, view: TaskView) -> tuple[str, str]:
         """Return (reason, hint) for the wait that the agent's node last reported."""
-        wait = _told(view)
-        if not wait or (wait is WaitReason.APPROVAL and not self._is_there(view)):
+        wait = _reported_wait(view)
+        if not wait or (wait is WaitReason.APPROVAL and not self._is_open_on_peer(view)):
             return "", ""  # `_waits_here` has more detail on local approval requests
-        if self._waits_there(view):  # a link failure is more recent than the report
+        if self._link_problem(view):  # a link failure is more recent than the report
             return "", ""
         if wait is not WaitReason.APPROVAL:
             return self.placed(view, wait), ""
@@ -278,7 +278,7 @@ class Explainer:
         """Return whether a task is waiting for `task resume`, here or on its agent's node."""
         if view.is_ended:
             return False
-        if not self._is_there(view):
+        if not self._is_open_on_peer(view):
             return bool(self.running.why_held(view.id))
         if view.state is not TaskState.SUBMITTED or not view.progress:
             return False
@@ -286,7 +286,7 @@ class Explainer:
 
     def wait_reason(self, view: TaskView, why: str) -> WaitReason | None:
         """Return the reported wait reason that `briefly` turned into the text `why`, if any."""
-        wait = _told(view)
+        wait = _reported_wait(view)
         return wait if wait and why == self.placed(view, wait) else None
 
     def briefly(self, view: TaskView) -> tuple[str, str]:
@@ -301,13 +301,13 @@ class Explainer:
             return "it waits for a reply to its question", reply if may_reply else ""
         waits, remedy = self._waits_for_agent(view)
         if clocks := self._clocks_differ(view):
-            return self._waits_for_room(view) or clocks, CLOCK_HINT
-        why = self._why_of(view) or waits or self._waits_for_room(view) or self._waits_there(view)
+            return self._deferral_reason(view) or clocks, CLOCK_HINT
+        why = self._why_of(view) or waits or self._deferral_reason(view) or self._link_problem(view)
         return why, remedy or self._hint(view)
 
     def _clocks_differ(self, view: TaskView) -> str:
         """Describe how clock skew affects a remote task, or return an empty string."""
-        ahead_ms = self.mesh.clocks.ahead_ms(view.peer) if self._is_there(view) else 0
+        ahead_ms = self.mesh.clocks.ahead_ms(view.peer) if self._is_open_on_peer(view) else 0
         if not ahead_ms or (ahead_ms < 0 and view.delivery is not DeliveryStatus.QUEUED):
             return ""
         differ = clocks_differ(self.name_of(view.peer), ahead_ms)
@@ -323,7 +323,7 @@ class Explainer:
             return quoted(self.name_of(view.peer), view.reason)
         return view.reason
 
-    def _waits_for_room(self, view: TaskView) -> str:
+    def _deferral_reason(self, view: TaskView) -> str:
         """Return why the receiving node has deferred a task, or an empty string."""
         reason = self.mesh.tasks.views.held_back(view)
         if not reason:
@@ -341,7 +341,8 @@ class Explainer:
         for request in self.questions(view.id):
             if request.state is ApprovalState.PENDING:
                 why = (
-                    f"it waits for a person: {request.id} must be approved by {self._who(request)}"
+                    f"it waits for a person: {request.id} must be approved by "
+                    f"{self._approvers(request)}"
                 )
                 if view.client is not None:  # do not reveal the operators to an API client
                     why = f"{WaitReason.APPROVAL} on this node: {request.id}"
@@ -381,13 +382,13 @@ class Explainer:
                     return why, f"akshi-node approvals show {request.id}"
         return "", ""
 
-    def _who(self, asked: Approval) -> str:
+    def _approvers(self, asked: Approval) -> str:
         """Describe who must approve the request `asked`."""
         operators = map(self.name_of, self.operators())
         names = ["the owner of this node", *operators]
         return " or ".join(names) if asked.quorum == 1 else f"{asked.quorum} of: {', '.join(names)}"
 
-    def _waits_there(self, view: TaskView) -> str:
+    def _link_problem(self, view: TaskView) -> str:
         """Describe any problem with the link to a task's node, or return an empty string."""
         if view.is_ended or view.role != "sent" or view.peer == self.did.public_key:
             return ""
@@ -431,7 +432,7 @@ class Explainer:
         if view.is_ended or view.role == "received":
             is_peer = self.trust.has_entry(view.peer)
             me = self.did if is_peer else as_grantee(self.trust, self.did)
-            return remedy_there(view, me=me) or remedy_of_call(
+            return hint_for_peer(view, me=me) or hint_for_denied_call(
                 view, me=self.did, as_member=own_grantees(self.trust) if view.role == "sent" else ()
             )
         if not self.trust.may_dial(view.peer) and view.peer != self.did.public_key:
@@ -472,7 +473,7 @@ class Explainer:
         ]
         lines = [escape_text(line) for line in story if line]
         command = self.trust.command_for(view.peer) if view.role == "received" else ""
-        hint = self.briefly(view)[1] or remedy_here(view, agents=self.agents, command=command)
+        hint = self.briefly(view)[1] or hint_for_owner(view, agents=self.agents, command=command)
         if str(facts.get("held_back", "")).startswith(CLOCK_AHEAD):
             hint = CLOCK_HINT
         return {"id": task_id.hex(), "kind": "task", "story": lines, "hint": hint}

@@ -201,7 +201,8 @@ class WorkspaceService:
         """Build a workspace in the trash, then rename it to `directory`. Raises PortRefused."""
         new = None
         try:
-            self._busy.add(new := self.store.new_directory())
+            new = self.store.new_directory()
+            self._busy.add(new)
             (new / "home").mkdir(parents=True)
             await clone(facts.repository, new / "project")
             Workspace(new).write(facts)

@@ -102,7 +102,7 @@ class Task:
         asked: dict[str, Any] = {"parts": _parts(question)}
         if timeout is not None:
             asked["timeout_ms"] = round(min(max(timeout, 0) * 1_000, _TIMEOUT_MS_MAX))
-        reply = _request("/task/ask", _noted(self.id), asked)
+        reply = _request("/task/ask", _header_value(self.id), asked)
         if reply is None:
             raise TimeoutError(f"no reply within {timeout} s")
         return TaskMessage(**reply)
@@ -128,7 +128,7 @@ class Task:
 
 def current_task() -> Task:
     """Return the current task. This also works in an agent that reads its task from stdin."""
-    return _task_of(_request("/task/current", _current_name()))
+    return _task_of(_request("/task/current", _current_task_id()))
 
 
 def serve(answer: Callable[[Task], Any], *, overlap: bool | None = None) -> None:
@@ -146,8 +146,8 @@ def serve(answer: Callable[[Task], Any], *, overlap: bool | None = None) -> None
         found = list(vars(sys.modules["__main__"]).values())
         found += getattr(answer, "__globals__", {}).values()
         overlap = not any(type(value).__module__ == "sqlite3" for value in found)
-    _name_requests()
-    _hand_down_names()
+    _tag_requests()
+    _propagate_task_ids()
     _TaskRunner(answer).run("/task?tasks=many" if overlap else "/task?tasks=one")
 
 
@@ -182,7 +182,7 @@ class _TaskRunner:
             while True:
                 event = _request(path, "")
                 if "cancel" not in event:
-                    self._place(_task_of(event))
+                    self._dispatch(_task_of(event))
                 elif event["cancel"] in self._futures:
                     _cancelled.add(event["cancel"])
                     if future := self._futures.get(event["cancel"]):
@@ -191,7 +191,7 @@ class _TaskRunner:
             traceback.print_exc()
             os._exit(1)
 
-    def _place(self, task: Task) -> None:
+    def _dispatch(self, task: Task) -> None:
         self._futures[task.id] = None
         if self._is_async:
             contextvars.copy_context().run(self._begin, task)
@@ -299,11 +299,11 @@ def _request(path: str, name: str, body: object = None) -> Any:
 # --- the task of each request ---------------------------------------------------------------------
 
 
-def _current_name() -> str:
+def _current_task_id() -> str:
     return _current.get(getattr(threading.current_thread(), "akshi_task", ""))
 
 
-def _noted(name: str) -> str:
+def _header_value(name: str) -> str:
     """Return the task header's value, flagged if the request will block the shared event loop."""
     with suppress(RuntimeError):
         if asyncio.get_running_loop() in _shared_loops:
@@ -311,14 +311,14 @@ def _noted(name: str) -> str:
     return name
 
 
-def _name_requests() -> None:
+def _tag_requests() -> None:
     """Patch `http.client` and h11 to add the current task's id to every request."""
     put_request = http.client.HTTPConnection.putrequest
 
     def put_named(connection: Any, *given: Any, **named: Any) -> None:
         put_request(connection, *given, **named)
-        if name := _current_name():
-            connection.putheader(_HEADER, _noted(name))
+        if name := _current_task_id():
+            connection.putheader(_HEADER, _header_value(name))
 
     _replace(http.client.HTTPConnection, "putrequest", put_named)
     try:
@@ -328,20 +328,24 @@ def _name_requests() -> None:
     construct = h11.Request.__init__
 
     def construct_named(request: Any, **named: Any) -> None:
-        if (name := _current_name()) and not named.get("_parsed"):
+        if (name := _current_task_id()) and not named.get("_parsed"):
             is_async = sys._getframe(1).f_code.co_flags & inspect.CO_COROUTINE
-            named["headers"] = [*named["headers"], (_HEADER, name if is_async else _noted(name))]
+            named["headers"] = [
+                *named["headers"],
+                (_HEADER, name if is_async else _header_value(name)),
+            ]
         construct(request, **named)
 
     _replace(h11.Request, "__init__", construct_named)
 
 
-def _hand_down_names() -> None:
+def _propagate_task_ids() -> None:
     """Make new threads and thread pool jobs inherit the current task id."""
-    start, submit = threading.Thread.start, ThreadPoolExecutor.submit
+    start = threading.Thread.start
+    submit = ThreadPoolExecutor.submit
 
     def start_named(thread: Any) -> None:
-        thread.akshi_task = _current_name()
+        thread.akshi_task = _current_task_id()
         start(thread)
 
     def run_named(name: str, job: Callable[[], Any]) -> Any:
@@ -350,7 +354,7 @@ def _hand_down_names() -> None:
         return job()
 
     def submit_named(pool: Any, job: Any, /, *given: Any, **named: Any) -> Any:
-        return submit(pool, run_named, _current_name(), partial(job, *given, **named))
+        return submit(pool, run_named, _current_task_id(), partial(job, *given, **named))
 
     _replace(threading.Thread, "start", start_named)
     _replace(ThreadPoolExecutor, "submit", submit_named)

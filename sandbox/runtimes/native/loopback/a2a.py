@@ -72,7 +72,7 @@ class A2AClient:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(server_task.show)
                 nursery.start_soon(server_task.wait_after, self._timeout_s)
-                nursery.start_soon(server_task.pass_on_cancel, nursery.cancel_scope)
+                nursery.start_soon(server_task.forward_cancel, nursery.cancel_scope)
                 outcome = await _outcome(server_task, task)
                 if task.cancelled.is_set():
                     await server_task.cancel()
@@ -134,7 +134,7 @@ class _ServerTask:
         replies = 0
         while True:
             await self._link.send(message, self._task.id, self._take)
-            while self._goes_on():
+            while self._is_working():
                 await trio.sleep(max(_POLL_S, len(self._running) / _POLLS_PER_S_MAX))
                 wanted = {"id": self._found["id"], "historyLength": HISTORY_LENGTH}
                 self._take({"task": await self._link.call("GetTask", wanted, self._task.id)})
@@ -160,7 +160,7 @@ class _ServerTask:
         await trio.sleep(timeout_s)
         self._task.waits()
 
-    async def pass_on_cancel(self, scope: trio.CancelScope) -> None:
+    async def forward_cancel(self, scope: trio.CancelScope) -> None:
         """When our task is cancelled, cancel the server's; if that stops it, also cancel
         `scope`.
         """
@@ -189,13 +189,14 @@ class _ServerTask:
         reply = await conversation.ask(self._task.calls, question_of(self._found))
         self._task.is_resting = False
         self._task.on_resume()
-        self._answered, self._answered_s = self._found["status"], trio.current_time()
+        self._answered = self._found["status"]
+        self._answered_s = trio.current_time()
         self._progress = ""
         about = {"taskId": self._found["id"], "contextId": self._found["contextId"]}
         content: Json = {key: reply[key] for key in ("parts", "metadata") if key in reply}
         return {"messageId": message_id, "role": "ROLE_USER", **about, **content}
 
-    def _goes_on(self) -> bool:
+    def _is_working(self) -> bool:
         """Return whether the server is still working, ignoring a question that was already
         answered.
         """
@@ -228,7 +229,7 @@ class _ServerTask:
             return True
         self._begun.set()
         self._changed.notify()
-        return not self._goes_on()
+        return not self._is_working()
 
     def _begin(self, update: Json) -> None:
         """Create a placeholder task if the stream starts with an update instead of a task."""

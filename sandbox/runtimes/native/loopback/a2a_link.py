@@ -82,7 +82,7 @@ class A2ALink:
             try:
                 if whole := await self._post(server, _STREAM, {"message": message}, name, on_data):
                     take(_result(server, _STREAM, whole))
-            except _NotOffered:
+            except _MethodUnsupported:
                 self._streams = False
             else:
                 return
@@ -184,13 +184,13 @@ class A2ALink:
                 return
 
 
-class _NotOffered(ProtocolBroken):
+class _MethodUnsupported(ProtocolBroken):
     """The A2A server does not support the requested method."""
 
 
 def _result(server: Interface, method: str, answer: Json) -> Json:
     if error := answer.get("error"):
-        kind = _NotOffered if error.get("code") in _UNSUPPORTED else ProtocolBroken
+        kind = _MethodUnsupported if error.get("code") in _UNSUPPORTED else ProtocolBroken
         raise kind(SERVER, why=str(error["message"]))
     return server.result(method, answer)
 

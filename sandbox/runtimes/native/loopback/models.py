@@ -132,7 +132,8 @@ async def _write(
         last.answered(asked.protocol.api, answer)  # record this before the agent sees the end
         await write(asked.end(answer, _encoded))
     except ActFailed as refused:
-        last.refused(refusal := _refusal(refused))
+        refusal = _refusal(refused)
+        last.refused(refusal)
         if own := asked.refusal_events(refusal):
             await write(own)
         line = line_of(("error", asked.protocol.refuse(refusal)), _encoded)

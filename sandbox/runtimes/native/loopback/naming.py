@@ -16,7 +16,12 @@ from sandbox.runtimes.native.loopback.server import WebRequest
 from sandbox.runtimes.native.loopback.tasks import ProgramTask, TaskTable, name_in
 
 CANCELLED_MAX: Final = 1_024  # after this many cancellations, new tasks get a new process
-_OF_ONE_TASK: Final = ("task.", "database.", "journal.", "a2a.")  # these calls need the exact task
+_TASK_SPECIFIC: Final = (
+    "task.",
+    "database.",
+    "journal.",
+    "a2a.",
+)  # these calls need the exact task
 
 
 class TaskFinder:
@@ -99,7 +104,7 @@ class _UnnamedCalls(HostCalls):
             return await tasks[0].calls.start(
                 function, *arguments, streams=streams, original=original
             )
-        if function.startswith(_OF_ONE_TASK):
+        if function.startswith(_TASK_SPECIFIC):
             why = (
                 f"{function} needs the header {TASK_HEADER} while tasks overlap; add it, or set "
                 "workers = 1"

@@ -80,7 +80,8 @@ class ProgramNetwork:
         belongs to that namespace, and can connect elsewhere once it has been disconnected.
         """
         async with self._making:
-            self._maker, self._made = sockets.way_in, trio.Event()
+            self._maker = sockets.way_in
+            self._made = trio.Event()
             try:
                 await self._maker.connect((LOOPBACK, sockets.listeners[0].getsockname()[1]))
                 await self._made.wait()

@@ -176,14 +176,14 @@ class _RequestStream:
         async with AsyncExitStack() as turn:
             await self._awaited(head, turn.enter_async_context(turns))
             response = await self._awaited(head, respond(await self._read(head, turn)))
-            await self._send(response, quiet_s=_SIGN_S if _is_impatient(head) else None)
+            await self._send(response, quiet_s=_SIGN_S if _needs_keepalive(head) else None)
 
     async def _awaited(self, head: h11.Request, coming: Awaitable[ResultT]) -> ResultT:
         """Await `coming`, which may need an approval, sending keepalives if the client needs
         them.
         """
         async with trio.open_nursery() as nursery:
-            if _is_impatient(head):
+            if _needs_keepalive(head):
                 nursery.start_soon(self._keep_waiting)
             result = await coming
             nursery.cancel_scope.cancel()
@@ -279,5 +279,5 @@ class _RequestStream:
             await self._stream.send_all(data)
 
 
-def _is_impatient(head: h11.Request) -> bool:
+def _needs_keepalive(head: h11.Request) -> bool:
     return dict(head.headers).get(b"user-agent", b"").startswith(_SHORT_TIMEOUT_CLIENT)

@@ -9,11 +9,11 @@ from akshi_mesh.features.task import commands
 from akshi_mesh.features.task.why import (
     WORDS_CHARACTERS_MAX,
     Explainer,
+    hint_for_denied_call,
+    hint_for_owner,
+    hint_for_peer,
     quoted,
     received,
-    remedy_here,
-    remedy_of_call,
-    remedy_there,
 )
 from akshi_mesh.gateways.dashboard.wording import reason
 from akshi_mesh.presentation.escape import TRACEBACK
@@ -61,22 +61,22 @@ def test_a_traceback_of_a_peer_keeps_its_lines_and_its_end() -> None:
 def test_hint_contains_no_text_of_a_peer(reason: str) -> None:
     sent = REFUSED._replace(reason=reason)
     ours = f"{THERE}akshi-node trust add {ME} --allow a2a:reader"
-    assert remedy_there(sent, me=ME) in ("", ours)
-    assert remedy_here(sent, agents=["reader"]) == ""
+    assert hint_for_peer(sent, me=ME) in ("", ours)
+    assert hint_for_owner(sent, agents=["reader"]) == ""
 
 
 def test_missing_right_at_a_peer_has_a_hint_for_that_machine() -> None:
     command = f"akshi-node trust add {ME} --allow a2a:reader"
-    assert remedy_there(REFUSED, me=ME) == THERE + command
-    assert remedy_there(REFUSED._replace(is_by_peer=False), me=ME) == ""
+    assert hint_for_peer(REFUSED, me=ME) == THERE + command
+    assert hint_for_peer(REFUSED._replace(is_by_peer=False), me=ME) == ""
 
 
 def test_refused_task_has_a_hint_that_would_allow_it() -> None:
     turned_away = REFUSED._replace(role="received", result=None, is_by_peer=False)
-    allowed = remedy_here(turned_away, agents=["reader"])
+    allowed = hint_for_owner(turned_away, agents=["reader"])
     assert allowed == f"akshi-node trust add {PEER} --allow a2a:reader"
-    assert remedy_here(turned_away, agents=["other"]) == "akshi-node agents list"
-    assert remedy_here(turned_away._replace(result="{}"), agents=["reader"]) == "", (
+    assert hint_for_owner(turned_away, agents=["other"]) == "akshi-node agents list"
+    assert hint_for_owner(turned_away._replace(result="{}"), agents=["reader"]) == "", (
         "an agent's own words"
     )
 
@@ -107,7 +107,7 @@ def test_the_question_of_a_task_that_is_being_cancelled_wants_no_reply() -> None
     views = SimpleNamespace(held_back=lambda _: "", question=lambda _: "which?")
     explainer: Any = object.__new__(Explainer)
     explainer.mesh, explainer.did = mesh_with(views), ME
-    explainer._hint = explainer._waits_there = lambda _: ""
+    explainer._hint = explainer._link_problem = lambda _: ""
     explainer._waits_for_agent = lambda _: ("", "")
     asking = REFUSED._replace(state=TaskState.INPUT_REQUIRED, reason="", ended_ms=None)
     assert "task reply" in explainer.briefly(asking)[1]
@@ -130,5 +130,5 @@ def test_a_task_that_waits_for_room_says_so_in_the_words_of_the_peer() -> None:
 def test_a_refused_call_has_a_hint_only_for_our_own_tags(who: str, is_ours: bool) -> None:
     command = f"akshi-node trust add {who} --cap inference"
     failed = REFUSED._replace(state=TaskState.FAILED, reason=f"no inference here; {command}")
-    hint = remedy_of_call(failed, me=ME, as_member=["acme --tag ci", "acme --tag '*'"])
+    hint = hint_for_denied_call(failed, me=ME, as_member=["acme --tag ci", "acme --tag '*'"])
     assert hint == f"on the other machine: {command}" * is_ours

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from akshi_mesh.features.task.waits import BRISK, WaitReporter
+from akshi_mesh.features.task.waits import FAST_QUEUE_TASKS, WaitReporter
 from sandbox.agents.agent import Condition
 from sync.tasks.messages import status_text
 from sync.tasks.states import WaitReason
@@ -65,7 +65,7 @@ def test_a_queue_that_moves_briskly_is_told_only_once_it_stalls(nodes):
     pass_time(1, ann, bob)
     reporter.report()
     pass_time(5, ann, bob)
-    for task_id in ids[:BRISK]:
+    for task_id in ids[:FAST_QUEUE_TASKS]:
         bob.finish(task_id)
     assert told(ann, bob, ids[-1], reporter=reporter) is None
     assert told(ann, bob, ids[-1], reporter=reporter) == WaitReason.QUEUE

@@ -40,12 +40,14 @@ SILENT_S_MAX = 180.0  # startup timeout; agents take 2 to 10 s on an idle machin
 POLL_S = 0.05  # checks for cancellation; the node kills this process half a second later
 TITLE_CHARS_MAX = 2_000
 HISTORY_CHARS_MAX = 100_000  # the most recent history that is passed to a replacement session
-_TOKENS_A_CHAR = 4  # context tokens per character of history; the system prompt needs the rest
+_TOKENS_PER_CHAR = 4  # context tokens per character of history; the system prompt needs the rest
 KEPT = "its files are kept, and the next message of the conversation goes on"
-_OF_THE_NODE = "akshi: "  # the prefix of errors that come from the node
-_NO_METHOD, _NEEDS_LOGIN = -32_601, -32_000
+_NODE_ERROR_PREFIX = "akshi: "  # the prefix of errors that come from the node
+_NO_METHOD = -32_601
+_NEEDS_LOGIN = -32_000
 # The ACP permission options that each reply selects, in order of preference.
-_YES, _NO = ("allow_once",), ("reject_once",)
+_YES = ("allow_once",)
+_NO = ("reject_once",)
 _CHOICES = {"yes": _YES, "y": _YES, "always": ("allow_always", *_YES), "no": _NO, "n": _NO}
 _NEW_CLONE = "The earlier files of this conversation are gone: this is a new clone."
 _NEW_SESSION = (
@@ -57,7 +59,7 @@ _NO_IMAGES = (
     "set `images = true` in its route."
 )
 # Without this capability, Codex includes its warnings in the answer.
-_CAN: Json = {"session": {"notices": {}}}
+_CLIENT_CAPABILITIES: Json = {"session": {"notices": {}}}
 _RESUMED = (
     "Your work on the next message was interrupted, and the commands that were running were killed."
     " The files are as you left them. Check what is done, and finish the rest."
@@ -88,7 +90,8 @@ class _Session:
         # Recorded turns count against the workspace's disk limit, so each gets a small share.
         self._turn_bytes_max = disk_bytes // 64
         self._source = source
-        self._project, self._home = Path.cwd(), Path.home()
+        self._project = Path.cwd()
+        self._home = Path.home()
         self._own = self._home / ".akshi"
         self._unfinished = self._own / "unfinished"  # failed tasks, which the node's history omits
         self._agent: _AgentProcess | None = None
@@ -122,8 +125,8 @@ class _Session:
         had_session = (self._own / "session").is_file()
         if self._agent is None or not self._agent.is_usable():
             self._agent, before = self._start(turn)
-        prompt = prompt_blocks(task, self._own / "attachments", self._taken(turn))
-        notes = (_RESUMED * self._has_begun(task), take_news(self._project))
+        prompt = prompt_blocks(task, self._own / "attachments", self._accepted_content(turn))
+        notes = (_RESUMED if self._has_begun(task) else "", take_news(self._project))
         prompt[:0] = _text_blocks(*notes)
         try:
             ended = self._agent.prompt([*_text_blocks(before), *prompt], turn)
@@ -135,7 +138,7 @@ class _Session:
             raise AgentFailed("cancelled")
         if turn.refusal.why:
             with suppress(OSError), self._unfinished.open("a", encoding="utf-8") as file:
-                file.write(f"\n\nuser (not finished): {_words(task.parts)}")
+                file.write(f"\n\nuser (not finished): {_transcript_text(task.parts)}")
             raise AgentFailed(f"{turn.refusal.why}; {KEPT}")
         with suppress(OSError):
             self._unfinished.unlink()
@@ -144,7 +147,8 @@ class _Session:
         try:
             patch, remark = make_patch(self._project)
         except NoPatch as failure:
-            patch, remark = b"", f"There is no changes.patch: {failure}; {KEPT}."
+            patch = b""
+            remark = f"There is no changes.patch: {failure}; {KEPT}."
         turn.note(remark)
         parts: list[Json] = answer_parts(turn.text or "The agent has said nothing.", patch)
         return parts
@@ -159,7 +163,7 @@ class _Session:
         stored.unlink(missing_ok=True)
         turn.note(_NEW_SESSION)
         try:
-            chars_max = min(HISTORY_CHARS_MAX, self._settings.context_tokens // _TOKENS_A_CHAR)
+            chars_max = min(HISTORY_CHARS_MAX, self._settings.context_tokens // _TOKENS_PER_CHAR)
             self._agent, before = self._start(turn, chars_max)
             return self._agent.prompt([*_text_blocks(before), *prompt], turn)
         finally:
@@ -167,7 +171,7 @@ class _Session:
                 (self._agent or old).end()
                 stored.write_text(old.session, "utf-8")
 
-    def _taken(self, turn: _Turn) -> Json:
+    def _accepted_content(self, turn: _Turn) -> Json:
         """Return the content types that both the agent and its model accept."""
         if self._settings.takes_images:
             return self._takes
@@ -206,7 +210,9 @@ class _Session:
         history = [] if remembers else turn.task.history
         if is_new and any(message.role == "agent" for message in history):
             turn.note(_NEW_CLONE)
-        transcript = "\n\n".join(f"{message.role}: {_words(message.parts)}" for message in history)
+        transcript = "\n\n".join(
+            f"{message.role}: {_transcript_text(message.parts)}" for message in history
+        )
         if not remembers and self._unfinished.is_file():
             transcript = (transcript + self._unfinished.read_text("utf-8", "replace")).lstrip()
         end = f"\n\n{_NEW_CLONE}" if is_new else ""
@@ -215,7 +221,9 @@ class _Session:
     def _open(self, agent: _AgentProcess) -> bool:
         """Resume the stored session and return True, or start a new one and return False."""
         # We offer no file or terminal access, because the agent has its own in the same jail.
-        hello = agent.call("initialize", {"protocolVersion": VERSION, "clientCapabilities": _CAN})
+        hello = agent.call(
+            "initialize", {"protocolVersion": VERSION, "clientCapabilities": _CLIENT_CAPABILITIES}
+        )
         if (version := hello.get("protocolVersion")) != VERSION:
             raise AgentFailed(
                 f"the agent speaks version {version} of ACP, but the node needs version {VERSION}"
@@ -224,7 +232,8 @@ class _Session:
         self._takes = _table(capabilities, "promptCapabilities")
         # Qwen Code silently drops links to files outside the project.
         self._takes["links"] = _text(_table(hello, "agentInfo"), "name") != "qwen-code"
-        where, stored = {"cwd": str(self._project), "mcpServers": []}, self._own / "session"
+        where = {"cwd": str(self._project), "mcpServers": []}
+        stored = self._own / "session"
         methods = {
             "session/resume": _table(capabilities, "sessionCapabilities").get("resume") is not None,
             "session/load": capabilities.get("loadSession"),
@@ -275,7 +284,7 @@ class _AgentProcess:
         running.
         """
         while not self._inbox.empty():
-            self._take(self._inbox.get(), None)
+            self._handle(self._inbox.get(), None)
         if self._process.poll() is not None:
             self.end()
         return self._process.returncode is None
@@ -311,7 +320,7 @@ class _AgentProcess:
         while True:
             message = self._next(method, turn)
             if "method" in message or message.get("id") != self._number:
-                self._take(message, turn)
+                self._handle(message, turn)
             elif message.get("error") is not None:
                 raise AgentFailed(_why_failed(_table(message, "error")))
             else:
@@ -321,7 +330,7 @@ class _AgentProcess:
         deadline_s = time.monotonic() + SILENT_S_MAX
         while True:
             if turn is not None:
-                self._pass_on_cancel(turn)
+                self._forward_cancel(turn)
                 if self._inbox.empty():
                     turn.flush()
                     turn.refusal.poll()
@@ -339,18 +348,19 @@ class _AgentProcess:
                 why = f"no answer to {method} in {SILENT_S_MAX:g} s{self._last_line}"
                 raise AgentFailed(f"{why}; does its command speak ACP?")
 
-    def _pass_on_cancel(self, turn: _Turn) -> None:
-        if turn.task.is_cancelled and not turn.is_told:
-            turn.is_told = True
+    def _forward_cancel(self, turn: _Turn) -> None:
+        if turn.task.is_cancelled and not turn.is_cancel_sent:
+            turn.is_cancel_sent = True
             self._send(method="session/cancel", params={"sessionId": self.session})
 
-    def _take(self, message: Json, turn: _Turn | None) -> None:
+    def _handle(self, message: Json, turn: _Turn | None) -> None:
         """Handle a request or notification from the agent."""
-        method, params = message.get("method"), _table(message, "params")
+        method = message.get("method")
+        params = _table(message, "params")
         if method == "session/request_permission":
             option = turn and turn.ask(params)
             if turn is not None:
-                self._pass_on_cancel(turn)
+                self._forward_cancel(turn)
             chosen = {"outcome": "selected", "optionId": option}
             outcome = {"outcome": "cancelled"} if option is None else chosen
             self._send(id=message.get("id"), result={"outcome": outcome})
@@ -393,7 +403,7 @@ class _Turn:
 
     Attributes:
         text: the agent's output so far.
-        is_told: whether session/cancel has been sent.
+        is_cancel_sent: whether session/cancel has been sent.
         has_acted: whether the agent has called a tool, other than to compact its context.
         refusal: tracks whether the agent's last model request failed.
     """
@@ -401,7 +411,7 @@ class _Turn:
     def __init__(self, task: Task) -> None:
         self.task = task
         self.text = ""
-        self.is_told = self.has_acted = False
+        self.is_cancel_sent = self.has_acted = False
         self.refusal = RefusalWatch(task)
         self._written = 0  # characters of `text` that have been streamed
         self._has_paused = False  # the next text begins a paragraph
@@ -417,7 +427,7 @@ class _Turn:
         kind = update.get("sessionUpdate")
         if kind == "agent_message_chunk":
             content = _table(update, "content")
-            self._say(_text(content, "text") or _text(content, "uri"))
+            self._append(_text(content, "text") or _text(content, "uri"))
         elif kind in ("tool_call", "tool_call_update"):
             self._has_paused = True
             self.has_acted |= kind == "tool_call" and update.get("kind") != "think"
@@ -431,7 +441,7 @@ class _Turn:
     def note(self, text: str) -> None:
         """Add a paragraph from this client to the agent's answer."""
         self._has_paused = True
-        self._say(text)
+        self._append(text)
         self._has_paused = True
 
     def flush(self, *, ends_line: bool = False) -> None:
@@ -440,7 +450,9 @@ class _Turn:
         The node's secret redactor buffers the last word of an unfinished line. `ends_line` releases
         that word by sending the next paragraph's first newline early.
         """
-        text = self.text + "\n" * (ends_line and self.text[-1:] not in ("", "\n"))
+        text = self.text
+        if ends_line and text and not text.endswith("\n"):
+            text += "\n"
         if chunk := text[self._written :]:
             self._written = len(text)
             with suppress(RefusedByNode):  # the final answer still contains the text
@@ -449,7 +461,8 @@ class _Turn:
     def ask(self, request: Json) -> str | None:
         """Ask the sender for permission. Return the chosen option's id, or None to cancel."""
         self.flush()
-        call, options = _table(request, "toolCall"), request.get("options")
+        call = _table(request, "toolCall")
+        options = request.get("options")
         title = self._title_of(call) or "a tool"
         offered = {
             _text(option, "kind"): _text(option, "optionId")
@@ -470,7 +483,7 @@ class _Turn:
                 return next((offered[kind] for kind in kinds if kind in offered), None)
             question = f"Please answer with one word. Allow {title}? (yes, always, no)"
 
-    def _say(self, text: str) -> None:
+    def _append(self, text: str) -> None:
         if text and self._has_paused and self.text:
             self.text += "\n" * (2 - self.text[-2:].count("\n") if self.text[-1] == "\n" else 2)
         self._has_paused &= not text
@@ -480,12 +493,14 @@ class _Turn:
         """Return a tool call's title including its command, or its previous title if it has
         none.
         """
-        name, title = _text(call, "toolCallId"), _text(call, "title")
+        name = _text(call, "toolCallId")
+        title = _text(call, "title")
         command = _text(_table(call, "rawInput"), "command")
         if title:
             title = title if command in title else f"{title}: {command}"
-            is_long = len(title) > TITLE_CHARS_MAX
-            self._titles[name] = title[:TITLE_CHARS_MAX] + "…" * is_long
+            if len(title) > TITLE_CHARS_MAX:
+                title = f"{title[:TITLE_CHARS_MAX]}…"
+            self._titles[name] = title
         return self._titles.get(name, "")
 
 
@@ -503,12 +518,12 @@ def _text_blocks(*texts: str) -> list[Json]:
     return [{"type": "text", "text": text} for text in texts if text]
 
 
-def _words(parts: list[Json]) -> str:
+def _transcript_text(parts: list[Json]) -> str:
     return "\n".join(_text(part, "text") or f"({part.get('filename', 'a part')})" for part in parts)
 
 
 def _why_failed(error: Json) -> str:
-    if refusal := _text(error, "message").partition(_OF_THE_NODE)[2]:
+    if refusal := _text(error, "message").partition(_NODE_ERROR_PREFIX)[2]:
         return refusal[:1_000]  # such as an exhausted budget, which agents call an internal error
     data: Any = error.get("data")
     why = f"{_text(error, 'message')} {json.dumps(data) if data else ''}".strip()[:1_000]

@@ -119,7 +119,8 @@ def _fetch(snapshot: Snapshot, have: list[object]) -> tuple[str, Json, bytes]:
 
 def _push(snapshot: Snapshot, commit: str, on: object, bundle: bytes) -> tuple[str, Json]:
     """Move the clone to `commit`, but only if its work is still at `on`, as the sender expects."""
-    git, project = snapshot.git, snapshot.git.folder
+    git = snapshot.git
+    project = snapshot.git.folder
     parents = _parents(snapshot)
     tips = [tip for tip, _ in islice(snapshot.versions(parents, parents[0], BUNDLE_BYTES_MAX), 2)]
     facts = {"tip": tips[0], "base": snapshot.base}

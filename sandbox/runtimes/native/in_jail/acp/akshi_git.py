@@ -21,7 +21,8 @@ BUNDLE_REF = "refs/akshi/work"  # the only ref of a bundle
 BUNDLE_PART = {"filename": "work.bundle", "mediaType": "application/x-git-bundle"}
 BUNDLE_BYTES_MAX = 32 << 20  # the maximum size of a blob
 # Subjects of temporary snapshots. Other releases match on them, so they must not change.
-UNCOMMITTED, ALL_CHANGES = "Uncommitted changes", "Changes of the conversation"
+UNCOMMITTED = "Uncommitted changes"
+ALL_CHANGES = "Changes of the conversation"
 OUTPUT_BYTES_MAX = 128 << 20  # enough for the names of half a million files
 NAMES_MAX = 10  # names listed per remark
 _NAME_CHARS_MAX = 120
@@ -216,6 +217,9 @@ def listed(names: Sequence[str]) -> str:
     '0, 1, 2, 3, 4, 5, 6, 7, 8, 9, and 2 more'
     """
     texts = [os.fsencode(name).decode(errors="replace") for name in names[:NAMES_MAX]]
-    shown = [text[:_NAME_CHARS_MAX] + "…" * (len(text) > _NAME_CHARS_MAX) for text in texts]
-    rest = len(names) - len(shown)
-    return ", ".join(shown + [f"and {rest:,} more"] * bool(rest))
+    shown = [
+        f"{text[:_NAME_CHARS_MAX]}…" if len(text) > _NAME_CHARS_MAX else text for text in texts
+    ]
+    if len(names) > NAMES_MAX:
+        shown.append(f"and {len(names) - NAMES_MAX:,} more")
+    return ", ".join(shown)

@@ -19,7 +19,8 @@ Json = Dict[str, Any]  # noqa: UP006 - likewise
 
 INLINE_BYTES_MAX = 22 << 10  # per part, as JSON; two parts must fit in a 48 KiB result
 IMAGE_BYTES_MAX = 5 << 20  # the providers' limit; a larger image is passed as a file
-_BLOB, _BLOBS = "akshi-blob:", "blobs.akshi.internal"
+_BLOB = "akshi-blob:"
+_BLOBS = "blobs.akshi.internal"
 _PIECE_BYTES = 240 << 10
 _NAME_BYTES_MAX = 200
 
@@ -29,7 +30,8 @@ def prompt_blocks(task: Task, attachments: Path, takes: Json) -> list[Json]:
     blocks: list[Json] = []
     for number, part in enumerate(task.parts):
         kind, data = _content(part)
-        name, media = part.get("filename", ""), part.get("mediaType", "")
+        name = part.get("filename", "")
+        media = part.get("mediaType", "")
         if kind == "url":
             blocks.append({"type": "resource_link", "uri": part["url"], "name": name or "link"})
         elif kind != "raw" and not name:

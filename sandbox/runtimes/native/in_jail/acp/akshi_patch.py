@@ -59,7 +59,8 @@ def make_patch(project: Path) -> tuple[bytes, str]:
 
 def _patch_of(snapshot: Snapshot, tip: str) -> tuple[bytes, list[str]]:
     """Return the patch from the base commit to `tip`, and advice on applying it."""
-    git, base = snapshot.git, snapshot.base
+    git = snapshot.git
+    base = snapshot.base
     paths = [path for path, _, _ in snapshot.changes(base, tip)]
     if not paths:
         return b"", []
@@ -84,8 +85,11 @@ def _patch_of(snapshot: Snapshot, tip: str) -> tuple[bytes, list[str]]:
             f"Git or an editor may run these, so read them first: {listed(run)}. To apply "
             "the patch without hooks: git -c core.hooksPath=/dev/null am"
         )
-    advice += [_BRACKETS] * any(one.startswith(b"[") for one in messages)
-    return patch, advice + [_CARRIAGE_RETURNS] * (b"\r\n" in patch)
+    if any(message.startswith(b"[") for message in messages):
+        advice.append(_BRACKETS)
+    if b"\r\n" in patch:
+        advice.append(_CARRIAGE_RETURNS)
+    return patch, advice
 
 
 def _with_indented_messages(git: Git, base: str, tip: str) -> str:

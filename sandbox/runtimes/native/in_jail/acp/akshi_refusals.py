@@ -23,7 +23,8 @@ class RefusalWatch:
     """
 
     def __init__(self, task: Task) -> None:
-        self.why, self.is_invalid = "", False
+        self.why = ""
+        self.is_invalid = False
         self._task = task
         self._steps = StepReporter(task)
         self._is_shown = False
@@ -48,7 +49,8 @@ class RefusalWatch:
         self._due_s = time.monotonic() + POLL_S
         with suppress(RefusedByNode):  # the task has ended
             last = _request("/task/last-prompt", self._task.id)
-            self.why, self.is_invalid = last["why"], last["is_invalid"]
+            self.why = last["why"]
+            self.is_invalid = last["is_invalid"]
         if self._is_shown and not self.why:
             self._is_shown = False
             self._steps.take({"status": "completed"})

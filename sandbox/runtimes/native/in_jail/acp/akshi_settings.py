@@ -58,7 +58,8 @@ class ModelSettings:
             "images": json.dumps(self.takes_images),
             "modalities": json.dumps(model["input_modalities"]),
         }
-        before, self._values = self._values, values
+        before = self._values
+        self._values = values
         return values != before
 
     def write(self) -> None:

@@ -22,8 +22,8 @@ _POINTER_BYTES_MAX = 1_024  # the maximum size of a Git LFS pointer file
 _GITLINK = "160000"
 _PLACEHOLDER = ".akshi-placeholder"
 # Generated files and caches, which are not worth mentioning when they are omitted.
-_OF_TOOLS = {"__pycache__", "node_modules", ".venv", ".tox", ".nox", ".gradle", ".DS_Store"}
-_OF_TOOLS |= {".pytest_cache", ".mypy_cache", ".ruff_cache", ".hypothesis", ".coverage"}
+_GENERATED = {"__pycache__", "node_modules", ".venv", ".tox", ".nox", ".gradle", ".DS_Store"}
+_GENERATED |= {".pytest_cache", ".mypy_cache", ".ruff_cache", ".hypothesis", ".coverage"}
 _TOO_LARGE = "files that are too large"
 
 
@@ -90,7 +90,7 @@ class Snapshot:
         found = {
             **self._left_out,
             "other branches": git.word(*others, "refs/heads").split(),
-            "stashes": stashes.splitlines() or ["stash"] * bool(git.commit_of("refs/stash")),
+            "stashes": stashes.splitlines() or (["stash"] if git.commit_of("refs/stash") else []),
             "ignored files": self._ignored(),
         }
         remarks = [_left_out(what, names) for what, names in found.items() if names]
@@ -165,15 +165,16 @@ class Snapshot:
             lines = (f"100644 {empty}\t{path}/{_PLACEHOLDER}" for path in inner)
             self._update("--index-info", paths=lines)
             seen |= inner
-        self._leave_out("folders that cannot be read", [unread] * bool(unread))
+        self._leave_out("folders that cannot be read", [unread] if unread else [])
         changed = git.names("ls-files", "-z", "--modified", "--deleted")
-        new = [path for path in new if not (path.endswith("/") or self._is_in_environment(path))]
+        new = [path for path in new if not (path.endswith("/") or self._is_in_virtualenv(path))]
         return [path for path in dict.fromkeys((*changed, *new)) if path not in submodules]
 
     def _add_files(self, paths: list[str]) -> None:
         """Add `paths` to the index, skipping any that would make git reject the whole batch."""
         top = self.git.folder.resolve()
-        sizes, gone = {}, []
+        sizes = {}
+        gone = []
         for path in paths:
             file = top / path
             if path.count("/") >= DEPTH_MAX:
@@ -184,7 +185,8 @@ class Snapshot:
                 sizes[path] = size
             else:
                 self._leave_out("files that cannot be read", [path])
-        self._leave_out(_TOO_LARGE, large := _largest(sizes, READ_BYTES_MAX))
+        large = _largest(sizes, READ_BYTES_MAX)
+        self._leave_out(_TOO_LARGE, large)
         self._update("--force-remove", "--stdin", paths=gone)
         self._update("--add", "--remove", "--replace", "--stdin", paths=sizes.keys() - large)
         if "Ignoring path" in self.git.warnings:
@@ -218,7 +220,7 @@ class Snapshot:
         known = {line.partition("\t")[2] for line in cloned if line.startswith(_GITLINK)}
         return links & (known | {line.partition("\n")[2] for line in declared})
 
-    def _is_in_environment(self, path: str) -> bool:
+    def _is_in_virtualenv(self, path: str) -> bool:
         """Return whether `path` is inside a Python virtualenv, identified by its pyvenv.cfg."""
         for folder in reversed(list(PurePosixPath(path).parents)[:-1][-DEPTH_MAX:]):
             if folder not in self._environments:
@@ -236,9 +238,9 @@ class Snapshot:
             path
             for index, path in enumerate(found)
             if not (path.endswith("/") and "".join(found[index + 1 : index + 2]).startswith(path))
-            and _OF_TOOLS.isdisjoint(path.split("/"))
+            and _GENERATED.isdisjoint(path.split("/"))
             and not path.endswith((".pyc", ".egg-info/"))
-            and not self._is_in_environment(f"{path}x")
+            and not self._is_in_virtualenv(f"{path}x")
             and not (path.endswith("/") and not any(self.git.folder.joinpath(path).glob("*")))
         ]
 
@@ -270,7 +272,8 @@ def _size_of(file: Path) -> int | None:
 
 def _largest(sizes: dict[str, int], bytes_max: int) -> list[str]:
     """Return the fewest paths to drop so that the remaining sizes total at most `bytes_max`."""
-    total, found = sum(sizes.values()), []
+    total = sum(sizes.values())
+    found = []
     for path in sorted(sizes, key=lambda path: (-sizes[path], path)):
         if total <= bytes_max:
             break

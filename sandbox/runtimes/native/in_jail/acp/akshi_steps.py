@@ -16,7 +16,7 @@ from akshi_parts import Json
 # Truncating here could split a secret and hide it from redaction. So this limit is far above the
 # node's, which is applied after redaction.
 TEXT_CHARS_MAX = 8_000
-_OF_FILES = ("read", "edit", "delete", "move")
+_FILE_KINDS = ("read", "edit", "delete", "move")
 _COLOUR = re.compile(r"\x1b\[[0-9;]{0,32}[mK]")
 _FENCED = re.compile(r"```[a-z]{0,16}\n(.*)\n```", re.DOTALL)
 # ACP has no field for exit codes, so each agent reports them differently.
@@ -41,33 +41,36 @@ class StepReporter:
     def __init__(self, task: Task) -> None:
         self._task = task
         self._calls: dict[str, Json] = {}  # the latest value of each field
-        self._told: dict[str, tuple[int, Json]] = {}  # the step number and last reported fields
+        self._reported: dict[str, tuple[int, Json]] = {}  # the step number and last reported fields
 
     def take(self, update: Json) -> None:
         """Handle a `tool_call` or a `tool_call_update`."""
         name = _text_at(update, "toolCallId")
-        number, reported = self._told.get(name, (0, {}))
+        number, reported = self._reported.get(name, (0, {}))
         if update.get("sessionUpdate") == "tool_call" and reported.get("status") != "running":
-            number, reported, self._calls[name] = 0, {}, {}  # some models reuse tool call ids
+            number = 0  # some models reuse tool call ids
+            reported = {}
+            self._calls[name] = {}
         call = self._calls.setdefault(name, {})
         call.update({key: value for key, value in update.items() if value is not None})
         step = step_of(call)
         if step != reported:
             with suppress(RefusedByNode):
                 reply = _request("/task/step", self._task.id, {**step, "number": number})
-                self._told[name] = reply["number"], step
+                self._reported[name] = reply["number"], step
 
 
 def step_of(call: Json) -> Json:
     """Convert the accumulated fields of an ACP tool call to a step."""
-    kind, status = _text_at(call, "kind") or "other", call.get("status")
+    kind = _text_at(call, "kind") or "other"
+    status = call.get("status")
     step = {"kind": kind[:40], "title": _title(call, kind)[:TEXT_CHARS_MAX], "status": "running"}
     if status not in ("completed", "failed"):
         return step
     codes = (_at(call, *path) for path in _EXIT_CODES)
     code = next((value for value in codes if type(value) is int and abs(value) < 1 << 31), None)
     has_output = (
-        status == "failed" or kind not in _OF_FILES
+        status == "failed" or kind not in _FILE_KINDS
     )  # omit output that is only file content
     output = _output(call)[-TEXT_CHARS_MAX:] if has_output else ""
     return {**step, "status": status, "exit_code": code, "output": output}
@@ -78,10 +81,10 @@ def _title(call: Json, kind: str) -> str:
     command = _at(call, "rawInput", "command") or _at(call, "rawInput", "cmd")
     if isinstance(command, list):
         command = " ".join(map(str, command))
-    if isinstance(command, str) and command and kind not in _OF_FILES:
+    if isinstance(command, str) and command and kind not in _FILE_KINDS:
         return command
     paths = [_text_at(location, "path") for location in _list_at(call, "locations")]
-    if kind in _OF_FILES and any(paths):
+    if kind in _FILE_KINDS and any(paths):
         project = f"{Path.cwd()}/"
         short = (
             path[len(project) :] if path.startswith(project) else path for path in paths if path
