@@ -63,7 +63,7 @@ def test_task_waits_after_two_crashes_and_can_be_cancelled(node: Node) -> None:
         node.process.kill()
         node.start()
         world.wait_until(lambda: node.ask("self/echo", "hi")["text"] == "hi", "neighbour")
-        if "waits for a person" in node.must("task", "get", task_id).out:
+        if "is waiting for an operator" in node.must("task", "get", task_id).out:
             break
         world.wait_until(lambda: running(node) == 1, "task that runs again")
     assert running(node) == 0

@@ -277,4 +277,4 @@ def test_the_held_tasks_of_one_agent_are_resumed(server):
         (resumed,) = node.must("task", "resume", "--agent", "other", "--json").objects
         assert resumed == {"resumed": [second]}
         assert answers(node, second) == ["ok"]
-        assert "waits for a person" in node.must("task", "get", first).out
+        assert "is waiting for an operator" in node.must("task", "get", first).out

@@ -526,7 +526,7 @@ async def list_(
 
 @operations.reads()
 async def spans(tasks: "TaskService", task_id: TaskId) -> list[TaskSpan]:
-    """Return the timing of a task, followed by that of the subtasks sent from this node."""
+    """Return the timing of a task and of the subtasks sent from this node."""
     return tasks.listing.spans(tasks.task_id(task_id))
 
 
@@ -556,7 +556,7 @@ async def resume(tasks: "TaskService", task_id: TaskId) -> TaskInfo:
 
 @operations.changes(timeout_s=PATIENT_S)
 async def resume_all(tasks: "TaskService", agent: str | None = None) -> list[str]:
-    """Resume all interrupted tasks, or those of one agent, and return their ids."""
+    """Resume all interrupted tasks, or one agent's, and return their ids."""
     return await tasks.resume_all(agent)
 
 

@@ -122,7 +122,7 @@ def _grant(who: Did | str, agent: str) -> str:
 
 
 def sent(facts: Facts, peer: str) -> list[str]:
-    """Explain a task that this node has sent."""
+    """Explain a task that this node sent."""
     waits = facts["counted"] in ("queued", "acknowledged") and not facts["answered_by_peer"]
     made = facts.get("made_by_task")
     return [
@@ -337,11 +337,14 @@ class Explainer:
         if view.is_ended or (view.role == "sent" and view.peer != self.did.public_key):
             return "", ""
         if why := self.running.why_held(view.id):
-            return f"it waits for a person: {why}", f"akshi-node task resume {view.id.hex()}"
+            return (
+                f"it is waiting for an operator: {why}",
+                f"akshi-node task resume {view.id.hex()}",
+            )
         for request in self.questions(view.id):
             if request.state is ApprovalState.PENDING:
                 why = (
-                    f"it waits for a person: {request.id} must be approved by "
+                    f"it is waiting for an operator: {request.id} must be approved by "
                     f"{self._approvers(request)}"
                 )
                 if view.client is not None:  # do not reveal the operators to an API client
@@ -349,7 +352,8 @@ class Explainer:
                 return why, f"akshi-node approvals show {request.id}"
         if self.is_queued(view.id):
             why = (
-                f"it waits for a person: earlier approval requests of agent {view.agent} come first"
+                f"it is waiting for an operator: earlier approval requests of agent {view.agent} "
+                "come first"
             )
             return why, "akshi-node approvals list"
         agent = next(
@@ -378,7 +382,10 @@ class Explainer:
         for earlier in self.supervisor.agent(view.agent).ahead_of(view.id):
             for request in self.questions(earlier):
                 if request.state is ApprovalState.PENDING:
-                    why = f"an earlier task of agent {view.agent} waits for a person: {request.id}"
+                    why = (
+                        f"an earlier task of agent {view.agent} is waiting for an operator: "
+                        f"{request.id}"
+                    )
                     return why, f"akshi-node approvals show {request.id}"
         return "", ""
 

@@ -51,7 +51,7 @@ async def clone(repository: str, target: Path) -> None:
     except PortRefused:
         if await _why_failed(("-C", repository, *_IS_PARTIAL), settings):
             raise
-        # A partial clone is missing old files, but usually has those of its last commit.
+        # A partial clone is missing old files, but usually has the current ones.
         why = "it is a partial clone that is missing files of its last commit; use a full clone"
         await git("clone", *options, "--depth=1", "--", repository, str(target), why=why)
     await git("-C", str(target), "update-ref", BASE, "HEAD", why="it has no commit yet")

@@ -98,7 +98,7 @@ class WorkspaceService:
     # --- for the owner ----------------------------------------------------------------------------
 
     async def listed(self, agent: str | None, measure_s: float) -> list[WorkspaceInfo]:
-        """Return all workspaces, or those of one agent, most recently used first."""
+        """Return all workspaces, or one agent's, most recently used first."""
         found = {
             directory: self._info(Workspace(directory)) for directory in self._directories(agent)
         }

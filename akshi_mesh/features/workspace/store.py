@@ -98,7 +98,7 @@ class WorkspaceStore:
         return list(self._root.glob(f"[!.]*/{key[:ID_BYTES].hex()}"))
 
     def directories(self, agent: str | None = None) -> list[Path]:
-        """Return all workspace directories, or those of one agent."""
+        """Return all workspace directories, or one agent's."""
         found = self._root.glob("[!.]*/" + "[0-9a-f]" * 2 * ID_BYTES)
         return sorted(directory for directory in found if agent in (None, directory.parent.name))
 

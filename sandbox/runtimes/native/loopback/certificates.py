@@ -85,7 +85,7 @@ class Authority:
         key = self._leaf_key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.set_alpn_protocols(["http/1.1"])
-        # The ssl module only loads keys from files. A memfd keeps the key off the disk.
+        # The ssl module only loads keys from files. A memfd keeps the key in memory.
         descriptor = libc.memfd_create("certificate")
         try:
             os.write(descriptor, certificate.encode() + key)

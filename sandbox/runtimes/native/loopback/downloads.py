@@ -48,5 +48,5 @@ class BodyPipe:
             return None
 
     def drop(self) -> None:
-        """Close the reading end, so that further writes fail."""
+        """Close the reading end, so that later writes fail."""
         self._reader.close()

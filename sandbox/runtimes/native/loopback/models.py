@@ -111,7 +111,7 @@ async def _embed(
         if chars_left < 0:
             fitting = sum(len(answer["embeddings"]) for answer in answers)
             raise MalformedInput(
-                f"input: too many embeddings for one response; send {fitting} texts at a time"
+                f"input: too many embeddings for one response; send {fitting} inputs at a time"
             )
         answer = await calls.call(_PROMPT, await _routed(prompt, routes))
         chars_left -= len(answer)

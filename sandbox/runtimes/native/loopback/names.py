@@ -7,7 +7,7 @@ host, whatever the protocol. Source: RFC 1035 §4.
 import struct
 from typing import Final
 
-NAMES_MAX: Final = 4_096  # queries for any more names are refused
+NAMES_MAX: Final = 4_096  # queries for additional names are refused
 QUERY_BYTES_MAX: Final = 512
 _HEAD_BYTES: Final = 12
 _FIRST: Final = 0x7F40_0001  # 127.64.0.1

@@ -20,7 +20,7 @@ from sandbox.runtimes.native.loopback.server import (
     serve_connection,
 )
 
-CONNECTIONS_MAX: Final = 128  # concurrent connections per process; any more have to wait
+CONNECTIONS_MAX: Final = 128  # concurrent connections per process; others have to wait
 _SOCKETS_MAX: Final = 64
 
 

@@ -1,7 +1,7 @@
 """An HTTP/1.1 server for a native agent's connections. Source: RFC 9112.
 
 Everything that the agent sends is size-limited, and the event loop time is charged to the agent.
-The node buffers at most REQUESTS_MAX requests and their responses. Any more wait in kernel buffers,
+The node buffers at most REQUESTS_MAX requests and their responses. Others wait in kernel buffers,
 which count against the agent's memory limit.
 """
 

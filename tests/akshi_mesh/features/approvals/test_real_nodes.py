@@ -65,7 +65,7 @@ def test_a_person_on_the_node_says_yes(pair: tuple[Node, Node]) -> None:
     question = waiting(host)
     assert "approvals waiting: 1" in host.must("status").out
     told = host.must("why", task_id)
-    assert f"it waits for a person: {question['id']}" in told.out
+    assert f"it is waiting for an operator: {question['id']}" in told.out
     assert f"approvals show {question['id']}" in told.err
     shown = host.must("approvals", "show", question["id"][:10]).out
     assert question["request_sha256"] in shown
@@ -86,7 +86,7 @@ def test_a_task_behind_one_that_asks_names_the_question(pair: tuple[Node, Node])
     earlier = _asked_after_the_pause(host, "remember the egg")
     question = waiting(host)["id"]
     later = sent(host, "remember the salt")
-    why = f"an earlier task of agent scribe waits for a person: {question}"
+    why = f"an earlier task of agent scribe is waiting for an operator: {question}"
     world.wait_until(lambda: why in host.must("why", later).out, "the reason")
     host.must("task", "cancel", later)
     host.must("approvals", "approve", question)

@@ -9,7 +9,7 @@ import trio
 
 from akshi_mesh.api.operation import OWNER, Caller
 from akshi_mesh.features.agents.running.attempts import task_run
-from akshi_mesh.features.task.listing import ROWS_A_TURN
+from akshi_mesh.features.task.listing import BATCH_ROWS
 from akshi_mesh.features.task.service import TaskService
 from akshi_mesh.router import CommitWindow
 from identity.keys import SigningKey
@@ -46,7 +46,7 @@ class Views:
     def list(
         self, role: str, _: Wanted, *, limit: int, below: int | None, besides: bytes
     ) -> Page[Any]:
-        assert limit <= ROWS_A_TURN
+        assert limit <= BATCH_ROWS
         self.read_in.append(self.turn)
         below = TASKS if below is None else below
         numbers = range(max(0, below - limit), below)

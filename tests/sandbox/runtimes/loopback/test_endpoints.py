@@ -250,7 +250,7 @@ async def test_the_vectors_of_one_response_have_a_limit(nursery: trio.Nursery) -
     some = await inside.ask("/v1/embeddings", {"model": "m", "input": ["a"] * 17})
     assert len(json.loads(some.body)["data"]) == 17
     many = await inside.ask("/v1/embeddings", {"model": "m", "input": ["a"] * 64})
-    assert b"send 32 texts" in many.body
+    assert b"send 32 inputs" in many.body
 
 
 async def test_a_listed_provider_is_no_model_of_the_node(nursery: trio.Nursery) -> None:
