@@ -73,9 +73,10 @@ class PeersService:
         return found
 
     def knocked(self, peer: bytes, source: str) -> None:
-        """Remember that the untrusted `peer` has tried to connect. The transport limits the calls.
+        """Record a connection attempt by an untrusted peer. The transport rate-limits calls.
 
-        A node on file needs another remedy: its trust has ended, or its key was revoked.
+        Nodes in the trust file are skipped: their trust expired or their key was revoked, which
+        `peers accept` cannot fix.
         """
         if self.trust.store.is_on_file(peer):
             return
@@ -89,11 +90,11 @@ class PeersService:
                     (peer, source, now_ms),
                 )
                 self._make_room()
-        except StorageUnavailable as error:  # it knocks again
+        except StorageUnavailable as error:  # the peer will try again
             log.warning("store.trouble", why=str(error), hint=error.hint)
 
     def changed(self, _before: TrustStore, after: TrustStore) -> None:
-        """Forget the nodes that are trusted now, or revoked."""
+        """Remove pending peers that have since been trusted or revoked."""
         with suppress(StorageUnavailable):  # `_rows` leaves them out anyway
             for (peer,) in self.database.rows("SELECT peer FROM pending_peers"):
                 if after.is_on_file(peer):
@@ -139,7 +140,7 @@ class PeersService:
         return AcceptedPeer(str(Did(peer)), trusted.petname, rights)
 
     def ignore(self, who: str) -> str:
-        """Hide a node, also when it tries again; return its DID. Raises: as `accept`."""
+        """Hide a pending peer, even if it tries again, and return its DID. Raises like `accept`."""
         peer = self._find(who)
         with self.database.transaction():
             self.database.execute("UPDATE pending_peers SET is_ignored = 1 WHERE peer = ?", (peer,))
@@ -172,8 +173,8 @@ class PeersService:
         sources = Counter(_bucket(source) for _, source, *_ in rows)
         ((largest, count),) = sources.most_common(1) or [("", 0)]
         if count > OF_A_SOURCE_MAX or len(rows) > PENDING_MAX:
-            of_it = [row for row in rows if _bucket(row[1]) == largest]
-            peer, *_ = min(of_it, key=lambda row: (row[4], row[3]))
+            candidates = [row for row in rows if _bucket(row[1]) == largest]
+            peer, *_ = min(candidates, key=lambda row: (row[4], row[3]))
             self._forget(peer)
 
     def _forget(self, peer: bytes) -> None:
@@ -200,5 +201,5 @@ def build(node: NodeContext) -> PeersService:
 
 
 def _bucket(source: str) -> str:
-    """Return the group in which a source competes for room; this machine is one group."""
+    """Return the eviction group for a source address. All local addresses share one group."""
     return site_of(source) or ""

@@ -1,10 +1,10 @@
-"""Tasks for any node with a tag, such as @gpu/clerk.
+"""Send tasks to any node with a tag, such as @gpu/clerk.
 
-    sender:  placer.py ── is there room? (messages.py) ──▶ member.py   :member
-                 └─ search.py ── an offer at the broker (offers.py) ──▶
+    sender:  placer.py ── capacity query (messages.py) ──▶ member.py   :member
+                 └─ search.py ── offer via the broker (offers.py) ──▶
 
-A task for a pool waits at its sender until a member has room. `claims.py` chooses that member, and
-does no I/O. From then on it is an ordinary task of that member, unless it may run twice and
-`failover.py` finds the member lost. `words.py` says why a task still waits.
-Spec: docs/spec/pools.md.
+A pool task is queued on its sender, as an `Order`, until a member has capacity. Start with
+`placer.py`, which assigns it using the sans-I/O logic in `claims.py`. It then becomes an ordinary
+task on that member, unless it is allowed to run twice and `failover.py` finds the member
+unresponsive. `explanations.py` explains why a task is still waiting. Spec: docs/spec/pools.md.
 """

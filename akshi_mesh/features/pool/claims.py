@@ -1,11 +1,11 @@
-"""Track what members have said of their room, and choose among them.
+"""Track the capacity that pool members report, and choose among them.
 
-    asked ──answer──▶ free ──a task is bound to it, or FRESH_S──▶ asked again
-      │                 ▲
-      └──answer──▶ full ┘ the member tells when it has room; asked again after AGAIN_S
+    queried ──response──▶ free ──a task is assigned, or FRESH_S──▶ queried again
+      │                     ▲
+      └──response──▶ full ──┘ the member reports new capacity; queried again after AGAIN_S
 
-Only a fresh answer to the latest question counts, so a member that is frozen gets no task. No I/O,
-no clock and no randomness in here.
+Only a recent response to the latest query counts, so a frozen member gets no tasks. This module has
+no I/O, clock or randomness.
 """
 
 import math
@@ -16,22 +16,22 @@ from typing import Final
 from akshi_mesh.features.pool.messages import FAILING_LOAD, NUMBER_MAX, Room, RoomMessage, Standing
 from sandbox.pacing.backoff import Backoff
 
-FRESH_S: Final = 0.6  # for which an answer "free" is believed
-AGAIN_S: Final = 2.0  # between two questions to a member that is full or silent
-GATHER_S: Final = 0.1  # for the answers of the others, so that the least busy one is found
-WELL_S: Final = 5.0  # for which a member that is open, if full, keeps tasks from failing ones
-SHUN_FIRST_S: Final = 0.05  # after a refusal; it doubles with each further one in a row
+FRESH_S: Final = 0.6  # how long a "free" response stays valid
+AGAIN_S: Final = 2.0  # query interval for a full or unresponsive member
+GATHER_S: Final = 0.1  # wait this long for more responses, to find the least busy member
+WELL_S: Final = 5.0  # how long a healthy but full member is preferred over failing ones
+SHUN_FIRST_S: Final = 0.05  # backoff after a refusal; doubles with each consecutive one
 SHUN_MAX_S: Final = 30.0
 _SHUNNING: Final = Backoff(SHUN_FIRST_S, SHUN_MAX_S, jitter=0)
-UNACKNOWLEDGED_MAX: Final = 32  # tasks on their way to one member, whatever room it claims
-MEMBERS_MAX: Final = 4_096  # whose habits are remembered; beyond this, all are forgotten
+UNACKNOWLEDGED_MAX: Final = 32  # tasks in flight to one member, whatever capacity it claims
+MEMBERS_MAX: Final = 4_096  # members with stored history; above this, it is all cleared
 
 
 @dataclass(slots=True)
 class _Question:
     number: int
     asked_s: float
-    earlier: Room | None  # the answer to the question before
+    earlier: Room | None  # the response to the previous query
     room: Room | None = None
     answered_s: float = -math.inf
 
@@ -43,15 +43,18 @@ class _Question:
 
 @dataclass(slots=True)
 class _Habits:
-    is_silent: bool = False  # it has left a question unanswered, so nobody waits for it
+    is_silent: bool = False  # missed a query, so do not wait for it
     chosen_s: float = -math.inf
     refusals: int = 0
     shunned_until_s: float = -math.inf
-    open_s: dict[str, float] = field(default_factory=dict)  # by agent, if it said so last
+    open_s: dict[str, float] = field(default_factory=dict)  # when each agent last reported OPEN
 
 
 class Claims:
-    """The questions of a sender; `on_their_way` counts its unacknowledged tasks for an agent."""
+    """Tracks capacity queries to pool members, and picks the member for the next task.
+
+    `on_their_way(member, agent)` returns the number of tasks sent but not yet acknowledged.
+    """
 
     def __init__(self, on_their_way: Callable[[bytes, str], int]) -> None:
         self._on_their_way = on_their_way
@@ -60,29 +63,33 @@ class Claims:
         self._number = 0
 
     def deadline(self, now: float) -> float:
-        """Return when something changes by time alone; ``inf`` if never."""
+        """Return the time of the next timeout, or ``inf`` if there is none."""
         times = (
             at
             for questions in self._questions.values()
-            for member, one in questions.items()
-            for at in (one.again_s, one.asked_s + GATHER_S, self._of(member).shunned_until_s)
+            for member, question in questions.items()
+            for at in (
+                question.again_s,
+                question.asked_s + GATHER_S,
+                self._of(member).shunned_until_s,
+            )
         )
         return min((at for at in times if at > now), default=math.inf)
 
     def is_due(self, member: bytes, agent: str, now: float) -> bool:
-        """Return True if no question to `member` stands."""
+        """Return whether `member` should be queried about `agent` again."""
         question = self._questions.get(agent, {}).get(member)
         return question is None or question.again_s <= now
 
     def ask(self, member: bytes, agent: str, now: float) -> RoomMessage:
-        """Return a question, which replaces the one before and its answer."""
+        """Create a capacity query, superseding the previous query and its response."""
         self._number = (self._number + 1) % NUMBER_MAX
         question = _Question(self._number, now, self._room_of(member, agent))
         self._questions.setdefault(agent, {})[member] = question
         return RoomMessage(agent, self._number)
 
     def answered(self, member: bytes, answer: RoomMessage, now: float) -> bool:
-        """Take an answer; return False if it is ignored. Only "free" may follow a first one."""
+        """Record a response, or return False if it is ignored. Only "full" can become "free"."""
         question = self._questions.get(answer.agent, {}).get(member)
         if question is None or question.number != answer.number or answer.room is None:
             return False
@@ -97,7 +104,7 @@ class Claims:
         return True
 
     def standing_of(self, member: bytes, agent: str) -> Standing | None:
-        """Return what `member` has answered to one of the last two questions."""
+        """Return the agent state that `member` reported for one of the last two queries."""
         question = self._questions.get(agent, {}).get(member)
         room = question and (question.room or question.earlier)
         return room.standing if room else None
@@ -107,7 +114,7 @@ class Claims:
         return None if question is None else question.room
 
     def is_gathering(self, members: Iterable[bytes], agent: str, now: float) -> bool:
-        """Return True if an answer is worth waiting for."""
+        """Return whether a normally responsive member's reply is still worth waiting for."""
         questions = self._questions.get(agent, {})
         is_awaited = False
         for member in members:
@@ -118,9 +125,10 @@ class Claims:
         return is_awaited
 
     def best(self, members: Collection[bytes], agent: str, now: float) -> tuple[bytes, int] | None:
-        """Return the least busy member that is free, and its load; equal ones take turns.
+        """Return the least busy free member and its load. Ties are broken round-robin.
 
-        A failing one ends its tasks at once, so it is always free: wait for the others instead.
+        A failing member always looks free, because its tasks fail immediately. So if a healthy
+        member exists, return None and wait for that one.
         """
         found: list[tuple[int, float, bytes]] = []
         for member in members:
@@ -133,7 +141,7 @@ class Claims:
         if not found:
             return None
         load, _, member = min(found)
-        opened = (self._of(one).open_s.get(agent, -math.inf) for one in members)
+        opened = (self._of(key).open_s.get(agent, -math.inf) for key in members)
         if load >= FAILING_LOAD and any(now < at + WELL_S for at in opened):
             return None
         return member, load
@@ -142,7 +150,7 @@ class Claims:
         self._of(member).chosen_s = now
 
     def settled(self, member: bytes, now: float, *, is_refusal: bool) -> None:
-        """Note that `member` has taken or refused a task: it has less room than it has said."""
+        """Record that `member` accepted or refused a task, so its reported capacity is stale."""
         habits = self._of(member)
         habits.refusals = habits.refusals + 1 if is_refusal else 0
         if is_refusal:
@@ -152,13 +160,15 @@ class Claims:
                 del questions[member]
 
     def forget(self, member: bytes) -> None:
-        """Drop the questions to a member whose link has ended."""
+        """Drop the queries to a member that disconnected."""
         for questions in self._questions.values():
             questions.pop(member, None)
 
     def keep_only(self, agents: Iterable[str]) -> None:
-        """Drop the questions about other agents, so that no old answer serves a new task."""
-        self._questions = {one: self._questions[one] for one in agents if one in self._questions}
+        """Drop queries about all other agents, so that a stale response cannot place a new task."""
+        self._questions = {
+            name: self._questions[name] for name in agents if name in self._questions
+        }
 
     def _of(self, member: bytes) -> _Habits:
         if member not in self._habits:

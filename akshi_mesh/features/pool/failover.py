@@ -1,10 +1,10 @@
-"""Find the tasks whose member is lost, and whose sender has let them run twice.
+"""Find pool tasks that are allowed to run twice and whose member has become unresponsive.
 
-    heard ── ASK_AFTER_S ──▶ dialled and asked ── LOST_S ──▶ lost: its tasks go to a free member
-      ▲                           │ any answer                 │ any answer
+    heard ── ASK_AFTER_S ──▶ dialed and probed ── LOST_S ──▶ lost: its tasks go to a free member
+      ▲                           │ any response               │ any response
       └───────────────────────────┴────────────────────────────┘
 
-A task stays with its member until another one has room for it. No I/O and no clock in here.
+A task stays with its member until another has capacity for it. This module has no I/O or clock.
 """
 
 import math
@@ -15,19 +15,19 @@ from sync.tasks.moving import MovableTable
 from sync.tasks.pools import OrderQueue
 
 POLL_S: Final = 1.0  # between two polls of the table
-ASK_AFTER_S: Final = 3.0  # longer than the pause between the questions for an order
+ASK_AFTER_S: Final = 3.0  # longer than the interval between regular capacity queries
 LOST_S: Final = 15.0
-RETURN_S: Final = 5.0  # after all were silent: then it may be this node that was cut off
+RETURN_S: Final = 5.0  # grace period after all were silent, since we may have been offline
 
 Lost = dict[tuple[OrderQueue, frozenset[bytes]], list[bytes]]
 
 
 class Failover:
-    """Watches the members that have such tasks.
+    """Detects unresponsive pool members, so that their movable tasks can be reassigned.
 
     Attributes:
-        lost: the ids of the tasks to move, by their queue and the members that have had them.
-        deadline: when `poll` is next due; ``inf`` while there is no such task.
+        lost: the IDs of the tasks to move, keyed by queue and by the members that already had them.
+        deadline: when `poll` is next due; ``inf`` if there are no movable tasks.
     """
 
     def __init__(self, table: MovableTable) -> None:
@@ -54,17 +54,17 @@ class Failover:
             self._heard_s[member] = now
 
     def poll(self, now: float) -> Iterator[tuple[bytes, str]]:
-        """Renew `lost` if that is due; yield each member to ask, with the name of an agent."""
+        """Recompute `lost` if due, and yield (member, agent name) for each member to probe."""
         if now < self.deadline < math.inf:
             return
         bound = self._table.bound()
-        self._heard_s = {one.member: self._heard_s.get(one.member, now) for one in bound}
+        self._heard_s = {task.member: self._heard_s.get(task.member, now) for task in bound}
         self.deadline = now + POLL_S if bound else math.inf
         self.lost = {}
-        for one in bound:
-            if now - self._heard_s[one.member] >= LOST_S:
-                place = OrderQueue(one.pool, one.agent), one.former | {one.member}
-                self.lost.setdefault(place, []).append(one.id)
-        for member, agent in {one.member: one.agent for one in bound}.items():
+        for task in bound:
+            if now - self._heard_s[task.member] >= LOST_S:
+                place = OrderQueue(task.pool, task.agent), task.former | {task.member}
+                self.lost.setdefault(place, []).append(task.id)
+        for member, agent in {task.member: task.agent for task in bound}.items():
             if now - self._heard_s[member] >= ASK_AFTER_S:
                 yield member, agent

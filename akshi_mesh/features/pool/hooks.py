@@ -1,4 +1,4 @@
-"""The part of pools in `restore`."""
+"""End queued pool tasks after `restore`, because they may have run since the backup."""
 
 from typing import TYPE_CHECKING
 

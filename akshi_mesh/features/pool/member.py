@@ -1,7 +1,7 @@
-"""This node as a member of pools: it tells senders of its room, and it can be drained.
+"""The member side of a pool: report this node's capacity to senders, and support draining.
 
-A question that finds the agent full stands for STANDS_S. When room comes, the askers hear of it one
-after another, so that few of them send a task for the same place.
+A query that finds the agent full stays pending for STANDS_S. When capacity frees up, the waiting
+senders are notified one at a time, so that they do not all race for the same slot.
 """
 
 import math
@@ -23,32 +23,32 @@ DRAINED: Final = """
 CREATE TABLE IF NOT EXISTS pool_drained (only INTEGER PRIMARY KEY CHECK (only = 0)) STRICT
 """
 STANDS_S: Final = 5.0
-TURN_S: Final = 0.1  # for one asker to use a place, before the next hears of it
-ASKERS_MAX: Final = 1_024  # of one agent; further ones learn of room when they ask again
-ABLE_S: Final = 1.0  # for which it is believed that an agent lacks something, or nothing
-# After each further failure of a failing agent; then it offers one place as if it were well.
+TURN_S: Final = 0.1  # time for one sender to use a slot before the next is notified
+ASKERS_MAX: Final = 1_024  # waiting senders per agent; the rest have to poll
+ABLE_S: Final = 1.0  # cache lifetime of an agent's dependency check
+# A circuit breaker: after this backoff, a failing agent offers one slot as if it were healthy.
 _TRIALS: Final = Backoff(30.0, 600.0, jitter=0)
 _REFUSALS: Final = {
-    Standing.OPEN: "it has no free room",
+    Standing.OPEN: "the member has no free capacity",
     Standing.DRAINING: "it is draining",
     Standing.STOPPED: "its agent is stopped",
     Standing.NO_AGENT: "it has no such agent",
-    Standing.UNABLE: "its agent lacks something",
-    Standing.FAILING: "it has no free room",
+    Standing.UNABLE: "its agent is missing a dependency",
+    Standing.FAILING: "the member has no free capacity",
 }
 
 
 @dataclass(eq=False, repr=False)
 class PoolMember:
-    """The room of this node's agents.
+    """Reports the free capacity of this node's agents to pool senders.
 
     Attributes:
-        capacity: returns how many tasks an agent works on at a time.
+        capacity: returns how many tasks an agent runs concurrently.
         may_ask: returns whether a node may send tasks to an agent.
-        answer: sends an answer to a node.
-        on_change: called when the room of an agent may have changed.
-        lacks: returns something if an agent lacks its model, secret, folder or server.
-        failures: returns how many of its last tasks have failed, and when the last one did.
+        answer: sends a response to a node.
+        on_change: called when an agent's capacity may have changed.
+        lacks: returns a truthy value if an agent's model, secret, directory or server is missing.
+        failures: returns an agent's consecutive failure count, and the time of its last failure.
     """
 
     database: Database
@@ -66,10 +66,10 @@ class PoolMember:
     def __post_init__(self) -> None:
         self.database.create([DRAINED])
         self.is_draining = self.database.value("SELECT 1 FROM pool_drained") is not None
-        # By agent, in the order of their turns: each asker's number, and the end of its question.
+        # For each agent, the waiting senders in FIFO order, with (query number, expiry).
         self._askers: dict[str, dict[bytes, tuple[int, float]]] = {}
         self._changed = Signal()
-        self._unable: dict[str, bool] = {}  # as found within ABLE_S before `_found_until_s`
+        self._unable: dict[str, bool] = {}  # cached until `_found_until_s`
         self._found_until_s = -math.inf
 
     def room(self, agent: str) -> Room:
@@ -98,16 +98,16 @@ class PoolMember:
         if agent not in self._unable:
             self._unable[agent] = bool(self.lacks(agent))
             if self._unable[agent]:
-                self._changed.notify()  # `run` looks again, since nothing tells of the remedy
+                self._changed.notify()  # make `run` poll, as no event reports a fix
         return self._unable[agent]
 
     def why_not_free(self, agent: str) -> str | None:
-        """Return why a task that may move is refused, or None."""
+        """Return why `agent` cannot accept a pool task right now, or None if it can."""
         room = self.room(agent)
         return None if room.is_free else _REFUSALS[room.standing]
 
     def asked(self, peer: bytes, question: RoomMessage) -> None:
-        """Answer a question. Rights come first, so that the names of agents stay private."""
+        """Answer a capacity query. Permissions are checked first, to keep agent names private."""
         agent = question.agent
         room = self.room(agent) if self.may_ask(peer, agent) else Room(Standing.NO_RIGHT)
         if room.is_free:
@@ -135,7 +135,7 @@ class PoolMember:
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Tell askers of room, until cancelled."""
+        """Notify waiting senders of free capacity, until cancelled."""
         task_status.started()
         pause_s = math.inf
         while True:
@@ -151,7 +151,7 @@ class PoolMember:
                     pause_s = min(pause_s, ABLE_S)
 
     def _tell(self, agent: str) -> bool:
-        """Tell one asker for each free place; return True if others have not heard of it."""
+        """Notify one waiting sender per free slot. Return True if more should be notified later."""
         room = self.room(agent)
         askers = self._askers[agent]
         now = trio.current_time()

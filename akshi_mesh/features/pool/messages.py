@@ -1,4 +1,4 @@
-"""Ask a member over its link whether an agent has room, and answer. Spec: docs/spec/pools.md."""
+"""The messages that query a pool member's capacity over a link. Spec: docs/spec/pools.md."""
 
 import enum
 from dataclasses import dataclass
@@ -8,26 +8,26 @@ from identity.cbor import Between, Record
 from identity.errors import Malformed
 from sandbox.rules.names import NAME_PATTERN
 
-POOL: Final = 0x3A  # the type of the message
+POOL: Final = 0x3A  # message type
 NUMBER_MAX: Final = (1 << 32) - 1
-FAILING_LOAD: Final = 1 << 20  # more tasks than any agent holds
+FAILING_LOAD: Final = 1 << 20  # a penalty larger than any real task count
 
 
 class Standing(enum.IntEnum):
-    """Whether an agent takes the tasks of a pool from the asker. The numbers are on the wire."""
+    """Whether an agent accepts pool tasks from the requester. The values are wire format."""
 
     OPEN = 0
     DRAINING = 1
     STOPPED = 2
     NO_AGENT = 3
     NO_RIGHT = 4
-    UNABLE = 5  # it lacks its model, secret, folder or server
+    UNABLE = 5  # its model, secret, directory or server is missing
     FAILING = 6  # open, but its last tasks have failed
 
 
 @dataclass(frozen=True, slots=True)
 class Room(Record):
-    """The room of an agent: it would begin `free` more tasks at once, and has `busy` ones."""
+    """An agent's capacity: it has `busy` tasks, and could start `free` more immediately."""
 
     standing: Standing
     free: Annotated[int, Between(0, NUMBER_MAX)] = 0
@@ -39,18 +39,18 @@ class Room(Record):
 
     @property
     def load(self) -> int:
-        """The number by which members are compared: a failing one comes after all others."""
+        """The score for choosing a member; lower is better. Failing members rank last."""
         return min(NUMBER_MAX, self.busy + FAILING_LOAD * (self.standing is Standing.FAILING))
 
     def for_release_0_2(self) -> "Room":
-        """Return the nearest answer that an asker without the feature `readiness` reads."""
+        """Return the closest equivalent for a requester without the `readiness` feature."""
         nearest = {Standing.UNABLE: Standing.STOPPED, Standing.FAILING: Standing.OPEN}
         return Room(nearest.get(self.standing, self.standing), self.free, self.load)
 
 
 @dataclass(frozen=True, slots=True)
 class RoomMessage(Record):
-    """A question, or with `room` an answer to the question with the same `number`."""
+    """A capacity query or, if `room` is set, the response to the query with the same `number`."""
 
     BYTES_MAX: ClassVar = 128
     FORMAT: ClassVar = "pool"
@@ -61,4 +61,4 @@ class RoomMessage(Record):
 
     def check(self) -> None:
         if not NAME_PATTERN.fullmatch(self.agent):
-            raise Malformed(self.FORMAT, "the agent is not a name")
+            raise Malformed(self.FORMAT, "invalid agent name")

@@ -1,9 +1,10 @@
-"""Find a free member at a broker: a queue group gives each offer to one of them.
+"""Find a free pool member through a broker, whose queue group delivers each offer to one.
 
-    sender ── akshi.pool.TAG.AGENT.FROM, 8 random bytes ──▶ one member that has room
+    sender ── akshi.pool.TAG.AGENT.FROM, 8 random bytes ──▶ one member with capacity
            ◀─ akshi.claim.TO.FROM.BYTES ─────────────────── "ask me"
 
-A claim proves and promises nothing: it only names a key to dial. Spec: docs/spec/pools.md.
+A claim is unauthenticated and not binding: it only suggests a key to dial. Spec:
+docs/spec/pools.md.
 """
 
 import secrets
@@ -22,17 +23,17 @@ from sandbox.pacing.rate import TokenBucket
 
 QUEUE_GROUP: Final = "pool"
 OFFER_BYTES: Final = 8
-CLAIM_S: Final = 0.4  # for the claim of an offer
-GROUPS_MAX: Final = 128  # of one connection; a fleet's login has a limit of subscriptions
-REGROUP_S: Final = 0.05  # between two changes of the groups
-# Claims that this node sends: for one name, as a sender offers, and for all names together.
+CLAIM_S: Final = 0.4  # how long an offer waits for a claim
+GROUPS_MAX: Final = 128  # per connection; fleet credentials limit subscriptions
+REGROUP_S: Final = 0.05  # minimum interval between subscription changes
+# Rate limits for outgoing claims, per offering sender and in total.
 CLAIMS_BURST: Final = 16
 CLAIMS_PER_S: Final = 20.0
 ALL_CLAIMS_PER_S: Final = 200
 
 
 def offer_subject(tag: str, agent: str, sender: str) -> str:
-    """Return the subject of an offer. A dot would end a token, so `~` stands for it.
+    """Return an offer's NATS subject. Dots in the agent name become `~`, as dots split tokens.
 
     >>> offer_subject("gpu", "clerk.v2", "*")
     'akshi.pool.gpu.clerk~v2.*'
@@ -42,7 +43,7 @@ def offer_subject(tag: str, agent: str, sender: str) -> str:
 
 @dataclass(eq=False, repr=False)
 class Offers:
-    """Both ends of offers; `is_free` returns whether an agent of this node has room."""
+    """Publishes and claims pool offers. `is_free` returns whether a local agent has capacity."""
 
     me: bytes
     _: KW_ONLY
@@ -53,7 +54,7 @@ class Offers:
     def __post_init__(self) -> None:
         self._name = subject_name(self.me)
         self._sessions: dict[BrokerSession, trio.Event] = {}  # set if its groups may be outdated
-        self._open: dict[str, Callable[[bytes], None]] = {}  # who gets the claim of each offer
+        self._open: dict[str, Callable[[bytes], None]] = {}  # the claim callback of each offer
         self._has_tags = False
         self._budgets = SourceBudgets(burst=CLAIMS_BURST, per_s=CLAIMS_PER_S)
         self._budget = TokenBucket(burst=ALL_CLAIMS_PER_S, per_s=ALL_CLAIMS_PER_S, now_s=0.0)
@@ -70,7 +71,7 @@ class Offers:
             name = secrets.token_bytes(OFFER_BYTES)
             self._open[name.hex()] = claimed
             try:
-                with trio.CancelScope() as scope:  # only the broker answers: the group is empty
+                with trio.CancelScope() as scope:  # a reply only comes if the group is empty
                     subject = offer_subject(tag, agent, self._name)
                     await session.request(subject, name, within_s=CLAIM_S)
             finally:
@@ -86,14 +87,14 @@ class Offers:
             self.regroup()
 
     def regroup(self) -> None:
-        """Join and leave queue groups soon."""
+        """Schedule an update of the queue group subscriptions."""
         for changed in self._sessions.values():
             changed.set()
 
     async def serve(self, session: BrokerSession) -> NoReturn:
-        """Be in the queue groups of the agents that have room, until cancelled."""
+        """Stay subscribed to the queue groups of agents with capacity, until cancelled."""
         session.subscribe(f"akshi.claim.{self._name}.*.*", self._take_claim)
-        groups: dict[tuple[str, str], Callable[[], None]] = {}  # each with the way to leave it
+        groups: dict[tuple[str, str], Callable[[], None]] = {}  # the unsubscribe functions
         try:
             while True:
                 self._sessions[session] = changed = trio.Event()
@@ -125,7 +126,7 @@ class Offers:
             self.regroup()
 
     def _take_claim(self, claim: BrokerMessage) -> None:
-        """Take the first claim of an open offer."""
+        """Accept the first claim for an open offer, and ignore the rest."""
         rest, _, name = claim.subject.rpartition(".")
         if name in self._open and (key := key_of_name(rest.rpartition(".")[2])):
             self._open.pop(name)(key)

@@ -1,4 +1,4 @@
-"""Take this node out of its pools, and put it back. Their commands are in the group `fleet`."""
+"""Drain this node from its pools, and resume. The commands are under `fleet`."""
 
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Annotated, Final
@@ -9,16 +9,16 @@ from akshi_mesh.api.options import Option
 if TYPE_CHECKING:
     from akshi_mesh.features.pool.service import PoolService
 
-DRAIN_S_MAX: Final = 3_600.0  # of one wait for the last task
+DRAIN_S_MAX: Final = 3_600.0  # the longest wait for the remaining tasks
 
 
 @dataclass(frozen=True, slots=True)
 class DrainState:
-    """The work that is left on this node.
+    """The work that remains on a draining node.
 
     Attributes:
-        tasks: those that its agents have not ended, with the ones that wait.
-        results: those that their senders have not acknowledged.
+        tasks: unfinished tasks, including queued ones.
+        results: results that the tasks' senders have not acknowledged.
     """
 
     is_draining: bool
@@ -34,12 +34,12 @@ async def drain(
     pools: "PoolService",
     *,
     wait: Annotated[
-        bool, Option("--wait/--no-wait", help="Wait up to an hour until its tasks have ended.")
+        bool, Option("--wait/--no-wait", help="Wait up to an hour for current tasks to finish.")
     ] = True,
 ) -> DrainState:
-    """Take no new tasks of pools, and finish the others.
+    """Stop accepting pool tasks, and finish current ones.
 
-    This holds after a restart, too.
+    The node stays drained after a restart.
 
     Example: akshi-node fleet drain
     """
@@ -48,7 +48,7 @@ async def drain(
 
 @operations.changes()
 async def resume(pools: "PoolService") -> DrainState:
-    """Take the tasks of pools again, after `fleet drain`.
+    """Accept pool tasks again after `fleet drain`.
 
     Example: akshi-node fleet resume
     """

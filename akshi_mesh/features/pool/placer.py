@@ -1,10 +1,11 @@
-"""Give each order of this node to a member that has room.
+"""Assign each of this node's queued pool tasks to a member with capacity.
 
-    orders wait ──▶ ask the linked members ──▶ bind to the least busy one that is free
-                         └── none is idle ──▶ search for more members
+    tasks are queued ──▶ query the connected members ──▶ assign to the least busy free one
+                               └── none is idle ──▶ search for more members
 
-Each round looks at all queues anew, so a restart or a failed commit needs no care. The choice is
-only a guess: `sync/tasks/placing.py` makes sure that a task runs once, whatever is chosen.
+Each round rereads all queues, so restarts and failed commits need no special handling. The choice
+is only a heuristic: `sync/tasks/placing.py` ensures that a task runs once, whichever member is
+chosen.
 """
 
 import math
@@ -28,11 +29,11 @@ from sync.engine import SyncEngine
 from sync.support import Feature
 from sync.tasks.pools import OrderQueue
 
-ASKED_MIN: Final = 16  # members that are asked for one order; for many, two for each
-BOUND_AT_ONCE: Final = 16  # orders in one transaction
-HOLD_S: Final = 0.5  # for a search to find an idle member, while a busy one has room
-SEARCH_PAUSE_S: Final = 0.5  # after a search in vain, while no member has room
-SEARCH_PAUSE_FREE_S: Final = 5.0  # the same, while one has
+ASKED_MIN: Final = 16  # members queried, or two per queued task if that is more
+BOUND_AT_ONCE: Final = 16  # tasks assigned per transaction
+HOLD_S: Final = 0.5  # how long to search for an idle member before using a busy one
+SEARCH_PAUSE_S: Final = 0.5  # after an unsuccessful search, if no member has capacity
+SEARCH_PAUSE_FREE_S: Final = 5.0  # after an unsuccessful search, if one has
 HELLO_S: Final = 0.05
 ERROR_PAUSE_S: Final = 1.0
 _NEVER: Final = {Standing.NO_RIGHT, Standing.NO_AGENT}
@@ -40,23 +41,23 @@ _NEVER: Final = {Standing.NO_RIGHT, Standing.NO_AGENT}
 
 @dataclass(slots=True)
 class _Search:
-    """The searches for one queue; `member_list` is None until one has found nobody."""
+    """A queue's member search state. `member_list` is None unless a search had to fetch it."""
 
-    began_s: float | None = None  # of the one that runs
-    ended_s: float = -math.inf  # of the last one that was in vain
+    began_s: float | None = None  # start of the running search
+    ended_s: float = -math.inf  # end of the last unsuccessful search
     member_list: set[bytes] | None = None
 
 
 @dataclass(eq=False, repr=False)
 class Placer:
-    """Places the orders of this node; a `LinkObserver`.
+    """Assigns this node's queued pool tasks to members. A `LinkObserver`.
 
     Attributes:
-        linked: the nodes that have a link now.
-        tags_of: returns the tags that a node has proven, or that the owner has given it.
-        may_join: returns whether nodes that are unknown here may show a tag.
-        ask: sends a question to a member.
-        need: dials a node.
+        linked: the currently connected nodes.
+        tags_of: returns a node's tags, from its membership or assigned by the owner.
+        may_join: returns whether nodes that are still unknown could turn up with a tag.
+        ask: sends a capacity query to a member.
+        need: requests a link to a node.
     """
 
     mesh: SyncEngine
@@ -86,7 +87,7 @@ class Placer:
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Place orders until cancelled."""
+        """Assign pool tasks until cancelled."""
         async with trio.open_nursery() as self._nursery:
             task_status.started()
             while True:
@@ -119,13 +120,13 @@ class Placer:
         self.members_changed()
 
     def link_room(self, peer: bytes) -> None:
-        """Do nothing: a question that was lost is asked again."""
+        """Do nothing: a dropped query is retried."""
 
     def link_down(self, peer: bytes) -> None:
         self._claims.forget(peer)
 
     def standings(self, queue: OrderQueue) -> dict[bytes, Standing | words.NoResponseReason]:
-        """Return what each known member has said last, or why it has said nothing."""
+        """Return each known member's last reported state, or why it has not responded."""
         search = self._searches.get(queue, _Search())
         found: dict[bytes, Standing | words.NoResponseReason] = {}
         for key in {*self._members(queue), *(search.member_list or ())}:
@@ -171,10 +172,10 @@ class Placer:
         self._wake_at = min(self._wake_at, self._claims.deadline(began_s))
 
     def _watch(self, now: float) -> None:
-        """Ask the members that have tasks which may move, to hear whether they are there."""
+        """Probe the members that have movable tasks, to check that they are alive."""
         for member, agent in self.failover.poll(now):
             if member == self.me or member in self.linked:
-                self.ask(member, RoomMessage(agent, NUMBER_MAX))  # no claim has this number
+                self.ask(member, RoomMessage(agent, NUMBER_MAX))  # never a real query's number
             else:
                 self.need(member)
 
@@ -188,15 +189,16 @@ class Placer:
                 tags = self.tags_of(member)
                 effects = self.mesh.tasks.move(task_ids.pop(0), member, tags, self.clock())
                 self.mesh.after_commit(effects)
-            self._claims.settled(member, now, is_refusal=False)  # it has less room than it said
+            self._claims.settled(member, now, is_refusal=False)  # its capacity is now stale
             self._wake()
 
     def _choose(self, queue: OrderQueue, members: list[bytes], count: int) -> bytes | None:
-        """Return the one of `members` that gets the next task of a queue, if that is clear now."""
+        """Pick the member for a queue's next task, or return None if it is better to wait."""
         agent = queue.agent
         now = trio.current_time()
         self._ask(members, agent, count)
         best = self._claims.best(members, agent, now)
+        # `best[1]` is the load. With a backlog, use an idle member without waiting for the rest.
         if self._claims.is_gathering(members, agent, now) and (count == 1 or not best or best[1]):
             return None
         if best is None or best[1]:
@@ -206,7 +208,7 @@ class Placer:
         return best[0]
 
     def _ask(self, members: list[bytes], agent: str, count: int) -> None:
-        """Let a question stand at enough members for `count` orders."""
+        """Keep capacity queries outstanding at enough members to place `count` tasks."""
         now = trio.current_time()
         support = self.mesh.support
         due = [key for key in members if self._claims.is_due(key, agent, now)]
@@ -226,12 +228,12 @@ class Placer:
         self._wake()
 
     def _send_home(self, queue: OrderQueue, home: bytes) -> None:
-        """Bind the orders of conversations to their member, however busy or far it is."""
+        """Assign follow-up tasks to the member with their conversation, even if it is busy."""
         if queue.tag in self.tags_of(home):
             self._bind(queue, home, BOUND_AT_ONCE)
         elif home == self.me or home in self.linked or not self.may_dial(home):
             self._give_up(queue, words.home_is_gone(queue, self.name_of(home)))
-        else:  # its membership has ended here; the next handshake may show a new one
+        else:  # our copy of its membership expired; a handshake may bring a new one
             self._search(queue, 0, has_room=True)
 
     def _search(self, queue: OrderQueue, count: int, *, has_room: bool) -> bool:
@@ -264,7 +266,7 @@ class Placer:
         self._wake()
 
     def _give_up_if_hopeless(self, queue: OrderQueue) -> None:
-        """End the orders if each node with the tag has said that it will never take them."""
+        """Fail the queued tasks if every node with the tag has permanently refused them."""
         standings = self.standings(queue)
         if _NEVER.issuperset(standings.values()) and (standings or not self.may_join()):
             self._give_up(queue, words.why_unplaced(queue, standings))

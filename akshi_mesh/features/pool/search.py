@@ -1,4 +1,4 @@
-"""Link to more members of a pool: those that claim an offer, and some from the member list."""
+"""Connect to more pool members: those that claim an offer, and a sample of the member list."""
 
 import random
 from collections.abc import Awaitable, Callable, Collection
@@ -15,12 +15,12 @@ from sync.tasks.pools import OrderQueue
 
 OFFERS_MAX: Final = 8  # at a time
 FROM_LIST_MAX: Final = 8  # dials at a time
-LINKED_ENOUGH: Final = 32  # with so many linked members, only a claim leads to another
+LINKED_ENOUGH: Final = 32  # with this many connected members, only claims trigger dials
 DIAL_S: Final = 10.0
-WAIT_S: Final = 1.0  # for the dials of one search; slower ones go on alone
+WAIT_S: Final = 1.0  # how long a search waits for dials; slower ones continue in the background
 REDIAL_S: Final = 10.0  # after a dial that has failed, or has found no member
 TRIED_MAX: Final = 4_096  # keys; beyond this, all may be dialled again
-# Anybody at a broker can claim, so claims buy only so many dials.
+# Anyone on the broker can send a claim, so rate-limit the dials that claims trigger.
 CLAIMED_BURST: Final = 32
 CLAIMED_PER_S: Final = 4.0
 
@@ -51,10 +51,12 @@ class MemberSearch:
     async def search(
         self, queue: OrderQueue, count: int, members: Callable[[], Collection[bytes]]
     ) -> set[bytes] | None:
-        """Look for members for `count` orders; `members` returns the linked ones.
+        """Connect to members for `count` queued tasks.
+
+        `members` returns those already connected.
 
         Returns:
-            The keys of the member list, or None if the claims were enough.
+            The keys on the member list, or None if claims found enough members.
         """
         before = set(members())
         claims = await self.offers.find(queue.tag, queue.agent, min(count + 1, OFFERS_MAX))
@@ -73,7 +75,7 @@ class MemberSearch:
         return member_list
 
     async def dial(self, keys: Collection[bytes]) -> None:
-        """Dial those of `keys` that were not tried lately, and wait briefly for their links."""
+        """Dial the keys that were not tried recently, and wait briefly for the links."""
         ends = {key: trio.Event() for key in self._new(keys)}
         if len(self._tried) > TRIED_MAX:
             self._tried.clear()

@@ -1,4 +1,4 @@
-"""Put the parts of pools together: this node as a sender, and as a member."""
+"""Wire up the sender and member sides of pools."""
 
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import KW_ONLY, dataclass, replace
@@ -26,13 +26,13 @@ from sync.tasks.pools import OrderQueue, OrderTable
 from sync.tasks.views import TaskView
 
 TABLES: Final = (DRAINED,)
-POLL_S: Final = 0.25  # between two polls of the tasks of a node that drains
-RESULTS_S: Final = 10.0  # for the last results: their senders may be away for days
+POLL_S: Final = 0.25  # polling interval while draining
+RESULTS_S: Final = 10.0  # wait for the last acknowledgments; senders may be offline for days
 
 
 @dataclass(eq=False, repr=False)
 class PoolService:
-    """Drains this node, and explains the tasks that have no member."""
+    """Drains this node, and explains why pool tasks have not been assigned."""
 
     member: PoolMember
     placer: Placer
@@ -62,7 +62,10 @@ class PoolService:
 
     def warnings(self) -> Iterator[str]:
         if self.member.is_draining:
-            yield "this node takes no tasks of pools; to take them again: akshi-node fleet resume"
+            yield (
+                "this node is not accepting pool tasks; to accept them again: akshi-node fleet "
+                "resume"
+            )
 
     def require(self, tag: str) -> None:
         """Raise NotFound if no node has `tag`, and none can join with it."""
@@ -70,12 +73,12 @@ class PoolService:
             raise NotFound(words.EMPTY + tag, hint=hint_for_tag(self.trust, tag))
 
     def explain(self, view: TaskView) -> tuple[str, str]:
-        """Return why a task has no member, and the command that helps."""
+        """Return why a pool task is still unassigned, and a hint."""
         order = self.orders.get(view.id)
         why = view.reason
         queue = OrderQueue(view.peer, view.agent)
         if order is not None and order.is_behind:
-            return "an earlier task of its conversation has no member yet", ""
+            return "an earlier task in its conversation has not been assigned to a member yet", ""
         if order is not None and order.home is not None:
             name = self.placer.name_of(order.home)
             return f"its conversation is with {name}, which is not linked", "akshi-node peers"
@@ -88,7 +91,7 @@ class PoolService:
         hint = words.remedy(queue, obstacle, grant=grant, fill=hint_for_tag(self.trust, queue.tag))
         errors = [error for url, error in self.broker_errors().items() if not url.is_iroh]
         if order is not None and obstacle is words.NoResponseReason.ABSENT and all(errors):
-            for error in filter(None, errors):  # the members may well run: this node is cut off
+            for error in filter(None, errors):  # this node is offline, so the members may be fine
                 return f"{why}; {error}", error.hint or ""
         return why, hint
 
@@ -156,7 +159,7 @@ def _build_placer(
 ) -> Placer:
     async def member_list(tag: str) -> set[bytes]:
         return {
-            *(one.key for one in await node.hooks.members().members_with(tag)),
+            *(member.key for member in await node.hooks.members().members_with(tag)),
             *node.trust.tagged(tag),
         }
 

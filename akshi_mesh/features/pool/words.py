@@ -1,4 +1,7 @@
-"""Say why a task of a pool has no member, and which command helps."""
+"""Explain why a pool task has not been assigned, and suggest a fix.
+
+Some of these phrases are stored with tasks and parsed by `reason_texts.py`. Do not reword them.
+"""
 
 import enum
 from collections import Counter
@@ -11,7 +14,7 @@ from sync.tasks.pools import OrderQueue
 
 
 class NoResponseReason(enum.Enum):
-    """The reasons why a member has not said whether it has room."""
+    """Why a pool member has not reported its capacity."""
 
     SILENT = enum.auto()
     OLD = enum.auto()
@@ -19,7 +22,7 @@ class NoResponseReason(enum.Enum):
 
 
 class NoCandidateReason(enum.Enum):
-    """The reasons why a task has no member to ask."""
+    """Why a pool task has no candidate member."""
 
     NO_MEMBER = enum.auto()
     HOME_GONE = enum.auto()
@@ -27,7 +30,7 @@ class NoCandidateReason(enum.Enum):
 
 Obstacle = Standing | NoResponseReason | NoCandidateReason
 EMPTY: Final = "no node has the tag "
-# In the order of their use to the reader: the first that applies chooses the remedy.
+# Ordered by relevance: the first entry that applies determines the hint.
 _WORDS: Final[Mapping[Standing | NoResponseReason, tuple[str, str]]] = {
     Standing.OPEN: ("busy", ""),
     Standing.NO_RIGHT: ("without the right a2a:{agent} for this node", "on each member: {grant}"),
@@ -52,11 +55,11 @@ _ENDS: Final[Mapping[PoolEnd | None, Obstacle]] = {
 
 
 def why_unplaced(queue: OrderQueue, standings: Mapping[bytes, Standing | NoResponseReason]) -> str:
-    """Return one line that counts the members by what keeps them from taking a task."""
+    """Summarize in one line how many members cannot take a task, and for which reasons."""
     if not standings:
         return EMPTY + queue.tag
     counts = Counter(standings.values())
-    said = (f"{counts[one]} {text}" for one, (text, _) in _WORDS.items() if counts[one])
+    said = (f"{counts[state]} {text}" for state, (text, _) in _WORDS.items() if counts[state])
     return f"no member of @{queue.tag} takes it: {', '.join(said).format(agent=queue.agent)}"
 
 
@@ -65,23 +68,23 @@ def home_is_gone(queue: OrderQueue, name: str) -> str:
 
 
 def obstacle_of(standings: Mapping[bytes, Standing | NoResponseReason]) -> Obstacle:
-    """Return the obstacle whose remedy helps most with a task that waits."""
+    """Return the most relevant reason why these members cannot take a waiting task."""
     found = set(standings.values())
-    return next((one for one in _WORDS if one in found), NoCandidateReason.NO_MEMBER)
+    return next((state for state in _WORDS if state in found), NoCandidateReason.NO_MEMBER)
 
 
 def stored_obstacle(why: str) -> Obstacle | None:
-    """Return the obstacle of a task that has ended, of which only the sentence is stored."""
+    """Recover the obstacle from a finished task's stored reason text."""
     return _ENDS.get(pool_end_in(why))
 
 
 def remedy(queue: OrderQueue, obstacle: Obstacle | None, *, grant: str, fill: str) -> str:
-    """Return what helps against `obstacle`.
+    """Return a hint for fixing `obstacle`, or "" if there is none.
 
     Args:
-        queue: of the task.
-        obstacle: None if it is not known.
-        grant: the command by which a member gives this node the right.
+        queue: the task's queue.
+        obstacle: None if it is unknown.
+        grant: the command with which a member gives this node permission.
         fill: the command that gives a node the tag.
     """
     if obstacle is None:

@@ -1,1 +1,4 @@
-"""Reach web servers through a proxy."""
+"""Send outgoing HTTP requests through a proxy.
+
+`config.py` defines the [proxy] section, and `service.py` applies it to the node's HTTP client.
+"""

@@ -12,12 +12,12 @@ from sandbox.rules.endpoint import Url
 from sandbox.rules.secrets import OF_NODE, SecretBinding, SecretSource
 
 SECRETS_USER: Final = f"{OF_NODE}proxy"
-DIRECT_MAX: Final = 256  # each is compared before each request
+DIRECT_MAX: Final = 256  # each is checked on every request
 
 
 @dataclass(frozen=True, slots=True)
 class ProxyConfig:
-    """[proxy]: its address, the secret with `user:password`, and the hosts that need no proxy."""
+    """[proxy]: the proxy URL, the secret that holds `user:password`, and hosts that bypass it."""
 
     url: (
         Annotated[
@@ -52,7 +52,7 @@ class ProxyConfig:
 
     @property
     def secrets(self) -> tuple[SecretSource, ...]:
-        """Return the source of the proxy's credentials, if it wants any."""
+        """The secret that holds the proxy's credentials, or an empty tuple."""
         if self.place is None or self.secret is None:
             return ()
         binding = SecretBinding.parse(

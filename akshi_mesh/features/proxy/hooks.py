@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
 
 def fill(hooks: HomeHooks) -> None:
-    """Offer the function below."""
+    """Register the proxy hook."""
     hooks.use_proxy.fill(_use_proxy)
 
 

@@ -1,4 +1,4 @@
-"""Give the HTTP client of the node the proxy of its configuration, with its credentials."""
+"""Apply the configured proxy and its credentials to the node's HTTP client."""
 
 from functools import partial
 from typing import Final
@@ -13,14 +13,14 @@ TABLES: Final[tuple[str, ...]] = ()
 
 
 def build(node: NodeContext) -> None:
-    """Use the proxy of a running node, and that of each later configuration."""
+    """Apply a running node's proxy settings, and follow configuration reloads."""
     use = partial(use_config, node.secrets)
     use(node.config)
     node.follow(use)
 
 
 def use_config(secrets: SecretsPort, config: Config) -> None:
-    """Make the further connections of this process as `config` says."""
+    """Use the proxy settings in `config` for this process's future connections."""
     section = config.section(ProxyConfig)
     url = section.place
     if url is None:
@@ -29,6 +29,6 @@ def use_config(secrets: SecretsPort, config: Config) -> None:
 
     def credentials() -> str | None:
         found = secrets.injections(SECRETS_USER, url, "GET") if section.secret else ()
-        return next((one.value for one in found if one.name == section.secret), None)
+        return next((secret.value for secret in found if secret.name == section.secret), None)
 
     use_proxy(Proxy(url, section.direct, section.resolves, credentials))

@@ -1,1 +1,4 @@
-"""Traces of tasks for a collector of OpenTelemetry."""
+"""Export task traces to an OpenTelemetry collector.
+
+`service.py` queues finished spans and sends them as OTLP/HTTP JSON.
+"""

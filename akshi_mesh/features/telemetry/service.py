@@ -1,9 +1,9 @@
-"""Send spans to a collector of OpenTelemetry, as OTLP over HTTP with JSON.
+"""Send spans to an OpenTelemetry collector, using OTLP over HTTP with JSON.
 
-    Tracer ─▶ `take` ─▶ queue, bounded ─▶ `run` ─▶ POST otel_endpoint/v1/traces
+    Tracer ─▶ `take` ─▶ bounded queue ─▶ `run` ─▶ POST otel_endpoint/v1/traces
 
-Whoever works on a task never waits here: spans that find no room are counted and dropped. The SDK
-of OpenTelemetry would do the same in threads of its own (ADR 0024).
+Tasks never block on export: when the queue is full, spans are counted and dropped. The
+OpenTelemetry SDK would do the same, but in its own threads (ADR 0024).
 
 Source: https://opentelemetry.io/docs/specs/otlp/
 """
@@ -30,31 +30,32 @@ from sandbox.ports import SecretsPort
 from sandbox.rules.endpoint import Url
 
 SECRETS_USER: Final = "telemetry"  # for `akshi-node secrets set NAME --agent telemetry`
-SPANS_MAX: Final = 4_096  # that wait; 2 MB
+SPANS_MAX: Final = 4_096  # queue size; about 2 MB
 # Waiting spans of one trace, so that a busy agent cannot fill the queue.
 SPANS_OF_TRACE_MAX: Final = 512
 BATCH: Final = 512  # spans in one request
-SPANS_A_TURN: Final = 32  # written in one turn of the loop; 1 ms
+SPANS_A_TURN: Final = 32  # serialized per event loop step, which takes 1 ms
 GATHER_S: Final = 2.0
 PAUSE_MAX_S: Final = 60.0  # between two attempts that fail
 ANSWER_S: Final = 10.0
-LAST_S: Final = 0.3  # for the rest when the node ends
+LAST_S: Final = 0.3  # time to flush at shutdown
 ANSWER_BYTES_MAX: Final = 65_536
-# Longer texts are left out: if they were cut, the search would not find half a secret.
+# Longer attributes are omitted, because truncating could leave a partial secret that redaction
+# would miss.
 TEXT_CHARS_MAX: Final = 256
-LATER: Final = {429, 502, 503, 504}  # with these, the specification wants another attempt
+LATER: Final = {429, 502, 503, 504}  # retryable according to the OTLP specification
 TABLES: Final[tuple[str, ...]] = ()
 log = structlog.get_logger()
 
 
 class SpanExporter:
-    """Sends spans; start it with ``await nursery.start(exporter.run)``.
+    """Exports spans over OTLP. Start it with ``await nursery.start(exporter.run)``.
 
     Args:
-        endpoint: the base address of the collector, or None to send nothing.
-        did: of this node.
+        endpoint: the collector's base URL, or None to disable export.
+        did: this node's DID.
         secrets: adds credentials to requests.
-        cleaned: removes secrets from a text.
+        cleaned: redacts secrets from a string.
     """
 
     def __init__(
@@ -75,7 +76,7 @@ class SpanExporter:
         }
 
     def take(self, span: Span) -> None:
-        """Keep a span that has ended until it is sent."""
+        """Queue a finished span for export, or drop it if the queue is full."""
         trace_id = span.context.trace_id
         if len(self._waiting) >= SPANS_MAX or self._of_trace[trace_id] >= SPANS_OF_TRACE_MAX:
             self._dropped += 1
@@ -85,12 +86,12 @@ class SpanExporter:
         self._is_new.notify()
 
     def warnings(self) -> Iterator[str]:
-        """Yield a line for `akshi-node status` while the collector takes nothing."""
+        """Yield a status warning while exports are failing."""
         if self._is_failing:
             yield f"traces do not reach [telemetry] otel_endpoint; {self._dropped} spans are lost"
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Send spans until cancelled, then the rest. Return at once if nobody wants any."""
+        """Export spans until cancelled, then flush. Returns immediately without an endpoint."""
         task_status.started()
         if self._url is None:
             return
@@ -118,11 +119,11 @@ class SpanExporter:
             failures = failures if self._is_failing else 0
 
     async def _send_some(self, url: Url) -> None:
-        """Send the oldest spans.
+        """Send the oldest batch of spans.
 
         Raises:
-            Unreachable: the collector does not answer, or refuses them; then they are dropped.
-            SandboxError: there is no connection, or a credential cannot be used.
+            Unreachable: the request timed out or failed. A non-retryable status drops the batch.
+            SandboxError: the connection failed, or a credential could not be used.
         """
         spans = list(islice(self._waiting, BATCH))
         place = f"{url.host}:{url.port}"
@@ -143,13 +144,13 @@ class SpanExporter:
         for span in spans:
             self._waiting.popleft()
             self._of_trace[span.context.trace_id] -= 1
-        self._of_trace += Counter()  # forgets those that are zero
+        self._of_trace += Counter()  # removes the zero counts
         if not 200 <= status < 300:
             self._dropped += len(spans)
             raise Unreachable(f"{place} answered {status}")
 
     async def _body(self, spans: list[Span]) -> bytes:
-        """Return the request for `spans` without secrets. Others have turns of the loop."""
+        """Serialize `spans` with secrets redacted, yielding to the event loop between batches."""
         written = []
         for start in range(0, len(spans), SPANS_A_TURN):
             some = [_written(span) for span in spans[start : start + SPANS_A_TURN]]
@@ -174,7 +175,7 @@ def build(node: NodeContext) -> SpanExporter:
 
 
 def _written(span: Span) -> dict[str, Any]:
-    """Return the span as OTLP writes it in JSON."""
+    """Convert a span to its OTLP JSON representation."""
     status = {"code": 2, "message": span.error} if span.error else {}
     return {
         "traceId": span.context.trace_id,

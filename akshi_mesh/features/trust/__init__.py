@@ -1,8 +1,11 @@
-"""Choose the nodes that this node trusts, and their rights.
+"""Choose which nodes to trust, and what they may do.
 
-service.py       the nodes that are trusted
-permissions.py   the rights of peers, and of the tasks that they send
-members.py       the memberships and revocations of fleets that this node keeps
-fleet_links.py   how these reach other nodes
-effects.py       the effects of a change of trust in a running node
+A node is trusted through an entry in the trust file, a signed grant, or a fleet membership. Start
+with `permissions.py`, which combines the three.
+
+    service.py       adds, changes and removes trust
+    permissions.py   the permissions of peers, and of the tasks that they send
+    members.py       stored fleet memberships and revocation lists
+    fleet_links.py   exchanges those with other nodes
+    effects.py       applies trust changes to a running node's links, tasks and journals
 """

@@ -1,4 +1,4 @@
-"""`trust add|list|show|remove|revoked|accept-fork`, as people type and read them."""
+"""The `trust` commands."""
 
 import shlex
 from collections.abc import Sequence
@@ -27,7 +27,7 @@ REVOCATION_BYTES_MAX = 64 * 1024
 
 def register(app: click.Group) -> None:
     derived_command(app, operations.add, _show_added)
-    empty = "nobody is trusted; add a node: akshi-node trust add DID"
+    empty = "no trusted nodes; add one: akshi-node trust add DID"
     operation_command(app, operations.list_, output.table_of(_row, empty=empty))
     command(app, "show")(show)
     derived_command(app, operations.remove, _show_removed)
@@ -39,7 +39,9 @@ def _show_added(session: Session, trusted: operations.TrustedInfo, given: Given)
     rights = tuple(given["allow"] or ())
     session.answer(trusted, text=_sentence(trusted, given["tags"] or ()))
     if "@" in given["did"]:
-        output.note("this entry is the node's own: it stays even if its fleet revokes it")
+        output.note(
+            "this node is now trusted individually: the entry stays even if its fleet revokes it"
+        )
     if trusted.kind == "fleet":
         for tag in given["tags"] or ():
             command_hooks().note_unused_tag(session, tag, trusted.did)
@@ -51,7 +53,7 @@ def _show_added(session: Session, trusted: operations.TrustedInfo, given: Given)
 
 
 def _print_next_steps(trusted: TrustedInfo) -> None:
-    """Print the commands that give a node the rights that it lacks."""
+    """Suggest commands for the permissions that a newly trusted node does not have yet."""
     who = trusted.did
     if trusted.kind == "fleet":
         who += f" --tag {shlex.quote(trusted.tags[0])}"
@@ -84,7 +86,7 @@ def _sentence(trusted: TrustedInfo, tags: Sequence[str]) -> str:
 
 
 def _agents_here(session: Session) -> list[str]:
-    """Return the names of the agents of the node that runs here; none if none runs."""
+    """Return the running node's agent names, or an empty list if it is stopped."""
     from akshi_mesh.client import NoNode
 
     if not session.home.is_held():
@@ -96,7 +98,7 @@ def _agents_here(session: Session) -> list[str]:
 
 
 def _unknown_agents(rights: Sequence[str], agents: Sequence[str]) -> list[str]:
-    """Return which agents a right names and this node has not; none if it has none at all."""
+    """Return the agents in `rights` that do not exist, or nothing if `agents` is empty."""
     named = [right.removeprefix("a2a:") for right in rights if right.startswith("a2a:")]
     return [name for name in named if agents and "*" not in name and name not in agents]
 
@@ -124,7 +126,7 @@ def show(
     session: Session,
     who: Annotated[str, Argument("WHO", help="A DID, or the name given with --name.")],
 ) -> None:
-    """Show a trusted node, and this node's known rights there.
+    """Show a trusted node and the permissions on both sides.
 
     Example: akshi-node trust show bob
     """
@@ -149,7 +151,7 @@ def show(
 
 
 def _rights_there(session: Session, did: str) -> list[str]:
-    """Return what the invitations and grants of `did` gave this node. It may have changed that."""
+    """Return the permissions that `did`'s invitations and grants gave us. They may be outdated."""
     from akshi_mesh.client import NoNode
     from akshi_mesh.features.grant import operations as grants
 
@@ -164,9 +166,9 @@ def _rights_there(session: Session, did: str) -> list[str]:
 
     with suppress(NoNode):  # only a running node lists its invitations
         found += [
-            f"{' '.join(one.allow) or 'connect'} (by its invitation)"
-            for one in session.call(invitations.list_)
-            if (one.state, one.peer) == ("joined", did)
+            f"{' '.join(invitation.allow) or 'connect'} (by its invitation)"
+            for invitation in session.call(invitations.list_)
+            if (invitation.state, invitation.peer) == ("joined", did)
         ]
     return found
 
@@ -207,14 +209,14 @@ def revoked(
     from identity.errors import IdentityError
 
     data = given_file(file, bytes_max=REVOCATION_BYTES_MAX)
-    try:  # who signed it is checked later
-        is_one = envelope.peek(data).kind == envelope.Kind.REVOCATION
+    try:  # the signature is verified later
+        is_revocation = envelope.peek(data).kind == envelope.Kind.REVOCATION
     except IdentityError:
-        is_one = False
-    if not is_one:
+        is_revocation = False
+    if not is_revocation:
         raise UsageError(f"{file}: not a revocation")
     did = session.call(operations.revoked, data).did
-    session.answer({"revoked": did}, text=f"revoked for good: {did}")
+    session.answer({"revoked": did}, text=f"permanently revoked: {did}")
 
 
 def _show_accepted(session: Session, _: Done, given: Given) -> None:

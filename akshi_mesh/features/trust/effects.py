@@ -1,7 +1,7 @@
-"""Apply changes of trust in a running node, and pass revocations on.
+"""Apply trust changes to a running node, and propagate key revocations.
 
-A change of trust applies to links, running tasks and shared journals at once. Links end even if
-the disk cannot be written; the other changes are then written as soon as it can be.
+A change affects links, running tasks and shared journals immediately. Links are closed even if the
+disk is not writable; the other changes are then retried until it is.
 """
 
 from collections import deque
@@ -38,23 +38,23 @@ from sync.tasks.events import RightsChanged, TrustLost
 
 log = structlog.get_logger()
 
-# While trust or a grant has an end, that is noticed so soon: its tasks are gone within a second.
+# The polling interval while any trust or grant can expire, so that its tasks stop within a second.
 TICK_S = 0.25
 # Revocations from peers, of keys that this node never trusted directly. A peer can make any number
 # of such keys. Beyond the limit, the node withdraws the whole grant that the key depends on.
 INDIRECT_REVOCATIONS_MAX = 256
-# A member whose task waits here for days is dialled in time, so that it shows its renewed chain.
+# Dial members with long-running tasks before their membership expires, to get the renewed one.
 ASK_EVERY_MS = 15 * 60_000
 ASK_BEFORE_MS = 3 * 24 * 3_600_000
-PAGE = 64  # proofs read at once for a peer that is told all of them
+PAGE = 64  # revocations read per query when sending all of them to a peer
 
 
 @dataclass(eq=False, repr=False)
 class TrustEffects:
-    """Applies each change of trust to links, tasks and journals, also when trust expires.
+    """Applies trust changes, including expiry, to links, tasks and journals.
 
-    `settled_ms` is the time by which grants that have ended are forgotten. `active` returns the
-    peers that have a link, or tasks that have not ended.
+    `settled_ms` is the jump-resistant clock used to purge expired grants. `active` returns the
+    peers that have a link or unfinished tasks.
     """
 
     _: KW_ONLY
@@ -86,21 +86,21 @@ class TrustEffects:
             self.expire()
 
     def _may_end(self) -> bool:
-        """Return True if somebody is trusted until a time. Otherwise an idle node sleeps longer."""
+        """Return whether any trust or grant can expire. If not, an idle node can sleep longer."""
         grants = self.trust.grants
         return bool(grants is not None and grants.shown) or any(
             trusted.public_key not in self._expired for trusted in self._limited()
         )
 
     def _limited(self) -> list[Trusted]:
-        """Return the entries that have an end. Each tick asks, so this is cached."""
+        """Return the trust entries that have an expiry. Cached, because every tick needs them."""
         store = self.trust.store
         if self._limited_of[0] is not store:
-            self._limited_of = store, [one for one in store if one.until_ms is not None]
+            self._limited_of = store, [entry for entry in store if entry.until_ms is not None]
         return self._limited_of[1]
 
     def changed(self, before: TrustStore, after: TrustStore) -> None:
-        """Act on the difference of two stores; the newer one is on disk already."""
+        """Apply the differences between two trust stores. `after` is already on disk."""
         were = {trusted.public_key: trusted for trusted in before}
         are = {trusted.public_key: trusted for trusted in after}
         for key in were.keys() - are.keys():
@@ -117,13 +117,14 @@ class TrustEffects:
         self.journals_changed()
 
     def members_changed(self, keys: Sequence[bytes]) -> None:
-        """Act on memberships that came, changed, ended or were revoked."""
+        """Handle fleet memberships that were added, changed, expired or revoked."""
         others = [key for key in keys if key != self.me]
         self._recheck(others)
-        # This is news for all links. A link that comes up asks for itself.
+        # A policy change is announced on every link, so skip it where possible. A link that is
+        # still coming up reads the policy itself.
         store = self.trust.store
         given = [line.rights for fleet in store.fleets.values() for line in fleet.lines]
-        given += [one.rights for one in map(store.get, others) if one and one.as_member]
+        given += [entry.rights for entry in map(store.get, others) if entry and entry.as_member]
         if any(right.act == "journal" for rights in given for right in rights) and any(
             self.links.is_linked(key) or not self.trust.members.get(key) for key in others
         ):
@@ -135,23 +136,19 @@ class TrustEffects:
                 if not self.trust.may_renew(key):
                     self._lose(key)
                     continue
-                # Its membership has only ended: it may renew, and then fetch its results.
+                # The membership merely expired. Keep its results, since it may renew.
                 self.links.close(key, "its membership has ended")
             self._do(partial(self.mesh.handle_task_event, RightsChanged(key)))
 
     def keep(self, key: bytes, address: str | None) -> None:
-        """Hold a link to a trusted node; without an address, wait until that node dials."""
+        """Maintain a link to a trusted node. Without an address, wait for that node to dial."""
         if key != self.me:
             known = Address.parse(address) if address else None
             self.addresses.suggest(key, known, source="trust")
             self.links.keep(key)
 
     def keep_all(self, config: Config) -> None:
-        """Hold links to the trusted nodes, at the start of the node.
-
-        Raises:
-            Denied: as `check_peers`.
-        """
+        """At startup, maintain links to all trusted nodes. Raises Denied like `check_peers`."""
         for trusted in self.trust.store:
             self.keep(trusted.public_key, trusted.address)
         self.check_peers(config)
@@ -171,7 +168,7 @@ class TrustEffects:
         return store.is_on_file(key) or (bool(store.fleets) and self.trust.members.is_revoked(key))
 
     def take_addresses(self, config: Config) -> None:
-        """Use the addresses of the peers in `config` instead of those of an earlier one."""
+        """Replace the previously configured peer addresses with those in `config`."""
         for before in self._configured:
             self.addresses.suggest(before.peer.public_key, None, source="configuration")
         self._configured = config.mesh.peers
@@ -185,9 +182,9 @@ class TrustEffects:
         self._do(partial(self.mesh.handle_journal_event, PolicyChanged()))
 
     def shown(self, holder: bytes, *, is_new: bool) -> None:
-        """Allow a link to a peer that has shown a grant; if it `is_new`, share journals with it.
+        """Keep a link to a peer that presented a grant, and apply the grant if it `is_new`.
 
-        Each change of rights is news for all links, so a known grant must not cause it again.
+        Permission changes are announced on every link, so a known grant must not trigger one again.
         """
         self.keep(holder, self._address_of(holder))
         if not is_new:
@@ -196,27 +193,27 @@ class TrustEffects:
         self.journals_changed()
 
     def present_grant_again(self, issuer: bytes) -> None:
-        """Connect to `issuer` again, to show it a changed grant."""
+        """Reconnect to `issuer`, so that the handshake presents the changed grant."""
         address = self._address_of(issuer)
         if self.trust.lookup(issuer) is not None:
             self.links.forget(issuer, "to show another grant")
             self.keep(issuer, address)
 
     def date_back(self) -> None:
-        """Let limited trust from a clock that was ahead begin now, so that it does not end late."""
+        """Shift back trust that was granted while the clock was ahead, so it expires on time."""
         now_ms = self.trust.now_ms()
         sure_ms = max(now_ms, self.settled_ms())  # a clock may be behind for a moment (ADR 0014)
-        for one in self._limited():
-            if one.until_ms and one.given_ms and is_correction(sure_ms, one.given_ms):
-                until_ms = max(0, one.until_ms - (one.given_ms - now_ms))
-                store = self.trust.store.add(one.public_key, until_ms=until_ms, given_ms=now_ms)
+        for entry in self._limited():
+            if entry.until_ms and entry.given_ms and is_correction(sure_ms, entry.given_ms):
+                until_ms = max(0, entry.until_ms - (entry.given_ms - now_ms))
+                store = self.trust.store.add(entry.public_key, until_ms=until_ms, given_ms=now_ms)
                 with contained("trust.not_corrected"):
                     self.trust.replace(store)
 
     def expire(self) -> None:
-        """Drop the peers whose trust or grant has expired since the last call.
+        """Disconnect the peers whose trust or grant has expired since the last call.
 
-        If a clock that was ahead has been set right, link the peers again that it had dropped.
+        If they only expired because the clock was ahead, reconnect them once it is corrected.
         """
         for trusted in self._limited():
             key = trusted.public_key
@@ -251,7 +248,7 @@ class TrustEffects:
         for grant in grants.shown_out(self.trust.store, now_ms):
             if self.trust.lookup(grant.holder) is None:
                 self._lose(grant.holder)
-            else:  # it is on file, or has shown another one
+            else:  # it has a trust entry or another grant
                 self._do(partial(self.mesh.handle_task_event, RightsChanged(grant.holder)))
             self._do(partial(grants.drop, "shown", grant))
             self.journals_changed()
@@ -264,7 +261,7 @@ class TrustEffects:
         return trusted.address if trusted else None
 
     def settle(self) -> None:
-        """Do the delayed writes in order, until one fails."""
+        """Retry the deferred writes in order, stopping at the first failure."""
         try:
             while self._owed:
                 self._owed[0]()
@@ -282,7 +279,7 @@ class TrustEffects:
         self._do(partial(self.mesh.handle_task_event, TrustLost(key)))
 
     def _accept_forks(self, before: TrustStore, after: TrustStore) -> None:
-        """Store accepted forks now, or raise: no start reads them from the trust file."""
+        """Store accepted forks now, or raise, because startup does not reapply them."""
         for author in after.accepted_forks - before.accepted_forks:
             with self.mesh.transaction(fsync=True):
                 self.mesh.journals.accept_fork(author)
@@ -290,20 +287,17 @@ class TrustEffects:
 
 @dataclass(eq=False, repr=False)
 class Revocations:
-    """The revoked keys, with their proofs.
+    """Stores the signed revocations of node keys, and gossips them to every peer.
 
-    Keys that their owners took back: dropped here for good, and passed on to every peer.
-
-    Whoever holds a revocation may hand it on, because it proves itself. So each of a key that
-    means something here is kept, told to all links when it is new, and told to every link that
-    comes up later. Proofs for keys made up for the purpose cost nothing, so those are passed
-    over.
+    A revocation is signed by the revoked key itself, so anyone can forward it. Each one that is
+    relevant to this node is stored, sent to all connected peers, and sent on every later link.
+    Others are ignored, because anyone can generate and revoke keys for free.
     """
 
     database: Database
     trust: TrustManager
     _: KW_ONLY
-    send: Callable[[bytes, int, bytes], bool]  # False if the peer takes no message now
+    send: Callable[[bytes, int, bytes], bool]  # False if the link is full
     linked: set[bytes]  # changes with the links
     is_author: Callable[[bytes], bool]
 
@@ -311,7 +305,7 @@ class Revocations:
         self._last_sent: dict[bytes, bytes] = {}  # by peer, the last key sent, until all are sent
 
     def restore(self) -> None:
-        """Revoke again what the trust file does not know: it was read-only, or is an older copy."""
+        """Reapply stored revocations, in case the trust file was read-only or is an old copy."""
         for (author,) in self.database.rows("SELECT author FROM revocations"):
             try:
                 self.trust.revoke(author)
@@ -319,7 +313,7 @@ class Revocations:
                 log.error("store.trouble", why=str(error), hint=error.hint)
 
     def take(self, author: bytes, data: bytes) -> bool:
-        """Drop `author` for good, then pass the news on; False if it means nothing here."""
+        """Permanently distrust `author` and gossip the proof. Return False if it is irrelevant."""
         if not self._matters(author):
             grants = self.trust.grants
             return grants is not None and grants.withdraw_origin(author)
@@ -331,16 +325,16 @@ class Revocations:
         log.warning("trust.revoked", did=str(Did(author)))
         for peer in self.linked - {author}:
             if not self.send(peer, ENVELOPE, data):
-                self._last_sent.setdefault(peer, b"")  # from the start, when it has room
+                self._last_sent.setdefault(peer, b"")  # resend all when the link has capacity
         return True
 
     def link_up(self, peer: bytes) -> None:
-        """Tell a peer whose link came up."""
+        """Send all stored revocations to a newly connected peer."""
         self._last_sent[peer] = b""
         self.link_room(peer)
 
     def link_room(self, peer: bytes) -> None:
-        """Tell a peer whose link has room again what it was not told yet."""
+        """Continue sending revocations to `peer` until its link is full."""
         while peer in self._last_sent:
             page = self.database.rows(
                 "SELECT author, data FROM revocations WHERE author > ? ORDER BY author LIMIT ?",
@@ -354,7 +348,6 @@ class Revocations:
                 del self._last_sent[peer]
 
     def link_down(self, peer: bytes) -> None:
-        """Handle the end of the link to a peer."""
         self._last_sent.pop(peer, None)
 
     def _matters(self, author: bytes) -> bool:
@@ -365,7 +358,7 @@ class Revocations:
         if author in store.fleets or (grants is not None and grants.was_given(author)):
             return True
         if len(store.revoked) >= INDIRECT_REVOCATIONS_MAX:
-            return False  # a holder hands its grant on to as many keys as it likes
+            return False  # a holder can delegate its grant to any number of keys
         if store.fleets and self.trust.members.last_of(author):
             return True
         return (grants is not None and grants.knows(author)) or self.is_author(author)
@@ -396,7 +389,7 @@ def build_effects(node: NodeContext, trust: TrustManager, policy: PeerPolicy) ->
     )
 
     def start() -> None:
-        revocations.restore()  # before anybody is linked
+        revocations.restore()  # before any peer connects
         trust.listen(effects.changed)
 
     def use(config: Config) -> None:
@@ -407,7 +400,7 @@ def build_effects(node: NodeContext, trust: TrustManager, policy: PeerPolicy) ->
     def warnings() -> Iterator[str]:
         for wanted in node.config.mesh.peers:
             if not trust.may_dial(wanted.peer.public_key):
-                yield f"a configured peer is not trusted any more: {wanted.peer}"
+                yield f"a configured peer is no longer trusted: {wanted.peer}"
 
     node.router.on_revocation.fill(revocations.take)
     node.observers.append(revocations)
@@ -419,14 +412,15 @@ def build_effects(node: NodeContext, trust: TrustManager, policy: PeerPolicy) ->
 
 
 def _join_fleets(node: NodeContext, trust: TrustManager, effects: TrustEffects) -> None:
-    """Let memberships and their revocations reach this node, and take effect."""
+    """Wire up the exchange and enforcement of fleet memberships and revocation lists."""
 
     def warnings() -> Iterator[str]:
         own = trust.members.own if trust.store.fleets else None
         if own is not None and trust.members.is_revoked(node.me):
             yield f"this node was revoked from its fleet {Did(own.fleet)}"
 
-    trust.members.on_change.append(effects.members_changed)  # first: who is out hears no more
+    # First, so that a revoked member is disconnected before anything more is sent to it.
+    trust.members.on_change.append(effects.members_changed)
     fleets = FleetLinks(
         node.me,
         trust,

@@ -1,13 +1,14 @@
-"""Show memberships to peers, and spread the lists of revocations, over links and brokers.
+"""Present memberships to peers, and gossip revocation lists over links and brokers.
 
-    handshake    each end shows its chain (`transport/authenticator.py`)
-    new link     each end says which list it has; whoever has a newer one sends it
-    new chain    it goes to all links         new list    to all links that have an older one
-    broker       the registrar publishes each list; a node that connects asks for what it missed:
-                 the registrar, or else the broker, which keeps the newest list
+    handshake    each side presents its membership chain (`transport/authenticator.py`)
+    new link     each side reports its list version; the one with a newer list sends it
+    new chain    sent on all links
+    new list     sent to all peers that have an older one
+    broker       the registrar publishes each list; a node that connects fetches the latest
+                 from the registrar, or else from the broker's stored copy
 
-A chain and a list prove themselves, so it does not matter who brings them.
-Spec: docs/spec/fleet.md §4 and §5.
+Chains and lists are signed, so it does not matter who delivers them. Spec: docs/spec/fleet.md §4
+and §5.
 """
 
 from collections.abc import Callable, Sequence
@@ -37,21 +38,21 @@ from sandbox.pacing.signal import Signal
 
 log = structlog.get_logger()
 
-FLEET: Final = 0x35  # the type of the message
+FLEET: Final = 0x35  # message type
 REVOKED: Final = "akshi.fleet.revoked"
 ASK: Final = "akshi.fleet.ask"
-ASK_EVERY_S: Final = 600.0  # a cluster may lose a message while its servers are apart
+ASK_EVERY_S: Final = 600.0  # a cluster can lose a message during a partition
 ASK_AGAIN_S: Final = 2.0  # after no answer; it doubles up to ASK_AGAIN_S_MAX
 ASK_AGAIN_S_MAX: Final = 60.0
-CATCH_UP_S: Final = 3.0  # for the answer of a registrar, while mail waits for it
-HEAD_START_S: Final = 0.3  # of a silent registrar, before the broker is asked, too
-LISTS_PER_S_MAX: Final = 100  # answers of a registrar, at most 6 MB; who gets none asks again
+CATCH_UP_S: Final = 3.0  # how long incoming mail waits for the latest revocation list
+HEAD_START_S: Final = 0.3  # how long to wait for the registrar before also asking the broker
+LISTS_PER_S_MAX: Final = 100  # limits responses to 6 MB/s; dropped requests are retried
 _NO_LIST: Final = (0, 0)
 
 
 @dataclass(frozen=True, slots=True)
 class ListRank(Record):
-    """Which list of a fleet the sender has; zeros for none."""
+    """The version of the sender's revocation list for a fleet, or zeros if it has none."""
 
     BYTES_MAX: ClassVar = 64
     FORMAT: ClassVar = "membership"
@@ -67,7 +68,7 @@ class ListRank(Record):
 
 @dataclass(frozen=True, slots=True)
 class FleetEvent(Record):
-    """The body of a message of type FLEET; `asks` for the receiver's chain and ranks."""
+    """A FLEET message body. `asks` requests the receiver's membership and list versions."""
 
     BYTES_MAX: ClassVar = LIST_BYTES_MAX + CHAIN_BYTES_MAX + 256
     VALUES_MAX: ClassVar = 32
@@ -81,7 +82,7 @@ class FleetEvent(Record):
 
 @dataclass(slots=True)
 class _Peer:
-    """What is owed to a linked peer, and the rank of each list that it has."""
+    """What still has to be sent to a connected peer, and its revocation list versions."""
 
     is_greeted: bool = False
     is_asked: bool = True
@@ -155,7 +156,7 @@ class FleetLinks:
         self._peers.pop(peer, None)
 
     def link_room(self, peer: bytes) -> None:
-        """Send `peer` what it is owed, until its link is full."""
+        """Send `peer` any pending membership and revocation lists, until its link is full."""
         state = self._peers.get(peer)
         if state is None or not self.has_fleets:
             return
@@ -193,9 +194,11 @@ class FleetLinks:
         self.link_room(peer)
 
     def _common_fleets(self, peer: bytes) -> list[bytes]:
-        """Return the fleets of both ends. The peer need not know which others this node trusts."""
-        papers = (self._book.own, self._book.last_of(peer))
-        return sorted({one.fleet for one in papers if one} & self._trust.store.fleets.keys())
+        """Return the trusted fleets that either side belongs to, keeping any others private."""
+        memberships = (self._book.own, self._book.last_of(peer))
+        return sorted(
+            {member.fleet for member in memberships if member} & self._trust.store.fleets.keys()
+        )
 
     def _rank_of(self, fleet: bytes) -> ListRank:
         ours = self._book.revocations(fleet)
@@ -229,7 +232,7 @@ class FleetLinks:
     # --- brokers ----------------------------------------------------------------------------------
 
     async def serve(self, session: BrokerSession) -> None:
-        """Hear the lists of all fleets that count here; as a registrar, also give its own."""
+        """Receive all trusted fleets' revocation lists. A registrar also serves its own."""
         while True:
             changed = self._changed.watch()
             async with trio.open_nursery() as nursery:
@@ -239,7 +242,7 @@ class FleetLinks:
                 nursery.cancel_scope.cancel()
 
     async def catch_up(self, session: BrokerSession) -> None:
-        """Ask at a broker for the lists of all fleets, and wait briefly for the answers."""
+        """Fetch every trusted fleet's revocation list through a broker, with a short timeout."""
         with trio.move_on_after(CATCH_UP_S):
             async with trio.open_nursery() as nursery:
                 for fleet in self._trust.store.fleets.keys() - {self._registers()}:
@@ -277,7 +280,7 @@ class FleetLinks:
                 await trio.sleep(backoff.pause_s(failures))
 
     async def _ask_once(self, session: BrokerSession, fleet: bytes) -> bool:
-        """Ask for the list of `fleet`; return False if neither registrar nor broker gives it."""
+        """Request `fleet`'s revocation list. Return False without an authoritative response."""
         is_away = trio.Event()
 
         async def ask_registrar() -> None:
@@ -297,11 +300,11 @@ class FleetLinks:
             self._heard(BrokerMessage("", kept))
             ours = self._book.revocations(fleet)
             if ours is not None and ours.raw == kept and self._is_of_fleet(session.url):
-                nursery.cancel_scope.cancel()  # elsewhere, anybody may have stored an old one
+                nursery.cancel_scope.cancel()  # on other brokers, anyone could store an old list
         return nursery.cancel_scope.cancel_called
 
     def _heard(self, message: BrokerMessage) -> None:
-        with suppress(IdentityError):  # at a broker without accounts, anybody may write here
+        with suppress(IdentityError):  # without broker accounts, anyone can publish here
             self._book.apply(message.data)
 
     def _answer(self, session: BrokerSession, question: BrokerMessage) -> None:
@@ -323,6 +326,6 @@ class FleetLinks:
             session.publish(REVOKED, ours.raw)
 
     def _registers(self) -> bytes | None:
-        """Return the fleet whose registrar this node is."""
+        """Return the key of the fleet that this node is the registrar for, or None."""
         own = self._book.own
         return own.fleet if own is not None and own.registrar == self._me else None

@@ -1,4 +1,4 @@
-"""Give other features the trust of a stopped node."""
+"""Give other features access to a stopped node's trust service."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ if TYPE_CHECKING:
 
 
 def fill(hooks: HomeHooks) -> None:
-    """Offer the functions below."""
+    """Register the trust hook."""
     hooks.trusted_nodes.fill(_trusted_nodes)
 
 
 def _trusted_nodes(node: StoppedNode) -> TrustedNodes:
-    trust: TrustedNodes = node.service("trust")  # one for all features, so each sees every change
+    trust: TrustedNodes = node.service("trust")  # shared, so every feature sees every change
     return trust

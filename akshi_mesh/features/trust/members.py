@@ -1,8 +1,8 @@
-"""The papers of fleets that a node keeps: its own membership, those of others, and who is out.
+"""Store this node's fleet membership, other nodes' memberships, and revocation lists.
 
-A member is a row, read when its key is asked for. So members cost nothing until they call, and
-nothing here goes through all of them. A row stays after its membership has ended: it gives old
-tasks and journal entries their name.
+Each member is a row that is loaded on demand. Members therefore cost nothing until they connect,
+and nothing iterates over all of them. A row is kept after its membership expires, to provide a name
+for old tasks and journal entries.
 """
 
 import hashlib
@@ -66,14 +66,14 @@ TABLES: Final = (
     ) STRICT
     """,
 )
-# The members of a fleet have the limits of this many peers together: queue, disk and processor.
+# All members of a fleet share the queue, disk and CPU quotas of this many peers.
 SHARES: Final = 32
-MEMBERS_MAX: Final = 100_000  # rows of one fleet, 100 MB; then ended ones make room
+MEMBERS_MAX: Final = 100_000  # rows per fleet (100 MB); then expired ones are evicted
 _DROPPED_AT_ONCE: Final = 256
-_CACHED_MAX: Final = 8_192  # then the cache starts anew
-_NAMED_MAX: Final = 3  # in the audit record of a list
+_CACHED_MAX: Final = 8_192  # the cache is cleared at this size
+_NAMED_MAX: Final = 3  # members named in a revocation list's audit record
 _OWN: Final = b""
-_LONG_AGO_MS: Final = 0  # at which no appointment has ended: a stored list never does
+_LONG_AGO_MS: Final = 0  # verify stored lists as of this time, so that they never expire
 _FAR_AHEAD_MS: Final = 1 << 62
 _COLUMNS: Final = (
     "key, fleet, name, tags, invitation, issued_ms, until_ms, registrar, appointed_ms, share"
@@ -82,18 +82,18 @@ Facts = Sequence[tuple[str, str]]
 
 
 class MemberBook:
-    """The `Members` of a node, whether it runs or not.
+    """Verifies and stores fleet memberships and revocation lists, for a running or stopped node.
 
     Args:
-        database: of the node; without the tables, it is that of a node that knows no members.
-        trust: has the fleets that count, and the clock.
-        me: returns the key of this node.
-        network: returns the name of its network.
-        note: writes an audit record (code, key, facts), or raises StorageUnavailable.
+        database: the node's database; missing tables mean that no members are known.
+        trust: provides the trusted fleets and the clock.
+        me: returns this node's key.
+        network: returns the network name.
+        note: writes an audit record (code, key, fields), or raises StorageUnavailable.
 
     Attributes:
-        on_change: called with the keys whose membership came, changed, ended or was revoked.
-        on_list: called with each new list of revocations, once it is in force.
+        on_change: called with the keys whose membership was added, changed, expired or revoked.
+        on_list: called with each new revocation list, after it has been applied.
     """
 
     def __init__(
@@ -122,11 +122,11 @@ class MemberBook:
 
     @cached_property
     def own(self) -> Membership | None:
-        """The membership of this node, also one that has ended or was revoked."""
+        """This node's fleet membership, even if it has expired or was revoked."""
         data = self._paper(_OWN)
         try:
             return self._open(data, self._me(), _FAR_AHEAD_MS, may_be_over=True) if data else None
-        except IdentityError:  # the node has another key or network than when it joined
+        except IdentityError:  # the node's key or network changed since it joined
             return None
 
     def own_tags(self) -> frozenset[str]:
@@ -162,7 +162,7 @@ class MemberBook:
         return joined
 
     def leave(self) -> None:
-        """Forget the membership of this node. Its fleet stays in the trust file."""
+        """Delete this node's membership. The fleet stays in the trust file."""
         if (own := self.own) is not None:
             self._note("fleet-left", own.fleet, ())
             with self._database.transaction(fsync=True):
@@ -178,7 +178,7 @@ class MemberBook:
         return member if member is not None and self._is_valid(member) else None
 
     def last_of(self, key: bytes) -> KnownMember | None:
-        """Return what `key` has shown last, even if that is not valid any more."""
+        """Return the last membership that `key` presented, even if it is no longer valid."""
         if key not in self._cache:
             if len(self._cache) >= _CACHED_MAX:
                 self._cache.clear()
@@ -194,19 +194,19 @@ class MemberBook:
         return [member.key for member in found if self._is_valid(member)]
 
     def named(self, fleet: bytes, name: str) -> KnownMember | None:
-        """Return the member that has got this name last; a valid one before any other."""
+        """Return the member that most recently got this name, preferring valid memberships."""
         found = self._members("WHERE fleet = ? AND name = ? ORDER BY issued_ms DESC", fleet, name)
         return next(filter(self._is_valid, found), found[0] if found else None)
 
     def sponsor_of(self, key: bytes) -> bytes:
-        """Return the share of its fleet in which a member is, as a key; `key` for anybody else."""
+        """Return the key of a fleet member's shared quota bucket, or `key` for a non-member."""
         member = self.last_of(key)
         if member is None:
             return key
         return hashlib.sha256(b"akshi share" + member.fleet + bytes([member.share])).digest()
 
     def why_not(self, key: bytes, chain: bytes) -> str | None:
-        """Return None if `chain` makes `key` a member here, else the reason. Nothing is stored."""
+        """Return why `chain` is not a valid membership for `key`, or None. Stores nothing."""
         try:
             self._check(key, chain)
         except IdentityError as refusal:
@@ -220,7 +220,7 @@ class MemberBook:
                 self._keep(shown)
         except IdentityError as refusal:
             return str(refusal)
-        except StorageUnavailable as error:  # it does not count; its holder can show it again
+        except StorageUnavailable as error:  # it has no effect, and can be presented again
             log.error("store.trouble", why=str(error), hint=error.hint)
             return "this node cannot write to its disk"
         return None
@@ -233,9 +233,9 @@ class MemberBook:
         self.on_change.append(each)
 
     def sweep(self) -> None:
-        """Tell the listeners of the memberships that have ended since the last call."""
+        """Notify listeners of memberships that have expired since the last call."""
         now_ms = self._trust.now_ms()
-        if now_ms < self._swept_ms:  # a clock that was ahead has been set right
+        if now_ms < self._swept_ms:  # the clock was ahead and has been corrected
             self._swept_ms = now_ms
             self._next_end_ms = None
         if self._next_end_ms is None:
@@ -252,7 +252,7 @@ class MemberBook:
         self._swept_ms = now_ms
 
     def _check(self, key: bytes, chain: bytes) -> Membership | None:
-        """Return the membership in `chain`; None if it is no news. Raises IdentityError."""
+        """Verify `chain` and return its membership, or None if not newer. Raises IdentityError."""
         known = self.get(key)
         if known is not None and chain == self.chain_of(key):
             return None
@@ -267,7 +267,7 @@ class MemberBook:
             raise TrustRefused("its membership has ended") from expired
         if self._is_revoked(_known(shown, share=0)):
             raise TrustRefused("its membership was revoked")
-        # So a member cannot get a tag back by showing an older chain.
+        # Ignore older chains, so that a member cannot replay one to regain a tag.
         return None if known is not None and shown.issued_ms <= known.issued_ms else shown
 
     def _keep(self, shown: Membership) -> None:
@@ -297,7 +297,7 @@ class MemberBook:
         return self._counts[fleet]
 
     def _make_room(self, fleet: bytes) -> int:
-        """Return the number of rows of a fleet, which is below the limit; or raise TrustRefused."""
+        """Evict expired members if a fleet is full and return its count, or raise TrustRefused."""
         if self._count(fleet) >= MEMBERS_MAX:
             ended = self._members(
                 "INDEXED BY members_end WHERE until_ms <= ? AND fleet = ? LIMIT ?",
@@ -333,27 +333,27 @@ class MemberBook:
             data = self._paper(fleet)
             found = None
             if data is not None:
-                with suppress(IdentityError):  # of another network, as are all chains that it names
+                with suppress(IdentityError):  # from another network, like all that it revokes
                     found = open_revocations(data, network=self._network(), now_ms=_LONG_AGO_MS)
             self._lists[fleet] = found
         return self._lists[fleet]
 
     def is_revoked(self, key: bytes) -> bool:
-        """Return whether a list names `key`, or voids the membership that it has shown last."""
+        """Return whether `key`, or the last membership that it presented, is revoked."""
         own = self.own
         member = _known(own, share=0) if own and own.key == key else self.last_of(key)
         if member is not None:
             return self._is_revoked(member)
         lists = map(self.revocations, self._trust.store.fleets)
-        return any(key in one.keys for one in lists if one is not None)
+        return any(key in revoked.keys for revoked in lists if revoked is not None)
 
     def apply(self, data: bytes) -> bool:
-        """Put a list in force; return False if it is not newer, or its fleet does not count.
+        """Apply a revocation list. Return False if it is not newer, or its fleet is untrusted.
 
-        If the list cannot be stored, it is in force until this process ends.
+        If the list cannot be stored, it still applies until this process exits.
 
         Raises:
-            IdentityError: it is not a list that the registrar of its fleet has signed.
+            IdentityError: the list is not signed by its fleet's registrar.
         """
         fleet = fleet_of(data)
         if fleet not in self._trust.store.fleets:
@@ -458,9 +458,17 @@ class MemberBook:
             listener(keys)
 
 
-def _known(one: Membership, *, share: int) -> KnownMember:
-    about = one.key, one.fleet, one.name, one.tags, one.invitation, one.issued_ms, one.until_ms
-    return KnownMember(*about, one.registrar, one.appointment.issued_ms, share)
+def _known(member: Membership, *, share: int) -> KnownMember:
+    about = (
+        member.key,
+        member.fleet,
+        member.name,
+        member.tags,
+        member.invitation,
+        member.issued_ms,
+        member.until_ms,
+    )
+    return KnownMember(*about, member.registrar, member.appointment.issued_ms, share)
 
 
 def _is_renewal(new: Membership, old: Membership | KnownMember | None) -> bool:

@@ -1,4 +1,4 @@
-"""Change whom a node trusts, and list them. A change is on disk, then in force, then answered."""
+"""Operations that change and list trust. A change is stored and applied before it returns."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -14,12 +14,12 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class TrustedInfo:
-    """One node of the trust file, one line of a fleet, or a member.
+    """A trusted node, a fleet's permissions for one tag, or a fleet member.
 
     Attributes:
-        caps: what agents here may use for its tasks.
-        tags: the labels of a node, the tags of a member, or the one tag that a line is for.
-        approves: it answers the questions of agents for the owner.
+        caps: the capabilities that local agents may use for its tasks.
+        tags: a node's labels, a member's tags, or the tag that a fleet entry applies to.
+        approves: whether it may answer approval requests for the owner.
     """
 
     did: str
@@ -48,31 +48,34 @@ async def add(
     allow: Annotated[Sequence[str], ALLOW] = (),
     until_ms: Annotated[
         int | None,
-        Option("--until", metavar="TIME", form="time", help="End of the trust: 7d or 2027-01-31."),
+        Option(
+            "--until", metavar="TIME", form="time", help="When trust expires: 7d or 2027-01-31."
+        ),
     ] = None,
     caps: Annotated[Sequence[str] | None, CAPS] = None,
     spend: Annotated[
-        str | None, Option(metavar="AMOUNT", help="Money for its tasks, such as 2.00EUR/day.")
+        str | None,
+        Option(metavar="AMOUNT", help="Budget for the node's tasks, such as 2.00EUR/day."),
     ] = None,
     tags: Annotated[
         Sequence[str],
         Option(
             "--tag",
             metavar="TAG",
-            help="The members of a fleet that are meant, or '*'; for a node, a tag. Repeatable.",
+            help="Select a fleet's members by tag ('*' for all), or tag a node. Repeatable.",
         ),
     ] = (),
     approves: Annotated[
-        bool, "It is your own device: it may approve, deny and allow always."
+        bool, "Mark as your own device, which may answer approval requests."
     ] = False,
 ) -> TrustedInfo:
-    """Trust a node, or give a trusted node more rights.
+    """Trust a node, or give a trusted node more permissions.
 
-    Without options the node may connect and do nothing else. With --allow a2a:AGENT it may send
-    tasks to that agent. For these tasks the agent may use only what you allow with --cap.
+    Without options, the node may connect and do nothing else. With --allow a2a:AGENT, it may send
+    tasks to that agent. For these tasks, the agent may only use what you allow with --cap.
 
-    With --tag and the DID or name of a fleet, all its members with that tag get the rights, and
-    share the amount of --spend. For a trusted node, or with --address, --tag is a label for @TAG.
+    With --tag and a fleet's DID or name, all members with that tag get the permissions and share
+    the --spend budget. For a trusted node, or with --address, --tag adds the node to @TAG.
 
     Example: akshi-node trust add bob --allow a2a:reader --cap filesystem:notes
     """
@@ -93,7 +96,7 @@ async def add(
 async def check_scope(
     trust: "TrustService", *, caps: Sequence[str] = (), spend: str | None = None
 ) -> None:
-    """Refuse capabilities or an amount that `add` would refuse."""
+    """Validate capabilities and a budget as `trust add` would, without changing anything."""
     trust.check_scope(caps, spend)
 
 
@@ -119,7 +122,7 @@ async def show(
 
 @operations.reads(offline=True)
 async def name_of(trust: "TrustService", did: str) -> str:
-    """Return the name of a node for people: its own here, NAME@FLEET for a member, or its DID."""
+    """Return a node's display name: its petname, NAME@FLEET for a fleet member, or its DID."""
     return trust.name_of(trust.find(did))
 
 
@@ -129,16 +132,18 @@ async def remove(
     who: Annotated[str, "A DID, or the name given with --name."],
     *,
     right: Annotated[
-        str | None, Option(metavar="RIGHT", help="Remove only this right, such as a2a:clerk.")
+        str | None, Option(metavar="RIGHT", help="Remove only this permission, such as a2a:clerk.")
     ] = None,
     tag: Annotated[
         str | None,
-        Option(metavar="TAG", help="Remove only this entry of a fleet, or this tag of a node."),
+        Option(
+            metavar="TAG", help="Remove only this tag from a node, or its permissions from a fleet."
+        ),
     ] = None,
     cap: Annotated[
         str | None, Option(metavar="CAP", help="Remove only this capability, such as journal.")
     ] = None,
-    approves: Annotated[bool, "Remove only its right to answer requests for you."] = False,
+    approves: Annotated[bool, "Remove only the permission to answer approval requests."] = False,
 ) -> Done:
     """Stop trusting a node or a fleet.
 
@@ -157,7 +162,7 @@ async def remove(
     if right is None:
         return {"note": trust.remove(who)}
     trust.take_right(who, right)
-    return {"note": f"it has no longer the right {right}"}
+    return {"note": f"removed the permission {right}"}
 
 
 @operations.changes(offline=True, urgent=True)
@@ -173,7 +178,7 @@ async def revoked(trust: "TrustService", revocation: bytes) -> TrustedInfo:
 async def accept_fork(
     trust: "TrustService", who: Annotated[str, "A DID, or the name given with --name."]
 ) -> Done:
-    """Show new entries of a node that wrote two histories.
+    """Unhide new entries from an author that forked a journal.
 
     Example: akshi-node trust accept-fork bob
     """

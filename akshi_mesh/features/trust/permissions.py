@@ -1,8 +1,8 @@
-"""Answer who may do what: peers on this node, and agents for the tasks of peers.
+"""Decide what peers may do on this node, and what agents may do for peers' tasks.
 
-`TrustManager` holds the trust file of a running node. `PeerPolicy` answers both engines: may this
-peer send tasks to that agent, may it share this journal, are entries of that author stored. Each
-refusal is a sentence that its reader can act on. `WorkPermissions` answers the gate.
+`TrustManager` owns the trust file. `PeerPolicy` answers the task and journal engines: may this peer
+send tasks to that agent, may it share this journal, and are that author's entries stored? Each
+refusal tells its reader how to fix it. `WorkPermissions` answers the sandbox's gate.
 """
 
 import shlex
@@ -26,7 +26,7 @@ from sync.clock import latest_ms
 from sync.errors import StorageUnavailable, StoreFull, StoreReadOnly, store_error
 from sync.tasks.messages import REFUSED_RIGHT
 
-if TYPE_CHECKING:  # commands without a node ask for no tasks
+if TYPE_CHECKING:  # commands on a stopped node do not need these modules
     from akshi_mesh.config.model import JournalConfig
     from akshi_mesh.features.trust.members import MemberBook
     from sandbox.agent_spec import AgentSpec
@@ -37,11 +37,11 @@ Listener = Callable[[TrustStore, TrustStore], None]
 
 
 class Grants(Protocol):
-    """The grants that peers have shown to this node."""
+    """The grants that peers have presented to this node."""
 
     @property
     def shown(self) -> Mapping[bytes, Grant]:
-        """The latest of each holder, also those that are not valid any more."""
+        """Each holder's latest presented grant, even if it is no longer valid."""
 
     def of(self, holder: bytes, store: TrustStore, now_ms: int) -> Grant | None: ...
 
@@ -65,18 +65,16 @@ class Grants(Protocol):
 
 
 class TrustManager:
-    """The nodes that are trusted now: by the trust file, or by a grant or membership they showed.
+    """Tracks which nodes are trusted, through the trust file, a grant or a fleet membership.
 
-    The trust store of a running node: each change is on disk before anybody acts on it.
+    Each change is on disk before it takes effect. Listeners are then called with the old and new
+    store.
 
-    Who must hear of a change registers a listener; it is called after the file was written, with
-    the store before and after. Reading is a dictionary look-up.
-
-    Every answer is as of the highest clock that was ever asked for, so what has ended stays so,
-    unless that clock was ahead and has been set right.
+    Expiry is checked against the latest time seen so far, so a small backward clock step does not
+    revive expired trust. Only the correction of a clock that was far ahead does.
     """
 
-    members: "MemberBook"  # set by whoever has a database; asked only if the store has fleets
+    members: "MemberBook"  # set by the builder; only used if the store has fleets
 
     def __init__(
         self,
@@ -100,7 +98,7 @@ class TrustManager:
         return self._store
 
     def lookup(self, public_key: bytes) -> Trusted | None:
-        """Return the current rights of a node, or None if it is not trusted."""
+        """Return a node's combined current permissions, or None if it is not trusted."""
         now_ms = self.now_ms()
         trusted = self._entry(public_key, now_ms)
         if grant := self._shown(public_key, now_ms):
@@ -111,7 +109,7 @@ class TrustManager:
         return trusted
 
     def _entry(self, key: bytes, now_ms: int) -> Trusted | None:
-        """Return the entry of a node, if that holds now."""
+        """Return a node's trust file entry if it is currently valid."""
         entry = self._store.lookup(key, now_ms)
         return None if entry and entry.as_member and not self._member(key) else entry
 
@@ -119,7 +117,7 @@ class TrustManager:
         return self.members.get(key) if self._store.fleets else None
 
     def _lines(self, key: bytes, agent: str | None = None) -> tuple[TagLine, ...]:
-        """Return the lines that hold for a member; with `agent`, those that allow tasks to it."""
+        """Return a member's tag rules, optionally only those that allow tasks to `agent`."""
         member = self._member(key)
         if member is None:
             return ()
@@ -127,7 +125,7 @@ class TrustManager:
         return tuple(line for line in lines if agent is None or line.covers("a2a", agent))
 
     def may_dial(self, public_key: bytes) -> bool:
-        """Return whether a node is trusted, or may be a member that has not shown its chain yet."""
+        """Return whether a node is trusted, or could still prove to be a fleet member."""
         store = self._store
         if self.is_trusted(public_key):
             return True
@@ -136,7 +134,7 @@ class TrustManager:
         return not self.members.is_revoked(public_key)
 
     def may_renew(self, public_key: bytes) -> bool:
-        """Return whether the last membership of a node has ended, and is not revoked."""
+        """Return whether a node's last membership has expired but was not revoked."""
         last = self.members.last_of(public_key) if self._store.fleets else None
         if last is None or last.fleet not in self._store.fleets:
             return False
@@ -156,20 +154,20 @@ class TrustManager:
         """Return the tags of a node's valid membership, and the labels that the owner gave it."""
         entry = self._entry(public_key, self.now_ms())
         member = self._member(public_key)
-        return frozenset().union(*(one.tags for one in (entry, member) if one))
+        return frozenset().union(*(source.tags for source in (entry, member) if source))
 
     def own_tags(self) -> frozenset[str]:
         return self.members.own_tags() if self._store.fleets else frozenset()
 
     def tagged(self, tag: str) -> list[bytes]:
-        """Return the other nodes that are known here to have `tag` now, in the order of keys."""
+        """Return the sorted keys of the other nodes known to have `tag`."""
         labelled = (key for key in self._store.labelled(tag) if self.has_entry(key))
         return sorted({*labelled, *(self.members.tagged(tag) if self._store.fleets else ())})
 
     def command_for(self, public_key: bytes, agent: str | None = None) -> str:
-        """Return the `trust add` to which further rights for a node, at `agent`, are appended.
+        """Return the `trust add` command prefix for extending a node's permissions on `agent`.
 
-        For a member it names a tag: one that allows `agent` already, if there is such a one.
+        For a fleet member it selects a tag, preferring one that already allows `agent`.
         """
         member = self._member(public_key)
         has_own = self.has_entry(public_key) and (
@@ -184,29 +182,33 @@ class TrustManager:
         return self.command_of(self._store.fleets[member.fleet], tag)
 
     def command_of(self, fleet: Fleet, tag: str) -> str:
-        """Return the start of a `trust add`. Others read it, so it has no name that is private."""
+        """Return the `trust add` prefix for a fleet tag. Peers see it, so it has no petname."""
         own = self.members.own
         is_public = own is not None and (own.fleet, own.appointment.name) == (fleet.key, fleet.name)
         return f"akshi-node trust add {fleet if is_public else fleet.did} --tag {shlex.quote(tag)}"
 
     def shared_amount(self, public_key: bytes, agent: str) -> tuple[Fleet, TagLine] | None:
-        """Return the line whose amount a day a member spends, unless its own is as large."""
+        """Return the fleet tag whose daily budget a member uses, or None if it uses its own."""
         member = self._member(public_key)
         scope = self.scope(public_key, agent)
         if member is None or scope is None or scope.spend is None:
             return None
         entry, grant = self._allowing(public_key, agent)
-        if any(one and one.scope.spend == scope.spend for one in (entry, grant and grant.last)):
+        if any(
+            source and source.scope.spend == scope.spend for source in (entry, grant and grant.last)
+        ):
             return None
-        line = next(one for one in self._lines(public_key, agent) if one.scope.spend == scope.spend)
+        line = next(
+            rule for rule in self._lines(public_key, agent) if rule.scope.spend == scope.spend
+        )
         return self._store.fleets[member.fleet], line
 
     def find(self, who: str) -> bytes:
-        """Return the key of a DID or of a name.
+        """Resolve a DID, petname or NAME@FLEET to a public key.
 
         Raises:
-            NotFound: nobody has that name.
-            Malformed: it begins as a DID and is none.
+            NotFound: no node has that name.
+            Malformed: `who` starts with "did:" but is not a valid DID.
         """
         if who.startswith("did:"):
             return Did.parse(who).public_key
@@ -220,27 +222,28 @@ class TrustManager:
         return trusted.public_key
 
     def scope(self, public_key: bytes, agent: str | None = None) -> Scope | None:
-        """Return the scope for tasks of a node to `agent`, or to any; None if it may send none.
+        """Return the capability scope for a node's tasks to `agent`, or None if it may send none.
 
-        An entry, a grant and a line each give their scope only to the agents that they allow now.
-        So no agent gets capabilities that none allows for it, and the end of a right adds nothing.
+        A trust entry, grant or tag rule only contributes its scope to the agents that it allows
+        itself. Combining them therefore never gives an agent a capability that no single source
+        allows for it. If `agent` is None, all sources count.
         """
         entry, grant = self._allowing(public_key, agent)
-        scopes = [one.scope for one in (entry, grant and grant.last) if one]
+        scopes = [source.scope for source in (entry, grant and grant.last) if source]
         lines = self._lines(public_key, agent)
         if lines or (agent is None and self._member(public_key)):
             scopes.append(_as_one(lines).scope)
         return reduce(Scope.join, scopes) if scopes else None
 
     def money_links(self, public_key: bytes, agent: str) -> tuple[GrantHop, ...]:
-        """Return the links before its own of the grant that gives a node its amount a day."""
+        """Return the upstream delegation hops of the grant that provides a node's daily budget."""
         entry, grant = self._allowing(public_key, agent)
         if grant is None or grant.last.scope.spend is None:
             return ()
         if entry and entry.scope.join(grant.last.scope).spend == entry.scope.spend:
-            return ()  # it has as much from this node itself
+            return ()  # its trust entry has at least that budget
         if self.shared_amount(public_key, agent):
-            return ()  # it has more as a member
+            return ()  # its fleet tag has a larger budget
         return grant.links[:-1]
 
     def entry_allows(self, public_key: bytes, agent: str) -> bool:
@@ -260,11 +263,11 @@ class TrustManager:
         return entry, grant
 
     def sponsor_of(self, public_key: bytes) -> bytes:
-        """Return the node to which this node itself gave the rights of `public_key`.
+        """Return the key whose quotas `public_key` counts against.
 
-        Limits that are for one node are for it and all those to which it has passed on a grant.
-        Otherwise it could use each of them again with every key that it invents. For the same
-        reason, the members of a fleet have a fixed number of sponsors together.
+        A grant holder shares its quotas with all its delegates; otherwise it could multiply them by
+        delegating to new keys. For the same reason, a fleet's members share a fixed number of
+        quotas.
         """
         if self._store.get(public_key) is not None:
             return public_key
@@ -274,7 +277,7 @@ class TrustManager:
         return first
 
     def now_ms(self) -> int:
-        """Return the time by which trust is judged; a small step back revives nobody."""
+        """Return the time used for expiry checks, which ignores small backward clock steps."""
         self._high_ms = latest_ms(self._clock_ms(), self._high_ms)
         return self._high_ms
 
@@ -288,11 +291,11 @@ class TrustManager:
         return self.lookup(public_key) is not None
 
     def has_entry(self, public_key: bytes) -> bool:
-        """Return whether the trust file lets a node in now, whatever grants it has shown."""
+        """Return whether a node has a valid trust file entry, ignoring any grants."""
         return self._entry(public_key, self.now_ms()) is not None
 
     def is_own_device(self, public_key: bytes) -> bool:
-        """Return whether the trust file names a node as an own device, and lets it in now."""
+        """Return whether a node has a valid trust entry that marks it as the owner's device."""
         entry = self._entry(public_key, self.now_ms())
         return entry is not None and entry.approves
 
@@ -301,37 +304,37 @@ class TrustManager:
         return trusted is not None and trusted.covers(act, target)
 
     def names(self, public_key: bytes, right: Right) -> bool:
-        """Return whether a node has exactly `right`, from the owner of this node.
+        """Return whether the owner explicitly gave a node `right`, rather than via a wildcard.
 
-        Each hop of a grant must have it. The holder of a pattern may pass on any name that the
-        pattern matches, but the owner has never seen that name.
+        Every hop of a grant must have it. The holder of a wildcard can delegate any matching name,
+        but the owner has never seen that name.
         """
         now_ms = self.now_ms()
         entry = self._entry(public_key, now_ms)
         grant = self._shown(public_key, now_ms)
-        if any(one and right in one.rights for one in (entry, *self._lines(public_key))):
+        if any(source and right in source.rights for source in (entry, *self._lines(public_key))):
             return True
         return grant is not None and all(right in hop.rights for hop in grant.links)
 
     def named_rights(self) -> Iterator[Right]:
-        """Yield each right for which `names` holds, or will when a node shows what it has."""
+        """Yield every explicitly given permission, even if its holder has not connected yet."""
         lines = (line for fleet in self._store.fleets.values() for line in fleet.lines)
         grants = self.grants.honoured(self._store, self.now_ms()) if self.grants else ()
-        for one in (*self._store, *lines, *(grant.links[0] for grant in grants)):
-            yield from one.rights
+        for source in (*self._store, *lines, *(grant.links[0] for grant in grants)):
+            yield from source.rights
 
     def listen(self, listener: Listener) -> None:
         self._listeners.append(listener)
 
     def precede(self, listener: Listener) -> None:
-        """Call `listener` before a change is written; if it raises, nothing has changed."""
+        """Call `listener` before each change is written. If it raises, the change is aborted."""
         self._preceding.append(listener)
 
     def replace(self, store: TrustStore) -> None:
-        """Write `store`, wait for the disk, then tell everybody.
+        """Durably replace the trust store, then notify the listeners.
 
         Raises:
-            StoreFull, StoreReadOnly, StoreUnreadable: it could not be written; nothing has changed.
+            StoreFull, StoreReadOnly, StoreUnreadable: the write failed, and nothing was changed.
         """
         if store == self._store:
             return
@@ -357,17 +360,17 @@ class TrustManager:
         try:
             save_trust(self._home, store)
         except KeyFileError as failure:
-            # Not as it is: an error about keys and files would be blamed on the peer that sent the
+            # Convert the error: an identity error would be blamed on the peer that sent the
             # revocation.
             raise StoreReadOnly(str(self._home), str(failure)) from failure
         except OSError as failure:
             raise store_error(str(self._home), failure) from failure
 
     def revoke(self, public_key: bytes) -> bool:
-        """Take a proven revocation; False if it was known.
+        """Apply a verified key revocation. Return False if it was already known.
 
         Raises:
-            StorageUnavailable: it could not be written, and is in force until this process ends.
+            StorageUnavailable: the write failed; the revocation applies until this process exits.
         """
         if public_key in self._store.revoked:
             return False
@@ -382,9 +385,11 @@ class TrustManager:
 
 @lru_cache(maxsize=1_024)
 def _as_one(lines: tuple[TagLine, ...]) -> TagLine:
-    """Return what `lines` allow together."""
+    """Merge tag rules into one that has all their permissions and capabilities."""
     rights = frozenset().union(*(line.rights for line in lines))
-    return TagLine(EVERY_MEMBER, rights, reduce(Scope.join, (one.scope for one in lines), NOTHING))
+    return TagLine(
+        EVERY_MEMBER, rights, reduce(Scope.join, (line.scope for line in lines), NOTHING)
+    )
 
 
 def _joined(
@@ -403,7 +408,7 @@ def _allows(rights: Collection[Right], agent: str) -> bool:
 
 
 class PeerPolicy:
-    """The task engine's `TaskPolicy` and the journal engine's `Policy`."""
+    """Decides which peers may send tasks (`TaskPolicy`) and share journals (`Policy`)."""
 
     def __init__(
         self,
@@ -420,8 +425,8 @@ class PeerPolicy:
         self.share(journals)
 
     def share(self, journals: Iterable["JournalConfig"]) -> None:
-        """Follow other `journals` from now on; call `TrustEffects.journals_changed`, too."""
-        scopes = {one.name: one.scope for one in journals}
+        """Replace the configured journals. Callers must also call `journals_changed`."""
+        scopes = {journal.name: journal.scope for journal in journals}
         self._mesh = frozenset(name for name, scope in scopes.items() if scope == "mesh")
         self._local = frozenset(name for name, scope in scopes.items() if scope == "local")
 
@@ -447,9 +452,9 @@ class PeerPolicy:
         return self._trust.sponsor_of(peer)
 
     def mesh_journals(self) -> Collection[str]:
-        """Return the journals that the configuration shares, or that the right of a node names.
+        """Return the journals shared by the configuration or by an explicit permission.
 
-        It has each journal for which `may_sync` holds with any peer; labels rely on that.
+        This includes every journal that `may_sync` allows for any peer. Data labels rely on that.
         """
         rights = self._trust.named_rights()
         named = {right.glob for right in rights if right.act == "journal" and "*" not in right.glob}
@@ -458,8 +463,8 @@ class PeerPolicy:
     def may_sync(self, peer: bytes, journal: str) -> bool:
         """Return whether `peer` may share `journal`.
 
-        A pattern such as ``journal:*`` covers only journals that the configuration shares.
-        Otherwise it would give away those that somebody begins later.
+        A pattern such as ``journal:*`` only covers journals that the configuration shares.
+        Otherwise it would expose every journal that is created later.
         """
         if journal in self._mesh:
             return self._trust.covers(peer, "journal", journal)
@@ -470,36 +475,34 @@ class PeerPolicy:
 
 
 class WorkPermissions:
-    """The sandbox's `PermissionsPort`.
+    """Computes a task's permissions from who it runs for. The gate asks on every host call.
 
-    Whose work a task is, and what its owner was given here: asked anew at every host call.
+        task from DID X:   X's entry, grant or tags  ∩  each hop in the trust file  ∩  its own scope
 
-        task from DID X:   X's entry, grant or tags  ∩  each hop that is on file  ∩  its own scope
+    A task that continues an own device's conversation also has that device's limits. Any other
+    local task is only limited by the scope that it was sent with. Only the last hop of a delegation
+    chain is authenticated, so the earlier ones can only narrow permissions.
 
-    A task that continues the conversation of an own device has that device's limits, too. Other
-    work that began on this node has no limits but a scope that it was sent with. What a chain
-    says before its proven end is a claim, so it is only ever used to narrow.
-
-    `client_of` returns the program with a token for which a task runs, or an empty text,
-    also after that token has ended.
+    `client_of` returns the API client that a task runs for, even after its token has expired, or an
+    empty string.
     """
 
     def __init__(self, me: Did, trust: TrustManager, *, client_of: Callable[[bytes], str]) -> None:
         self._me = str(me)
         self._trust = trust
         self._client_of = client_of
-        # The last permissions of each party at each agent, and what they were made from.
+        # Caches the permissions for each (DID, agent), with the inputs they were built from.
         self._made: dict[tuple[str, str | None], tuple[Scope, TrustStore, Permissions]] = {}
 
     def permissions(self, run: "TaskRun") -> tuple[Permissions, ...]:
-        """Return the permissions of `run`, from each node that limits it; () for the owner's.
+        """Return one permission set per party that limits `run`; empty for the owner's tasks.
 
-        Cost: 2 µs for a task that came from one node, 1 µs more for each hop that is on file.
+        Cost: 2 µs for a task from one node, plus 1 µs for each hop that is in the trust file.
         """
         proven = _node(run.originator)
         agent = self._first_agent(run.chain, run.agent)
         parties = {} if proven == self._me else {proven: self._of(proven, agent)}
-        if not run.chain and run.sender not in {proven, self._me}:  # its conversation goes on
+        if not run.chain and run.sender not in {proven, self._me}:  # a continued conversation
             parties[run.sender] = self._of(run.sender, agent)
         for hop in run.chain:
             claimed = _node(hop)
@@ -515,7 +518,7 @@ class WorkPermissions:
     def scope_of(
         self, agent: str, originator: str, chain: tuple[str, ...], scope: Scope | None
     ) -> Scope | None:
-        """Return the scope for subtasks of such a task of `agent`; None for the owner's tasks."""
+        """Return the scope that a task's subtasks inherit, or None if it is unrestricted."""
         narrowest = scope
         proven = _node(originator)
         first = self._first_agent(chain, agent)
@@ -527,7 +530,7 @@ class WorkPermissions:
         return narrowest
 
     def _first_agent(self, chain: tuple[str, ...], agent: str) -> str:
-        """Return the agent of this node that got the task from another node."""
+        """Return the local agent through which a delegation chain entered this node."""
         for hop in reversed(chain):
             node, _, name = hop.partition("/")
             if node != self._me:
@@ -546,7 +549,7 @@ class WorkPermissions:
             return made[2]
         hint = self._trust.command_for(key, agent)
         if agent is not None and not self._trust.entry_allows(key, agent):
-            hint += f" --allow a2a:{agent}"  # or the `--cap` of the hint would not count
+            hint += f" --allow a2a:{agent}"  # otherwise the hint's `--cap` has no effect
         if scope is None:
             return Permissions(did, hint=hint, gone=f"may not send tasks to {agent} any more")
         permissions = permissions_of(did, scope.resolve_self(self._me), hint=hint)
@@ -558,10 +561,10 @@ class WorkPermissions:
         return permissions
 
     def _grantors(self, did: str, agent: str, its: Permissions) -> Iterator[Permissions]:
-        """Yield the nodes that passed a daily amount on to `did`; its payments count for them.
+        """Yield the parties that delegated a daily budget to `did`, who are also charged.
 
-        Else a holder would have its amount again for each key that it makes up, and a fleet for
-        each of its members.
+        Otherwise a grant holder could multiply its budget by creating keys, and a fleet by adding
+        members.
         """
         if shared := self._trust.shared_amount(_key(did), agent):
             fleet, line = shared
@@ -581,10 +584,11 @@ class WorkPermissions:
         """Return the permissions of the task's own scope. Only its sender can widen them."""
         whose = _node(run.chain[0]) if run.chain else _node(run.originator)
         claiming_node = _node(run.originator)
-        if claiming_node == self._me:  # each client has a daily amount of its own
+        if claiming_node == self._me:  # each API client has its own daily budget
             client = self._client_of(run.id)
             if not client and client_in(run.chain):
-                # Not `gone`: a guest that is refused its own task traps before it is cancelled.
+                # Do not set `gone`: if a guest cannot read its own task, it traps before it can be
+                # cancelled.
                 return Permissions("the task of a token that has ended")
             if client:
                 return permissions_of_client(client, scope)
@@ -596,7 +600,7 @@ class WorkPermissions:
         return self._trust.store.is_on_file(_key(did))
 
 
-@lru_cache(maxsize=1_024)  # a DID costs 7 µs to read, and each call asks for the same few
+@lru_cache(maxsize=1_024)  # parsing a DID takes 7 µs, and the same few recur
 def _key(did: str) -> bytes:
     return Did.parse(did).public_key
 

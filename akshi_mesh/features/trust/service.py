@@ -37,24 +37,24 @@ _NO_END: Final = "none"
 
 
 def keep(database: Database, author: bytes, data: bytes) -> None:
-    """Store the proof of a revocation on the disk, to pass it on to peers."""
+    """Durably store a signed key revocation, so that it can be forwarded to peers."""
     with database.transaction(fsync=True):
         database.execute("INSERT OR IGNORE INTO revocations VALUES (?, ?)", (author, data))
 
 
 class TrustService(TrustManager):
-    """The operations on trust, which take names, DIDs and rights as text.
+    """Implements the trust operations, which take names, DIDs and permissions as strings.
 
     Args:
-        home: of the node.
-        now_ms: the wall clock, by which trust ends.
-        stored_ms: the highest time that an earlier run has stored.
-        network: returns the network's name; asked for only to check a signature.
-        withdraw: withdraws what a key was granted; returns whether there was anything.
-        pass_on: keeps the proof of a revocation, by its author, for all peers.
-        has_forked: returns whether an author has forked a journal that is here.
-        me: the key of the node, if it is known.
-        grants: what peers have shown to a node that runs.
+        home: the node's home directory.
+        now_ms: the wall clock, for expiry.
+        stored_ms: the latest time that an earlier run stored.
+        network: returns the network name; only called to verify a signature.
+        withdraw: withdraws a key's grants, and returns whether there were any.
+        pass_on: stores a revocation (author, proof) for forwarding to all peers.
+        has_forked: returns whether an author has forked a local journal.
+        me: this node's key, if known.
+        grants: the grants that peers have presented, on a running node.
     """
 
     def __init__(
@@ -91,12 +91,12 @@ class TrustService(TrustManager):
         as_member: bool = False,
         approves: bool = False,
     ) -> TrustedInfo:
-        """Trust `did`, which may be a name of one that is trusted, or add to what it may do.
+        """Trust `did`, or extend its permissions. A trusted node's name is also accepted.
 
-        With `tags`, it is a fleet, unless it is known as a node or has an `address`. With
-        `as_member`, a new entry holds only while the node has a valid membership.
+        With `tags`, `did` is treated as a fleet, unless it is a known node or has an `address`.
+        With `as_member`, a new entry is only valid while the node has a valid fleet membership.
 
-        Raises: as `TrustStore.add` and `with_fleet`; BadRequest for the node itself.
+        Raises BadRequest for this node itself, and the errors of `TrustStore.add` and `with_fleet`.
         """
         public_key = self._key_of(did, may_be_fleet=bool(tags))
         if public_key == self._me:
@@ -104,11 +104,11 @@ class TrustService(TrustManager):
         scope = read_scope(caps, spend, self.store)
         if self._is_fleet(public_key, is_likely=bool(tags) and address is None):
             if approves:
-                raise BadRequest(f"{did} counts as a fleet; only a single node can approve")
+                raise BadRequest(f"{did} is treated as a fleet; only a single node can approve")
             if address is not None or until_ms is not None:
                 is_known = public_key in self.store.fleets
                 raise BadRequest(
-                    f"{did} counts as a fleet, which has neither --address nor --until",
+                    f"{did} is treated as a fleet, which accepts neither --address nor --until",
                     hint=f"if it is a node, first: akshi-node trust remove {did}"
                     if is_known
                     else "if it is a node, give --address, or trust it first without --tag",
@@ -132,10 +132,10 @@ class TrustService(TrustManager):
         return self.info(public_key)
 
     def check_scope(self, caps: Sequence[str], spend: str | None) -> None:
-        read_scope(caps, spend, TrustStore())  # names of peers mean nothing on another node
+        read_scope(caps, spend, TrustStore())  # our petnames mean nothing on another node
 
     def _key_of(self, who: str, *, may_be_fleet: bool = False) -> bytes:
-        """Return the key of a fleet's or a node's name, or of a DID."""
+        """Resolve a fleet name, node name or DID to a public key."""
         if fleet := self.store.find_fleet(who):
             return fleet.key
         if "@" in who or self.store.by_petname(who):
@@ -146,7 +146,7 @@ class TrustService(TrustManager):
                 f"no fleet and no trusted node is named {who[:80]!r}",
                 hint=f"this node knows the fleet {fleets}; for nodes: akshi-node trust list"
                 if fleets
-                else "give its DID; or, with a line of the fleet, first: akshi-node join",
+                else "pass its DID; or, with a fleet invitation, first: akshi-node join",
             )
         return Did.parse(who).public_key
 
@@ -161,7 +161,7 @@ class TrustService(TrustManager):
         fleet = self.store.fleets.get(key, Fleet(key))
         if not tags and (allow or scope.caps or name is None):
             raise BadRequest(
-                f"{fleet} is a fleet: say which members are meant, with --tag '*' for all",
+                f"{fleet} is a fleet: select members with --tag TAG, or --tag '*' for all",
                 hint=f"akshi-node trust add {fleet} --tag TAG --allow a2a:AGENT",
             )
         rights = [Right.parse(text) for text in allow]
@@ -174,13 +174,15 @@ class TrustService(TrustManager):
         return _fleet_info(fleet, fleet.line(tags[-1]) if tags else None)
 
     def take_tag(self, who: str, tag: str, right: str | None = None) -> str:
-        """Remove a fleet's line, one right of it, or a node's label; return the consequences."""
+        """Remove a node's tag, or one or all of a fleet tag's permissions. Return a message."""
         fleet = self.store.find_fleet(who)
         if fleet is None:
             if right is not None:
-                raise BadRequest(f"{who} is no fleet: remove its --tag and its --right one by one")
+                raise BadRequest(
+                    f"{who} is not a fleet: use --tag and --right in separate commands"
+                )
             self.replace(self.store.without_tag(self.find(who), tag))
-            return f"it has no longer the tag {tag}"
+            return f"removed the tag {tag}"
         line = fleet.line(tag)
         taken = None if right is None else Right.parse(right)
         if line is None or (taken is not None and taken not in line.rights):
@@ -190,42 +192,47 @@ class TrustService(TrustManager):
             )
         if taken is None:
             self.replace(self.store.with_fleet(fleet.without_line(tag)))
-            return f"the tag {tag} gives no rights any more"
+            return f"the tag {tag} no longer grants any permissions"
         less = replace(line, rights=line.rights - {taken})
         self.replace(self.store.with_fleet(fleet.with_line(less)))
-        return f"the tag {tag} has no longer the right {right}"
+        return f"the tag {tag} no longer has the permission {right}"
 
     def take_right(self, who: str, right: str) -> None:
-        """Take exactly this right from a node.
+        """Remove exactly this permission from a node.
 
-        Raises: as `TrustStore.without_right`; NotFound: nobody has that name.
+        Raises NotFound for an unknown name, and the errors of `TrustStore.without_right`.
         """
         if fleet := self.store.find_fleet(who):
             raise BadRequest(
-                f"{fleet} is a fleet: say of which tag",
+                f"{fleet} is a fleet: specify which tag loses the permission",
                 hint=f"akshi-node trust remove {fleet} --tag TAG --right RIGHT",
             )
         self.replace(self.store.without_right(self.find(who), Right.parse(right)))
 
     def take_cap(self, who: str, cap: str, *, is_alone: bool) -> None:
-        """Take exactly this capability from a node. Raises BadRequest, and as `take_right`."""
+        """Remove exactly this capability from a node. Raises like `take_right`."""
         if not is_alone or self.store.find_fleet(who):
-            raise BadRequest("--cap is for one node, and goes with neither --right nor --tag")
+            raise BadRequest(
+                "--cap applies to a single node, and cannot be combined with --right or --tag"
+            )
         (taken,) = read_scope([cap], None, self.store).caps
         self.replace(self.store.without_cap(self.find(who), taken))
 
     def take_approving(self, who: str, *, is_alone: bool) -> None:
-        """Let a node answer no more questions. Raises BadRequest, and as `take_right`."""
+        """Stop a node from answering approval requests. Raises like `take_right`."""
         if not is_alone or self.store.find_fleet(who):
-            raise BadRequest("--approves is for one node, and goes with no other option")
+            raise BadRequest(
+                "--approves applies to a single node, and cannot be combined with other options"
+            )
         self.replace(self.store.without_approving(self.find(who)))
 
     def remove(self, who: str) -> str:
-        """Stop trusting a node, and return the consequences as a sentence."""
+        """Stop trusting a node or fleet, and return a message that describes the effect."""
         if fleet := self.store.find_fleet(who):
             if (own := self.members.own) is not None and own.fleet == fleet.key:
                 raise BadRequest(
-                    f"this node belongs to {fleet}: name a line with --tag, or first leave it",
+                    f"this node belongs to {fleet}: remove one tag's permissions with --tag, "
+                    "or leave the fleet first",
                     hint="akshi-node fleet leave",
                 )
             self.replace(self.store.without_fleet(fleet.key))
@@ -237,31 +244,31 @@ class TrustService(TrustManager):
             fleet = self.store.fleets[member.fleet]
             raise BadRequest(
                 f"{self.name_of(key)} is trusted as a member; only its registrar can revoke it",
-                hint=f"to take the rights of a tag: akshi-node trust remove {fleet} --tag TAG",
+                hint=f"to remove a tag's permissions: akshi-node trust remove {fleet} --tag TAG",
             )
         self.replace(self.store.remove(key))
         return "its link is closed and its tasks are cancelled"
 
     def take_revocation(self, revocation: bytes) -> bytes:
-        """Drop the author of `revocation` for good, and return its key."""
+        """Verify a key revocation, permanently distrust its author, and return that key."""
         author = open_revocation(revocation, network=self._network())
         self.revoke(author)  # the limit on revocations from peers does not apply
         self._pass_on(author, revocation)
         return author
 
     def accept_fork(self, who: str) -> None:
-        """Let later epochs of a forked author into the view again."""
+        """Make the entries that an author wrote after a fork visible again."""
         author = self.find(who)
         if not self._has_forked(author):
             raise NotFound(
-                f"{who} has forked no journal that is here", hint="akshi-node journal list"
+                f"{who} has not forked any journal on this node", hint="akshi-node journal list"
             )
-        # The author may have forked again since the last time: then this is another decision.
+        # Remove and add again, so that a new fork by the same author also counts as a change.
         self.replace(self.store.without_accepted_fork(author))
         self.replace(self.store.with_accepted_fork(author))
 
     def listed(self) -> list[TrustedInfo]:
-        """Return the trusted nodes, each line of each fleet, then the revoked keys."""
+        """Return the trusted nodes, then each fleet's tag entries, then the revoked keys."""
         fleets = sorted(self.store.fleets.values(), key=str)
         return [
             *(self.info(trusted.public_key) for trusted in self.store),
@@ -270,10 +277,11 @@ class TrustService(TrustManager):
         ]
 
     def show(self, who: str) -> TrustedInfo:
-        """Return a node's entry; for a member without one, what its tags give it."""
+        """Return a node's trust entry, or for a fleet member the permissions from its tags."""
         if fleet := self.store.find_fleet(who):
             raise BadRequest(
-                f"{fleet} is a fleet, with a line for each tag", hint="akshi-node trust list"
+                f"{fleet} is a fleet, which has a separate entry for each tag",
+                hint="akshi-node trust list",
             )
         key = self.find(who)
         trusted = self.lookup(key)
@@ -306,11 +314,11 @@ class TrustService(TrustManager):
         )
 
 
-def _texts(one: Trusted | TagLine) -> tuple[tuple[str, ...], tuple[str, ...], str | None]:
-    """Return the rights, the capabilities and the amount, as `TrustedInfo` has them."""
-    rights = sorted(map(str, one.rights))
-    caps = sorted(map(str, one.scope.caps))
-    return tuple(rights), tuple(caps), str(one.scope.spend) if one.scope.spend else None
+def _texts(entry: Trusted | TagLine) -> tuple[tuple[str, ...], tuple[str, ...], str | None]:
+    """Format the permissions, capabilities and budget for `TrustedInfo`."""
+    rights = sorted(map(str, entry.rights))
+    caps = sorted(map(str, entry.scope.caps))
+    return tuple(rights), tuple(caps), str(entry.scope.spend) if entry.scope.spend else None
 
 
 def _fleet_info(fleet: Fleet, line: TagLine | None) -> TrustedInfo:
@@ -365,13 +373,13 @@ def _facts(trusted: Trusted) -> tuple[tuple[str, str], ...]:
 
 
 def noting(audit: AuditLog) -> Callable[[TrustStore, TrustStore], None]:
-    """Return the function that `TrustManager` calls before it writes a change.
+    """Return a `TrustManager.precede` listener that audits each trust change.
 
-    It raises the store's error if there is no room: then nothing changes.
+    If the audit record cannot be written, the listener raises, which aborts the change.
     """
 
     def note(before: TrustStore, after: TrustStore) -> None:
-        # Not in one transaction: each may take the room that is reserved for it.
+        # Use separate transactions, so that each record can draw on the disk reserve.
         for code, did, facts in trust_changes(before, after):
             with as_store_error():
                 audit.note(AuditEvent.TRUST, subject=did, code=code, facts=facts)
@@ -411,12 +419,12 @@ def build_offline(node: "StoppedNode") -> TrustService:
         keep(database, author, proof)
 
     def note(before: TrustStore, after: TrustStore) -> None:
-        noting(node.audit)(before, after)  # not earlier: a command that only reads has no log
+        noting(node.audit)(before, after)  # lazy: read-only commands have no audit log
 
     def accept_forks(before: TrustStore, after: TrustStore) -> None:
         from sync.journal.store import JournalStore
 
-        journals = JournalStore(database, network="")  # the name is for signatures
+        journals = JournalStore(database, network="")  # the network only matters for signatures
         for author in after.accepted_forks - before.accepted_forks:
             with database.transaction(fsync=True):
                 journals.accept_forks(author)
