@@ -262,7 +262,8 @@ class Placer:
             has_found = not before.issuperset(self._members(queue))
             if search.member_list is not None and self._searches.get(queue) is search:
                 self._give_up_if_hopeless(queue)
-        search.began_s, search.ended_s = None, -math.inf if has_found else trio.current_time()
+        search.began_s = None
+        search.ended_s = -math.inf if has_found else trio.current_time()
         self._wake()
 
     def _give_up_if_hopeless(self, queue: OrderQueue) -> None:

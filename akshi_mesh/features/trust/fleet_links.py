@@ -207,7 +207,8 @@ class FleetLinks:
     def _greet(self, peers: Sequence[bytes], *, asks: bool = False) -> None:
         for peer in peers:
             if state := self._peers.get(peer):
-                state.is_greeted, state.is_asked = False, state.is_asked and not asks
+                state.is_greeted = False
+                state.is_asked = state.is_asked and not asks
                 self.link_room(peer)
 
     def _members_changed(self, keys: Sequence[bytes]) -> None:

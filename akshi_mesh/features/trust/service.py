@@ -186,7 +186,7 @@ class TrustService(TrustManager):
         line = fleet.line(tag)
         taken = None if right is None else Right.parse(right)
         if line is None or (taken is not None and taken not in line.rights):
-            what = "line" if line is None else f"right {right}"
+            what = "entry" if line is None else f"permission {right}"
             raise NotFound(
                 f"{fleet} has no {what} for the tag {tag!r}", hint="akshi-node trust list"
             )
