@@ -272,7 +272,7 @@ async def test_the_login_of_a_line_reaches_only_the_registrar(fleet):
 
 
 @pytest.mark.parametrize(
-    ("how", "why"), [("spent", "spent"), ("ended", "ended"), ("revoked", "revoked")]
+    ("how", "why"), [("spent", "used up"), ("ended", "ended"), ("revoked", "revoked")]
 )
 async def test_a_line_that_is_over_lets_nobody_in(fleet, how, why):
     text = fleet.invite(uses=1 if how == "spent" else 2)

@@ -87,7 +87,7 @@ def test_share_refuses_a_journal_that_cannot_be_shared(nodes: tuple[Node, Node])
     assert (
         "no trusted node is named 'eve'" in ada.type("journal", "share", "x", "--with", "eve").err
     )
-    assert "nobody offers 'nothing'" in bob.type("journal", "accept", "nothing").err
+    assert "no offer found for journal 'nothing'" in bob.type("journal", "accept", "nothing").err
 
 
 def test_invitation_and_offer_take_no_private_journal() -> None:

@@ -230,4 +230,4 @@ def test_node_starts_although_a_configured_peer_has_revoked_its_key() -> None:
         node.must("trust", "revoked", str(directory / "proof"))
         with world.running(node):
             (status,) = node.must("status", "--json").objects
-            assert f"a configured peer is not trusted any more: {key.did}" in status["warnings"]
+            assert f"a configured peer is no longer trusted: {key.did}" in status["warnings"]

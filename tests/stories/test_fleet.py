@@ -157,7 +157,7 @@ def test_a_script_joins_on_fresh_homes_and_a_late_node_renews(directory, typed):
                 names.append(json.loads(join.stdout.read())["name"])
         assert len(set(names)) == 3
         assert json.loads(typed(homes[0], "join", line, "--json"))["name"] == names[0]
-        assert "spent" in typed(Home(directory / "fourth"), "join", line, code=3)
+        assert "used up" in typed(Home(directory / "fourth"), "join", line, code=3)
         _let_membership_end(homes[0], hq.home)
         laptop = ForkedNode("laptop", homes[0], homes[0].config_path)
         with running_nodes([laptop], listen="off"):

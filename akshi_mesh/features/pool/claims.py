@@ -28,7 +28,7 @@ MEMBERS_MAX: Final = 4_096  # members with stored history; above this, it is all
 
 
 @dataclass(slots=True)
-class _Question:
+class _Query:
     number: int
     asked_s: float
     earlier: Room | None  # the response to the previous query
@@ -42,7 +42,7 @@ class _Question:
 
 
 @dataclass(slots=True)
-class _Habits:
+class _MemberHistory:
     is_silent: bool = False  # missed a query, so do not wait for it
     chosen_s: float = -math.inf
     refusals: int = 0
@@ -58,8 +58,8 @@ class Claims:
 
     def __init__(self, on_their_way: Callable[[bytes, str], int]) -> None:
         self._on_their_way = on_their_way
-        self._questions: dict[str, dict[bytes, _Question]] = {}  # by agent, then by member
-        self._habits: dict[bytes, _Habits] = {}
+        self._questions: dict[str, dict[bytes, _Query]] = {}  # by agent, then by member
+        self._history: dict[bytes, _MemberHistory] = {}
         self._number = 0
 
     def deadline(self, now: float) -> float:
@@ -84,7 +84,7 @@ class Claims:
     def ask(self, member: bytes, agent: str, now: float) -> RoomMessage:
         """Create a capacity query, superseding the previous query and its response."""
         self._number = (self._number + 1) % NUMBER_MAX
-        question = _Question(self._number, now, self._room_of(member, agent))
+        question = _Query(self._number, now, self._room_of(member, agent))
         self._questions.setdefault(agent, {})[member] = question
         return RoomMessage(agent, self._number)
 
@@ -97,10 +97,10 @@ class Claims:
             return False
         question.room = answer.room
         question.answered_s = now
-        habits = self._of(member)
-        habits.is_silent = False
-        habits.open_s = {agent: at for agent, at in habits.open_s.items() if now < at + WELL_S}
-        habits.open_s[answer.agent] = now if answer.room.standing is Standing.OPEN else -math.inf
+        history = self._of(member)
+        history.is_silent = False
+        history.open_s = {agent: at for agent, at in history.open_s.items() if now < at + WELL_S}
+        history.open_s[answer.agent] = now if answer.room.standing is Standing.OPEN else -math.inf
         return True
 
     def standing_of(self, member: bytes, agent: str) -> Standing | None:
@@ -119,9 +119,9 @@ class Claims:
         is_awaited = False
         for member in members:
             if (question := questions.get(member)) is not None and question.room is None:
-                habits = self._of(member)
-                habits.is_silent |= question.asked_s + GATHER_S <= now
-                is_awaited |= not habits.is_silent
+                history = self._of(member)
+                history.is_silent |= question.asked_s + GATHER_S <= now
+                is_awaited |= not history.is_silent
         return is_awaited
 
     def best(self, members: Collection[bytes], agent: str, now: float) -> tuple[bytes, int] | None:
@@ -133,11 +133,11 @@ class Claims:
         found: list[tuple[int, float, bytes]] = []
         for member in members:
             room = self._room_of(member, agent)
-            habits = self._of(member)
+            history = self._of(member)
             if room and room.is_free and not self.is_due(member, agent, now):
                 sent = self._on_their_way(member, agent)
-                if sent < min(room.free, UNACKNOWLEDGED_MAX) and habits.shunned_until_s <= now:
-                    found.append((room.load + sent, habits.chosen_s, member))
+                if sent < min(room.free, UNACKNOWLEDGED_MAX) and history.shunned_until_s <= now:
+                    found.append((room.load + sent, history.chosen_s, member))
         if not found:
             return None
         load, _, member = min(found)
@@ -151,10 +151,10 @@ class Claims:
 
     def settled(self, member: bytes, now: float, *, is_refusal: bool) -> None:
         """Record that `member` accepted or refused a task, so its reported capacity is stale."""
-        habits = self._of(member)
-        habits.refusals = habits.refusals + 1 if is_refusal else 0
+        history = self._of(member)
+        history.refusals = history.refusals + 1 if is_refusal else 0
         if is_refusal:
-            habits.shunned_until_s = now + _SHUNNING.pause_s(habits.refusals)
+            history.shunned_until_s = now + _SHUNNING.pause_s(history.refusals)
         for questions in self._questions.values():
             if (question := questions.get(member)) and question.room and question.room.is_free:
                 del questions[member]
@@ -170,9 +170,9 @@ class Claims:
             name: self._questions[name] for name in agents if name in self._questions
         }
 
-    def _of(self, member: bytes) -> _Habits:
-        if member not in self._habits:
-            if len(self._habits) >= MEMBERS_MAX:
-                self._habits.clear()
-            self._habits[member] = _Habits()
-        return self._habits[member]
+    def _of(self, member: bytes) -> _MemberHistory:
+        if member not in self._history:
+            if len(self._history) >= MEMBERS_MAX:
+                self._history.clear()
+            self._history[member] = _MemberHistory()
+        return self._history[member]

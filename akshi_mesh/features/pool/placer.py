@@ -17,7 +17,7 @@ from typing import Final, NoReturn
 
 import trio
 
-from akshi_mesh.features.pool import words
+from akshi_mesh.features.pool import explanations
 from akshi_mesh.features.pool.claims import Claims
 from akshi_mesh.features.pool.failover import Failover
 from akshi_mesh.features.pool.messages import NUMBER_MAX, RoomMessage, Standing
@@ -125,10 +125,10 @@ class Placer:
     def link_down(self, peer: bytes) -> None:
         self._claims.forget(peer)
 
-    def standings(self, queue: OrderQueue) -> dict[bytes, Standing | words.NoResponseReason]:
+    def standings(self, queue: OrderQueue) -> dict[bytes, Standing | explanations.NoResponseReason]:
         """Return each known member's last reported state, or why it has not responded."""
         search = self._searches.get(queue, _Search())
-        found: dict[bytes, Standing | words.NoResponseReason] = {}
+        found: dict[bytes, Standing | explanations.NoResponseReason] = {}
         for key in {*self._members(queue), *(search.member_list or ())}:
             standing = self._claims.standing_of(key, queue.agent)
             found[key] = self._unheard(key) if standing is None else standing
@@ -137,11 +137,11 @@ class Placer:
     def has_searched(self, queue: OrderQueue) -> bool:
         return self._searches.get(queue, _Search()).member_list is not None
 
-    def _unheard(self, key: bytes) -> Standing | words.NoResponseReason:
+    def _unheard(self, key: bytes) -> Standing | explanations.NoResponseReason:
         if key != self.me and key not in self.linked:
-            return words.NoResponseReason.ABSENT
+            return explanations.NoResponseReason.ABSENT
         is_old = self.mesh.support.lacks(key, Feature.POOLS)
-        return words.NoResponseReason.OLD if is_old else words.NoResponseReason.SILENT
+        return explanations.NoResponseReason.OLD if is_old else explanations.NoResponseReason.SILENT
 
     def _wake(self) -> None:
         self._changed.notify()
@@ -232,7 +232,7 @@ class Placer:
         if queue.tag in self.tags_of(home):
             self._bind(queue, home, BOUND_AT_ONCE)
         elif home == self.me or home in self.linked or not self.may_dial(home):
-            self._give_up(queue, words.home_is_gone(queue, self.name_of(home)))
+            self._give_up(queue, explanations.home_is_gone(queue, self.name_of(home)))
         else:  # our copy of its membership expired; a handshake may bring a new one
             self._search(queue, 0, has_room=True)
 
@@ -270,7 +270,7 @@ class Placer:
         """Fail the queued tasks if every node with the tag has permanently refused them."""
         standings = self.standings(queue)
         if _NEVER.issuperset(standings.values()) and (standings or not self.may_join()):
-            self._give_up(queue, words.why_unplaced(queue, standings))
+            self._give_up(queue, explanations.why_unplaced(queue, standings))
 
     def _give_up(self, queue: OrderQueue, why: str) -> None:
         with self.mesh.transaction():

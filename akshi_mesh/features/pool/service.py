@@ -9,7 +9,7 @@ import trio
 from akshi_mesh.api.errors import NotFound
 from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.context.trusted_nodes import TrustedNodes, as_grantee, hint_for_tag
-from akshi_mesh.features.pool import words
+from akshi_mesh.features.pool import explanations
 from akshi_mesh.features.pool.member import DRAINED, PoolMember
 from akshi_mesh.features.pool.messages import POOL, RoomMessage
 from akshi_mesh.features.pool.offers import Offers
@@ -70,7 +70,7 @@ class PoolService:
     def require(self, tag: str) -> None:
         """Raise NotFound if no node has `tag`, and none can join with it."""
         if not (self.trust.store.fleets or self.trust.tagged(tag) or tag in self.trust.own_tags()):
-            raise NotFound(words.EMPTY + tag, hint=hint_for_tag(self.trust, tag))
+            raise NotFound(explanations.EMPTY + tag, hint=hint_for_tag(self.trust, tag))
 
     def explain(self, view: TaskView) -> tuple[str, str]:
         """Return why a pool task is still unassigned, and a hint."""
@@ -82,15 +82,17 @@ class PoolService:
         if order is not None and order.home is not None:
             name = self.placer.name_of(order.home)
             return f"its conversation is with {name}, which is not linked", "akshi-node peers"
-        obstacle = words.stored_obstacle(why)
+        obstacle = explanations.stored_obstacle(why)
         if order is not None and self.placer.has_searched(queue):
             standings = self.placer.standings(queue)
-            why = words.why_unplaced(queue, standings)
-            obstacle = words.obstacle_of(standings)
+            why = explanations.why_unplaced(queue, standings)
+            obstacle = explanations.obstacle_of(standings)
         grant = f"akshi-node trust add {as_grantee(self.trust, self.did)} --allow a2a:{view.agent}"
-        hint = words.remedy(queue, obstacle, grant=grant, fill=hint_for_tag(self.trust, queue.tag))
+        hint = explanations.remedy(
+            queue, obstacle, grant=grant, fill=hint_for_tag(self.trust, queue.tag)
+        )
         errors = [error for url, error in self.broker_errors().items() if not url.is_iroh]
-        if order is not None and obstacle is words.NoResponseReason.ABSENT and all(errors):
+        if order is not None and obstacle is explanations.NoResponseReason.ABSENT and all(errors):
             for error in filter(None, errors):  # this node is offline, so the members may be fine
                 return f"{why}; {error}", error.hint or ""
         return why, hint

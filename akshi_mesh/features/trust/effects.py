@@ -68,7 +68,7 @@ class TrustEffects:
 
     def __post_init__(self) -> None:
         self._expired: set[bytes] = set()
-        self._owed: deque[Callable[[], object]] = deque()
+        self._deferred: deque[Callable[[], object]] = deque()
         self._configured: tuple[PeerAddress, ...] = ()
         self._limited_of: tuple[TrustStore, list[Trusted]] = TrustStore(), []
         self._asked_ms = 0
@@ -253,7 +253,7 @@ class TrustEffects:
             self._do(partial(grants.drop, "shown", grant))
             self.journals_changed()
             log.info("grant.over", holder=str(Did(grant.holder)))
-        if not self._owed:
+        if not self._deferred:
             self._do(partial(grants.purge, self.settled_ms()))
 
     def _address_of(self, key: bytes) -> str | None:
@@ -263,14 +263,14 @@ class TrustEffects:
     def settle(self) -> None:
         """Retry the deferred writes in order, stopping at the first failure."""
         try:
-            while self._owed:
-                self._owed[0]()
-                self._owed.popleft()
+            while self._deferred:
+                self._deferred[0]()
+                self._deferred.popleft()
         except StorageUnavailable as error:
             log.error("store.trouble", why=str(error), hint=error.hint)
 
     def _do(self, act: Callable[[], object]) -> None:
-        self._owed.append(act)
+        self._deferred.append(act)
         self.settle()
 
     def _lose(self, key: bytes) -> None:

@@ -104,7 +104,7 @@ class TrustManager:
         if grant := self._shown(public_key, now_ms):
             trusted = _joined(trusted, public_key, grant.last, grant.until_ms)
         if member := self._member(public_key):
-            line = _as_one(self._lines(public_key))
+            line = _merge_rules(self._lines(public_key))
             trusted = _joined(trusted, public_key, line, member.until_ms)
         return trusted
 
@@ -232,7 +232,7 @@ class TrustManager:
         scopes = [source.scope for source in (entry, grant and grant.last) if source]
         lines = self._lines(public_key, agent)
         if lines or (agent is None and self._member(public_key)):
-            scopes.append(_as_one(lines).scope)
+            scopes.append(_merge_rules(lines).scope)
         return reduce(Scope.join, scopes) if scopes else None
 
     def money_links(self, public_key: bytes, agent: str) -> tuple[GrantHop, ...]:
@@ -384,7 +384,7 @@ class TrustManager:
 
 
 @lru_cache(maxsize=1_024)
-def _as_one(lines: tuple[TagLine, ...]) -> TagLine:
+def _merge_rules(lines: tuple[TagLine, ...]) -> TagLine:
     """Merge tag rules into one that has all their permissions and capabilities."""
     rights = frozenset().union(*(line.rights for line in lines))
     return TagLine(

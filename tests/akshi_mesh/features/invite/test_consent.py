@@ -85,7 +85,7 @@ async def test_join_uses_the_relay_of_a_line_only_with_consent(pair, anywhere, u
 
 
 @pytest.mark.parametrize(
-    ("anywhere", "why"), [(False, "without the relay iroh://"), (True, "is not open any more")]
+    ("anywhere", "why"), [(False, "without the relay iroh://"), (True, "is no longer open")]
 )
 async def test_a_join_that_fails_says_what_the_relay_has_to_do_with_it(pair, anywhere, why):
     ada, ben = pair
@@ -109,7 +109,7 @@ async def test_join_succeeds_although_another_dial_has_overtaken_it(pair):
     ben.invite._dial_once, line = overtaken, ada.line()
     assert (await ben.invite.join(line, name="ada")).name == "ada"
     ada.now_ms += HOUR_MS
-    with pytest.raises(Denied, match="does not accept"):
+    with pytest.raises(Denied, match="did not accept"):
         await ben.invite.join(line, name="ada")
 
 

@@ -88,8 +88,8 @@ def test_invite_does_not_say_that_another_home_dials_loopback(capsys):
     [
         ((RELAY,), False, DEFAULT, "without the relay iroh://"),
         ((), False, DEFAULT, "where this node itself listens"),
-        ((RELAY,), True, DEFAULT, "does not accept"),
-        ((), False, Address("127.0.0.1", 4821), "does not accept"),
+        ((RELAY,), True, DEFAULT, "did not accept"),
+        ((), False, Address("127.0.0.1", 4821), "did not accept"),
     ],
 )
 async def test_a_node_that_has_dialled_itself_does_not_blame_the_invitation(

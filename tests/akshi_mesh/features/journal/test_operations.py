@@ -102,7 +102,7 @@ async def test_a_search_goes_on_where_it_has_ended(service: JournalService) -> N
         assert (page["after"] is None) == is_last
         asked["after"] = page["after"] or ""
     assert seen == ["journals are replicated", "the price of bread"]
-    with pytest.raises(BadRequest, match="`after` of an earlier page"):
+    with pytest.raises(BadRequest, match="`after` cursor from an earlier page"):
         await operations.search.run(service, OWNER, operations.search.arguments(asked))
 
 

@@ -334,7 +334,7 @@ async def test_at_the_broker_of_a_fleet_no_node_makes_a_stream_without_replicas(
     me.service.is_of_fleet = lambda _url: True
     with running_broker(tmp_path) as nats:
         async with me.online(nats.url), session_at(nats.url, ANN) as other:
-            assert "the registrar makes it" in (await me.service.status()).boxes[0].hint
+            assert "the registrar creates mailboxes" in (await me.service.status()).boxes[0].hint
             with pytest.raises(MailRefused, match="stream not found"):
                 await jetstream.ask(other, "$JS.API.STREAM.INFO.AKSHI_MAIL")
 

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from akshi_mesh.context.hooks import HomeHooks
-from akshi_mesh.features.pool import search, words
+from akshi_mesh.features.pool import explanations, search
 from akshi_mesh.features.pool.claims import UNACKNOWLEDGED_MAX
 from akshi_mesh.features.pool.hooks import fill
 from akshi_mesh.features.pool.messages import Room, RoomMessage, Standing
@@ -22,7 +22,7 @@ QUEUE = OrderQueue(GPU, "clerk")
 
 
 def why(sender):
-    return words.why_unplaced(QUEUE, sender.placer.standings(QUEUE))
+    return explanations.why_unplaced(QUEUE, sender.placer.standings(QUEUE))
 
 
 @pytest.mark.job("long")
@@ -163,7 +163,7 @@ async def test_a_conversation_ends_when_its_member_loses_the_tag(autojump_clock)
         world.sites[ann.view(first).peer].tags.clear()
         second = ann.submit(context_id="trip")
         await ann.wait_ended(second)
-        assert words.remedy(
+        assert explanations.remedy(
             QUEUE, words.stored_obstacle(ann.view(second).reason), grant="", fill=""
         ) == ("begin a new conversation")
         assert len(world.runs) == 1
@@ -234,15 +234,18 @@ async def test_a_pool_that_can_never_take_a_task_refuses_it_with_a_remedy(
         await ann.wait_ended(task_id)
         view = ann.view(task_id)
         assert (view.state, view.reason, view.is_by_peer) == (TaskState.REJECTED, said, False)
-        assert words.remedy(QUEUE, words.stored_obstacle(said), grant="GRANT", fill="FILL") == hint
+        assert (
+            explanations.remedy(QUEUE, words.stored_obstacle(said), grant="GRANT", fill="FILL")
+            == hint
+        )
 
 
 def test_the_remedy_for_a_task_that_waits_is_that_of_the_first_obstacle():
     absent, old = words.NoResponseReason.ABSENT, words.NoResponseReason.OLD
     assert words.obstacle_of({}) is words.NoCandidateReason.NO_MEMBER
     assert words.obstacle_of({b"a": absent, b"b": old}) is old
-    assert words.remedy(QUEUE, absent, grant="", fill="").endswith("akshi-node run")
-    assert words.remedy(QUEUE, words.stored_obstacle("expired"), grant="", fill="FILL") == ""
+    assert explanations.remedy(QUEUE, absent, grant="", fill="").endswith("akshi-node run")
+    assert explanations.remedy(QUEUE, words.stored_obstacle("expired"), grant="", fill="FILL") == ""
 
 
 async def test_a_task_waits_for_an_absent_member_and_in_a_fleet_for_a_first_one(autojump_clock):

@@ -45,7 +45,7 @@ def test_lines_are_added_shown_and_removed_as_the_hints_say(tmp_path):
 
 def test_a_misspelt_fleet_is_answered_with_those_that_are_known(tmp_path):
     node, wrong = world.node(tmp_path, "alice"), ("trust", "add", "acne", "--tag", "ci")
-    assert "with a line of the fleet" in node.type(*wrong).err
+    assert "with a fleet invitation" in node.type(*wrong).err
     node.must("trust", "add", Signers(wall_ms()).did, "--name", "acme", "--tag", "ci")
     refused = node.type(*wrong)
     assert refused.code == 2
