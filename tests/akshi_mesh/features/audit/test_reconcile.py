@@ -517,7 +517,7 @@ async def test_reconcile_ends_after_silence_invalid_or_endless_answers(
         await ann.reconciler.reconcile(bob.node.me)
     monkeypatch.undo()
     bob.lie = lambda _: ReceiptPage(busy=True)
-    with pytest.raises(PeerSilent, match="no time"):
+    with pytest.raises(PeerSilent, match="too busy"):
         await ann.reconciler.reconcile(bob.node.me)
     row = ReceiptRow(b"t" * 32, False, "completed", b"", b"", b"", b"", 0, "open")
     bob.lie = lambda _: ReceiptPage((row, row))

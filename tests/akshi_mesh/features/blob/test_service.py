@@ -213,7 +213,7 @@ async def test_knowing_a_cid_gives_no_right(
 async def test_a_secret_is_found_across_pieces(
     node: World, autojump_clock: trio.testing.MockClock
 ) -> None:
-    with pytest.raises(PortRefused, match="holds a secret"):
+    with pytest.raises(PortRefused, match="contains a secret"):
         await node.put(b"this is a secret", step=3)
 
 
@@ -225,10 +225,10 @@ async def test_each_has_its_own_room_and_only_ended_tasks_give_it_up(
     monkeypatch.setattr(store, "ACCOUNT_BYTES_MAX", store.COUNTED_BYTES_MIN)
     monkeypatch.setattr(store, "NODE_BYTES_MAX", 2 * store.COUNTED_BYTES_MIN)
     await node.hold()
-    with pytest.raises(PortRefused, match="no room"):
+    with pytest.raises(PortRefused, match="no space"):
         await node.put(b"more")
     await node.put(b"more", GUEST)
-    with pytest.raises(PortRefused, match="no room"):
+    with pytest.raises(PortRefused, match="no space"):
         await node.put(b"more", replace(GUEST, name="third"))
     node.end("")
     await node.put(b"more")

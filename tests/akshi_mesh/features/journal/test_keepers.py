@@ -100,7 +100,7 @@ async def test_entries_wait_for_any_keeper_also_across_a_restart(fleet, nursery,
     with ann.service(nursery) as keepers:
         await ann.write("a")
         (warning,) = keepers.warnings()
-        assert "wait here: no link to the keeper" in warning
+        assert "are not synced yet: no link to the keeper" in warning
     with ann.service(nursery) as keepers:
         await trio.sleep(600)
         ann.away.remove(fleet.two)

@@ -75,7 +75,9 @@ async def test_senders_share_a_member_and_no_task_runs_twice(autojump_clock):
         for sender, task_id in ids:
             await sender.wait_ended(task_id)
             assert sender.view(task_id).state is TaskState.COMPLETED
-        assert bob.refusals[0] == "it has no free room", "both were told of the first place"
+        assert bob.refusals[0] == "the member has no free capacity", (
+            "both were told of the first place"
+        )
         assert world.where() == {"m0": 6}
         owners = {task_id: sender for sender, task_id in ids}
         assert len({owners[task_id] for task_id, _ in world.runs[:3]}) == 2, "they take turns"
@@ -164,7 +166,7 @@ async def test_a_conversation_ends_when_its_member_loses_the_tag(autojump_clock)
         second = ann.submit(context_id="trip")
         await ann.wait_ended(second)
         assert explanations.remedy(
-            QUEUE, words.stored_obstacle(ann.view(second).reason), grant="", fill=""
+            QUEUE, explanations.stored_obstacle(ann.view(second).reason), grant="", fill=""
         ) == ("begin a new conversation")
         assert len(world.runs) == 1
 
@@ -235,17 +237,22 @@ async def test_a_pool_that_can_never_take_a_task_refuses_it_with_a_remedy(
         view = ann.view(task_id)
         assert (view.state, view.reason, view.is_by_peer) == (TaskState.REJECTED, said, False)
         assert (
-            explanations.remedy(QUEUE, words.stored_obstacle(said), grant="GRANT", fill="FILL")
+            explanations.remedy(
+                QUEUE, explanations.stored_obstacle(said), grant="GRANT", fill="FILL"
+            )
             == hint
         )
 
 
 def test_the_remedy_for_a_task_that_waits_is_that_of_the_first_obstacle():
-    absent, old = words.NoResponseReason.ABSENT, words.NoResponseReason.OLD
-    assert words.obstacle_of({}) is words.NoCandidateReason.NO_MEMBER
-    assert words.obstacle_of({b"a": absent, b"b": old}) is old
+    absent, old = explanations.NoResponseReason.ABSENT, explanations.NoResponseReason.OLD
+    assert explanations.obstacle_of({}) is explanations.NoCandidateReason.NO_MEMBER
+    assert explanations.obstacle_of({b"a": absent, b"b": old}) is old
     assert explanations.remedy(QUEUE, absent, grant="", fill="").endswith("akshi-node run")
-    assert explanations.remedy(QUEUE, words.stored_obstacle("expired"), grant="", fill="FILL") == ""
+    assert (
+        explanations.remedy(QUEUE, explanations.stored_obstacle("expired"), grant="", fill="FILL")
+        == ""
+    )
 
 
 async def test_a_task_waits_for_an_absent_member_and_in_a_fleet_for_a_first_one(autojump_clock):

@@ -135,7 +135,7 @@ def test_revocation_is_sent_at_the_next_start(home: Home) -> None:
 
 def test_accept_fork_wants_a_fork(home: Home) -> None:
     at_rest(home, operations.add, DID)
-    with pytest.raises(NotFound, match="has forked no journal"):
+    with pytest.raises(NotFound, match="has not forked any journal"):
         at_rest(home, operations.accept_fork, DID)
 
 
