@@ -22,9 +22,9 @@ from sandbox.formats.plain_text import truncate
 
 HOST_LENGTH_MAX: Final = 253  # the longest DNS name
 TCP: Final = "tcp"
-# The only list of transports. Each is the module of this name here, with a `TRANSPORT`.
+# The registry of transports. Each is a module in this package that defines `TRANSPORT`.
 SCHEMES: Final = (TCP,)
-PEERS_MAX: Final = 1_024  # in the address book, of those that discovery has found
+PEERS_MAX: Final = 1_024  # limit on discovered peers in the address book
 DIALLED_MAX: Final = 4_096  # addresses whose last dial is remembered
 _NAME: Final = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]*[A-Za-z0-9])?")
 _IPV6: Final = re.compile(r"[0-9A-Fa-f.]*:[0-9A-Fa-f:.]*(%[A-Za-z0-9_.-]+)?")
@@ -70,12 +70,12 @@ class Address:
 
     @property
     def is_local(self) -> bool:
-        """Return True if only this machine reaches the address."""
+        """Whether this is a loopback address."""
         return self.host.startswith("127.") or self.host in ("::1", "localhost")
 
     @property
     def is_private(self) -> bool:
-        """Return True if the Internet does not reach the address; of most names, nobody knows."""
+        """Whether the address is known to be unreachable from the Internet."""
         try:
             return not ip_address(self.host).is_global
         except ValueError:
@@ -87,7 +87,7 @@ class Address:
 
 
 class WildcardAddress(Address):
-    """A port on all addresses of this machine, in both families. Nobody can dial it.
+    """A listen-only address: one port on all IPv4 and IPv6 interfaces.
 
     >>> str(WildcardAddress.parse(":4820"))
     ':4820'
@@ -101,7 +101,7 @@ class WildcardAddress(Address):
 
 
 def parse_listening(text: str) -> Address:
-    """Return the address of a listener: ``HOST:PORT``, or ``:PORT`` for all of this machine."""
+    """Parse a listen address: ``HOST:PORT``, or ``:PORT`` for all interfaces."""
     is_port = text.startswith(":") and text.count(":") == 1
     return WildcardAddress.parse(text) if is_port else Address.parse(text)
 
@@ -138,14 +138,14 @@ _NOTHING: Final = _Suggestion((), math.inf, 0.0)
 class AddressBook:
     """The known addresses of peers, from the configuration, the operator and discovery.
 
-    An entry here gives no trust: `ReconnectPolicy` looks up only trusted peers. Of each source, the
-    book has the last suggestion for a peer. The newest suggestion is tried first.
+    An entry implies no trust: `ReconnectPolicy` only looks up trusted peers. The book keeps each
+    source's latest suggestion for a peer, and the newest suggestion is tried first.
     """
 
     def __init__(self) -> None:
         self._found: dict[bytes, dict[str, _Suggestion]] = {}  # by peer, then source
-        self._ends: dict[bytes, float] = {}  # of the peers whose addresses all expire
-        self._dialled: dict[Address, float] = {}  # when, for those that are not dialled each time
+        self._ends: dict[bytes, float] = {}  # expiry, for peers with no permanent address
+        self._dialled: dict[Address, float] = {}  # last dial of each rate-limited address
         self._listeners: list[Callable[[bytes], None]] = []
 
     def listen(self, changed: Callable[[bytes], None]) -> None:
@@ -182,7 +182,7 @@ class AddressBook:
         return tuple(dict.fromkeys(address for _, address in self._valid(peer, now)))
 
     def to_dial(self, peer: bytes, now: float) -> tuple[Address, ...]:
-        """Return the addresses of `peer` to dial at `now`; those that have a pause begin it."""
+        """Return the addresses of `peer` that may be dialed now, and start their cooldowns."""
         due = dict[Address, None]()
         for suggestion, address in self._valid(peer, now):
             if suggestion.pause_s and address not in due:
@@ -196,7 +196,7 @@ class AddressBook:
         return tuple(due)
 
     def end_pauses(self, peer: bytes) -> None:
-        """Let the addresses of `peer` be dialled at once, since the owner wants it."""
+        """Clear the cooldowns on `peer`'s addresses, for a dial that the owner requested."""
         for suggestion in self._found.get(peer, {}).values():
             for address in suggestion.addresses:
                 self._dialled.pop(address, None)
@@ -204,7 +204,7 @@ class AddressBook:
     def sources_of(self, peer: bytes, address: str) -> set[str]:
         """Return the sources that suggest `address` for `peer`."""
         found = self._found.get(peer, {}).items()
-        return {source for source, one in found if address in map(str, one.addresses)}
+        return {source for source, entry in found if address in map(str, entry.addresses)}
 
     def _valid(self, peer: bytes, now: float) -> Iterator[tuple["_Suggestion", Address]]:
         for suggestion in reversed(self._found.get(peer, {}).values()):
@@ -213,11 +213,11 @@ class AddressBook:
                     yield suggestion, address
 
     def _make_room(self, peer: bytes) -> None:
-        """Count `peer`, and remove the peer whose addresses expire first if there are too many."""
+        """Update `peer`'s expiry. If the book is full, evict the peer that expires first."""
         self._ends[peer] = max(
-            (one.until for one in self._found.get(peer, {}).values()), default=math.inf
+            (entry.until for entry in self._found.get(peer, {}).values()), default=math.inf
         )
-        if self._ends[peer] == math.inf:  # the owner's addresses all stay, and take no room
+        if self._ends[peer] == math.inf:  # addresses set by the owner are never evicted
             del self._ends[peer]
         if len(self._ends) > PEERS_MAX:
             first = min(self._ends, key=self._ends.__getitem__)

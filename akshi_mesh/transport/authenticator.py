@@ -2,14 +2,14 @@
 
     dial    message 1 →     message 2 ←     first record →          ready to send
     admit   message 1 ←     message 2 →     first record ←          ready, the link is live
-                  └─ an untrusted caller gets no answer
+                  └─ an untrusted caller gets no response
 
-An untrusted caller receives zero bytes. The log gets a line with the caller's DID and the command
-that trusts it. During a flood of such calls, the node saves the log lines and the Diffie-Hellman
-that reveals the DID. A replayed message 1 gets message 2 as an answer and changes nothing.
+An untrusted caller receives zero bytes. Its DID is logged, along with the command to trust it.
+During a flood, the node skips both the log line and the Diffie-Hellman operation that reveals the
+DID. A replayed message 1 gets a message 2 in response, but changes nothing.
 
-Handshake timestamps rise for each peer in both directions. Their table has the last timestamp sent
-to a peer and the highest one accepted from it. Both are stored before they are used, so a replayed
+Handshake timestamps increase strictly, per peer and direction. The table stores the last timestamp
+sent to each peer and the highest one accepted from it. Both are written before use, so a replayed
 message 1 is refused even after a crash.
 """
 
@@ -77,7 +77,7 @@ from sync.storage.database import Database
 INITIATION_S: Final = 1.0  # the time limit for message 1
 ANSWER_S: Final = 5.0  # the time limit for message 2, and for the first record after it
 _CHUNK_BYTES: Final = 4_096
-_NO_TICKET: Final = 0  # of a caller that is not counted among the half-open connections
+_NO_TICKET: Final = 0  # for callers that are exempt from the half-open limit
 SCHEMA = """
 CREATE TABLE IF NOT EXISTS stamps (
     peer BLOB PRIMARY KEY,
@@ -89,14 +89,14 @@ log = structlog.get_logger()
 
 
 class _ForRegistrar(Exception):
-    """The caller wants no link, but one answer of a registrar."""
+    """The caller sent a one-shot request to the fleet registrar instead of a handshake."""
 
     def __init__(self, message: bytes) -> None:
         self.message = message
 
 
 async def _no_registrar(_request: bytes) -> None:
-    """Give no answer."""
+    """Ignore a registrar request. This is the default on nodes without the fleet feature."""
 
 
 class Authenticator:
@@ -172,10 +172,11 @@ class Authenticator:
             # This node's clock was set back, or its timestamps were lost. The peer's claim is
             # authenticated, but it may still be a lie.
             ahead = stale.highest - self._wall_ms() * 1_000
-            if ahead > TIMESTAMP_AHEAD_MAX:  # a higher timestamp could never be taken back
+            if ahead > TIMESTAMP_AHEAD_MAX:  # our timestamps could never be lowered again
                 days = ahead // TIMESTAMP_AHEAD_MAX
                 raise DialFailed(
-                    f"it has seen a timestamp of this node from {days} days ahead of our clock",
+                    f"the peer has seen a timestamp from this node that is {days} days ahead "
+                    "of our clock",
                     hint="compare `date` on both machines;"
                     " if both are right, let the other node dial this one",
                 ) from stale
@@ -194,7 +195,7 @@ class Authenticator:
             stream = await connect()
             connection = await self._introduce(stream, peer, address, above)
         except (HandshakeFailed, MalformedRecord) as failure:
-            raise NotReached(f"not {Did(peer)} answers at {address}") from failure
+            raise NotReached(f"something other than {Did(peer)} answered at {address}") from failure
         except DialFailed:
             raise
         except Exception as bug:
@@ -208,7 +209,7 @@ class Authenticator:
     async def _introduce(
         self, stream: trio.abc.Stream, peer: bytes, address: str, above: int
     ) -> Connection:
-        """Do the handshake as the dialler, and send the first record."""
+        """Perform the handshake as the initiator, and send the first record."""
         now_ms = self._wall_ms()
         buffer = bytearray()
         timestamp = self._timestamps.next_timestamp(peer, above=above)
@@ -220,6 +221,7 @@ class Authenticator:
         )
         shown = self._grants.chain_for(peer)
         secret = self.invitations().secret_for(peer)
+        # Message 1 has a single field for either a grant or a membership card.
         has_card = not shown and not secret and self.members().shows_to(peer)
         if has_card:
             shown = Card(self.members().own_chain()).encode()
@@ -238,6 +240,8 @@ class Authenticator:
             )
         keys = dialling.settle(message, now_ms)
         if self.members().has_fleets and not secret:
+            # A fleet member may be dialed before it is trusted, so it must prove its membership
+            # now.
             self._check_listener(peer, keys.chain)
         writer, reader = _halves(keys)
         try:
@@ -247,7 +251,7 @@ class Authenticator:
         return Connection(peer, address, stream, writer, reader, reader.feed(bytes(buffer)))
 
     def _check_listener(self, peer: bytes, chain: bytes) -> None:
-        """Take the chain of a listener; raise DialFailed if a supposed member is none."""
+        """Store the listener's membership, and raise DialFailed if it is still not trusted."""
         why = self.members().take(peer, chain) if chain else "it has shown no membership"
         if not self._is_trusted(peer):
             did = Did(peer)
@@ -258,13 +262,14 @@ class Authenticator:
     async def admit(
         self, stream: trio.abc.Stream, source: str, *, is_limited: bool = False
     ) -> Connection | None:
-        """Authenticate the caller on `stream`; return the connection, or None if it is refused.
+        """Authenticate the caller on `stream`. Return the connection, or None if it is refused.
 
-        `source` is an IP address or ``through DID``. For a refused caller, `stream` is closed and
-        the log has the reason.
+        `source` is an IP address or ``through DID``. If the caller is refused, `stream` is closed
+        and the reason is logged.
 
-        A source that `is_limited` bounds the number and the rate of its callers itself. If this
-        node knows a fleet, that is their only limit: many members may call through it at once.
+        `is_limited` means that the source already limits the number and rate of its callers. If
+        this node trusts a fleet, no further limit applies, because many members may connect through
+        it at once.
         """
         if is_limited and self.members().has_fleets:
             return await self._admit_or_close(stream, source, _NO_TICKET)
@@ -347,6 +352,7 @@ class Authenticator:
         except (HandshakeFailed, MalformedRecord) as failure:
             self._note("link.garbled", name=source, source=source, why=str(failure))
         else:
+            # Only store credentials after the first record, which a replay cannot produce.
             self._take_shown(connection.peer, initiation.grant)
             if initiation.proof:
                 self.invitations().take(connection.peer, initiation.invitation)
@@ -377,7 +383,7 @@ class Authenticator:
         ticket: int,
         read: Callable[[Responder, bytes], Initiation],
     ) -> tuple[Initiation, Connection]:
-        """Do the handshake as the listener; the first record proves that message 1 is fresh."""
+        """Perform the handshake as the responder. The first record proves message 1 is fresh."""
         answering = Responder(
             key=self._key, network=self._network, ephemeral_secret=secrets.token_bytes(32)
         )
@@ -394,7 +400,8 @@ class Authenticator:
             version = common_version(initiation.versions)
             refusal = self._refusal(initiation) if version else Refusal(Reason.VERSION, VERSIONS)
             why = ""
-            if initiation.proof and not refusal:  # or a forged line would work for trusted nodes
+            # Check the invitation even for a trusted caller, or a forged one would appear to work.
+            if initiation.proof and not refusal:
                 why = self.invitations().why_not(initiation.key, initiation.invitation) or ""
                 refusal = Refusal(Reason.INVITATION) if why else None
             with trio.fail_after(ANSWER_S):
@@ -410,9 +417,9 @@ class Authenticator:
                 writer, reader = _halves(keys)
                 arrived = await _first_record(stream, reader, bytes(buffer))
         except trio.TooSlowError as failure:
-            raise HandshakeFailed("too slow") from failure
+            raise HandshakeFailed("the handshake was too slow") from failure
         if arrived[0][0] != READY:
-            raise MalformedRecord("the first message is not ready")
+            raise MalformedRecord("the first message is not READY")
         return initiation, Connection(initiation.key, source, stream, writer, reader, arrived[1:])
 
     def note_turned_away(self, key: bytes, source: str) -> None:
@@ -452,7 +459,7 @@ async def _send_message(stream: trio.abc.Stream, message: bytes) -> None:
     try:
         await stream.send_all(len(message).to_bytes(LENGTH_BYTES, "big") + message)
     except trio.BrokenResourceError:
-        # The other end has closed. The caller reads next what arrived before.
+        # The other end closed. The caller's next read gets any data that it sent before that.
         return
 
 
@@ -495,7 +502,7 @@ async def _first_record(
 
 
 class HandshakeTimestamps:
-    """The `TimestampStore` of the transport; each call is one small transaction."""
+    """Persists handshake timestamps to prevent replays. Each call is one small transaction."""
 
     def __init__(self, database: Database, *, clock_us: Callable[[], int]) -> None:
         self._database = database
@@ -515,7 +522,7 @@ class HandshakeTimestamps:
     def _raise_sent(self, peer: bytes, above: int) -> int:
         with self._database.transaction():
             sent = self._read(peer, "sent")
-            # No integer follows TIMESTAMP_MAX, so start again from the clock.
+            # TIMESTAMP_MAX cannot be incremented, so start again from the clock.
             least = (last + 1 for last in (sent, above) if last < TIMESTAMP_MAX)
             timestamp = max(self._clock_us(), *least)
             self._database.execute(
@@ -526,10 +533,10 @@ class HandshakeTimestamps:
         return timestamp
 
     def accept(self, peer: bytes, timestamp: int) -> bool:
-        """Store `timestamp` as the highest accepted of `peer`; return False if it is not higher.
+        """Store `timestamp` as the highest accepted from `peer`, or return False if it is not.
 
-        While the disk cannot be written, return False, too: after a crash, the same timestamp would
-        be accepted again.
+        Also returns False if the disk is not writable, because the same timestamp could then be
+        accepted again after a crash.
         """
         try:
             return self._raise_accepted(peer, timestamp)

@@ -17,22 +17,22 @@ import trio
 from akshi_mesh.transport.address import Address
 from akshi_mesh.transport.wire import RecordReader, RecordWriter
 
-# A first message that begins so is a request to a fleet's registrar (docs/spec/registrar.md).
+# Marks a first message as a request to a fleet's registrar (docs/spec/registrar.md).
 REGISTRAR_PREFIX: Final = b"akshi registrar1"
 
-Messages: TypeAlias = Sequence[tuple[int, bytes]]  # each with its type and its body
+Messages: TypeAlias = Sequence[tuple[int, bytes]]  # (type, body) pairs
 
 
 @dataclass(frozen=True, slots=True)
 class Connection:
-    """A stream to an authenticated peer, with the ciphers of both directions.
+    """A stream to an authenticated peer, with the ciphers for both directions.
 
     Attributes:
-        peer: the public key of the peer.
-        address: the address of the peer, for people.
-        arrived: the messages that arrived together with the end of the handshake.
-        own_host: the IP address of this end, if the machine can lose it.
-        on_broken: called if the link ends by an error of its way, or by a timeout.
+        peer: the peer's public key.
+        address: the peer's address, for display.
+        arrived: messages that were received along with the end of the handshake.
+        own_host: the local IP address, if it is one that the machine could lose.
+        on_broken: called if the link ends with a network error or timeout.
     """
 
     peer: bytes
@@ -77,7 +77,7 @@ class Transport(Protocol):
 
 
 class LinkSink(Protocol):
-    """The receiver of link events and messages. Only `messages` may wait."""
+    """Receives link events and messages. Only `messages` may block."""
 
     def link_up(self, peer: bytes) -> None:
         """Handle a new link. Messages that were queued on an earlier link are lost."""
@@ -86,24 +86,24 @@ class LinkSink(Protocol):
         """Handle the end of a link. Each `link_up` is followed by exactly one `link_down`."""
 
     def link_room(self, peer: bytes) -> None:
-        """Handle the event that a full queue, which refused a message, has room again."""
+        """Called when a send queue that had refused a message has space again."""
 
     async def messages(self, peer: bytes, messages: Messages) -> Messages | None:
-        """Handle messages (type, body) in order; their bytes count as in flight until the return.
+        """Handle (type, body) messages in order. They count as in flight until this returns.
 
-        Messages that arrived together come in one call of some 16 KiB. The calls for one lane
-        are sequential; the calls for the two lanes are concurrent.
+        Messages that arrived together are passed in batches of about 16 KiB. Calls are sequential
+        within a lane, and concurrent between the two lanes.
 
         Returns:
-            The last messages, if they were not handled because the first took long. The next call
-            begins with them, after other tasks had their turn.
+            Any messages left unhandled because the batch took too long. They are passed again
+            after other tasks have had a chance to run.
         """
 
     def link_bug(self, peer: bytes | None, bug: Exception) -> None:
-        """Report an unexpected exception of a dial, a handshake or a link (ADR 0032).
+        """Report an unexpected exception in a dial, handshake or link (ADR 0032).
 
-        The transport then ends only this connection. To end the node instead, raise `bug`. `peer`
-        is None for a caller that has not ended its handshake.
+        The transport then closes only that connection. To stop the node instead, raise `bug`.
+        `peer` is None if the caller had not completed its handshake.
         """
 
     def note(self, event: str, **facts: str | int | float) -> None:
@@ -111,7 +111,7 @@ class LinkSink(Protocol):
 
 
 class TimestampStore(Protocol):
-    """The handshake timestamps of each peer, stored on the disk before they are used."""
+    """Per-peer handshake timestamps, which are persisted before they are used."""
 
     def next_timestamp(self, peer: bytes, *, above: int) -> int:
         """Return a new timestamp: max(clock in µs, last one sent to `peer` + 1, above + 1)."""
@@ -124,16 +124,16 @@ class TimestampStore(Protocol):
 
 
 class GrantExchange(Protocol):
-    """The grants that nodes show each other in handshakes. No method may wait."""
+    """Supplies and verifies the grants presented in handshakes. Methods must not block."""
 
     def chain_for(self, peer: bytes) -> bytes:
-        """Return the chain to show to `peer`; empty if there is none."""
+        """Return the grant chain to present to `peer`, or empty bytes."""
 
     def why_not(self, peer: bytes, chain: bytes) -> str | None:
         """Return None if `chain` admits the authenticated `peer`, else the reason."""
 
     def take(self, peer: bytes, chain: bytes) -> None:
-        """Store `chain`, which `peer` has shown, if it is valid."""
+        """Store the grant chain that `peer` presented, if it is valid."""
 
 
 class NoGrants:
@@ -150,7 +150,7 @@ class NoGrants:
 
 
 class MemberExchange(Protocol):
-    """The memberships that nodes show each other in handshakes. No method may wait."""
+    """Supplies and verifies the memberships presented in handshakes. Methods must not block."""
 
     @property
     def has_fleets(self) -> bool:
@@ -160,13 +160,13 @@ class MemberExchange(Protocol):
         """Return the membership of this node; empty if it has none."""
 
     def shows_to(self, peer: bytes) -> bool:
-        """Return True if a dial to `peer` shows the own chain, and asks for that of `peer`."""
+        """Return whether to exchange fleet memberships when dialing `peer`."""
 
     def why_not(self, peer: bytes, chain: bytes) -> str | None:
         """Return None if `chain` admits the authenticated `peer`, else the reason."""
 
     def take(self, peer: bytes, chain: bytes) -> str | None:
-        """Store `chain`, which `peer` has shown, if it is valid. Returns as `why_not`."""
+        """Store the membership that `peer` presented. Return why it is invalid, or None."""
 
 
 class NoMembers:
@@ -187,10 +187,10 @@ class NoMembers:
 
 
 class InvitationExchange(Protocol):
-    """The invitations that let untrusted nodes in, once. No method may wait."""
+    """Supplies and verifies single-use invitations in handshakes. Methods must not block."""
 
     def secret_for(self, peer: bytes) -> bytes:
-        """Return the secret to prove to `peer`; empty if there is none."""
+        """Return the invitation secret to prove to `peer`, or empty bytes."""
 
     def why_not(self, peer: bytes, invitation: bytes) -> str | None:
         """Return None if `invitation`, a public key, admits the authenticated `peer`."""

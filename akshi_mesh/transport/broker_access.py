@@ -1,4 +1,4 @@
-"""What a node needs to get to one broker and to log in there."""
+"""The settings for connecting and logging in to a broker."""
 
 import ssl
 from collections.abc import Callable
@@ -11,14 +11,14 @@ from sandbox.rules.endpoint import Url
 
 @dataclass(frozen=True, slots=True)
 class BrokerAccess:
-    """The way to a broker, and the login.
+    """A broker's connection settings and credentials.
 
     Attributes:
-        tls: returns the settings for TLS with the broker and the proxy.
-        login: a token, ``USER:PASSWORD`` or the text of a credentials file; empty for none.
-        proxy_login: the value of Proxy-Authorization.
-        hint: the remedy if the broker refuses the login or a subject; empty for the usual one.
-        takes_large: messages that are larger than a frame are not dropped.
+        tls: returns the TLS context for the broker and the proxy.
+        login: a token, ``USER:PASSWORD`` or the contents of a credentials file; empty for none.
+        proxy_login: the Proxy-Authorization header value.
+        hint: replaces the default hint if the broker rejects the credentials or a subject.
+        takes_large: accept messages that are larger than a frame, instead of dropping them.
     """
 
     url: BrokerUrl

@@ -1,6 +1,7 @@
-"""Publish, subscribe and ask at a broker, for as long as one connection lasts.
+"""Publish, subscribe and make requests on a single broker connection.
 
-Answers come to ``akshi.inbox.ME.RANDOM.NUMBER``. A broker can forge, drop and repeat all of this.
+Replies arrive on ``akshi.inbox.ME.RANDOM.NUMBER``. The broker is untrusted: it can forge, drop or
+replay any message.
 """
 
 import itertools
@@ -22,7 +23,7 @@ from akshi_mesh.transport.circuit import (
 
 REQUEST_S: Final = 5.0
 NO_ANSWER: Final = 408
-# nats-server ends a connection for a longer line, and a space would begin another argument.
+# nats-server disconnects on a longer line, and a space would inject another argument.
 _SUBJECT: Final = re.compile(r"[!-~]{1,1024}")
 
 BrokerHandler = Callable[[BrokerMessage], None]
@@ -30,19 +31,19 @@ BrokerHandler = Callable[[BrokerMessage], None]
 
 @dataclass(slots=True)
 class _Request:
-    subject: str  # in lower case, as in a refusal
+    subject: str  # lowercased, to match permission errors
     answer: BrokerMessage
     ended: trio.Event = field(default_factory=trio.Event)
 
 
 class BrokerSession:
-    """One connection to a broker. After its end, nothing is sent and no request is answered.
+    """A connection to a broker. Once it closes, nothing is sent and requests fail.
 
     Args:
-        me: the name of this node in subjects.
+        me: this node's subject token.
 
     Attributes:
-        on_denied: each gets the subject, in lower case, that the broker has refused.
+        on_denied: callbacks that get the lowercased subject of each permission error.
     """
 
     def __init__(self, connection: BrokerConnection, me: str) -> None:
@@ -54,14 +55,14 @@ class BrokerSession:
         self._numbers = itertools.count(LINKS + 1)
         self._handlers: dict[int, BrokerHandler] = {}
         self._inbox = ""  # subscribed at the first request
-        self._requests: dict[str, _Request] = {}  # by the subject of the answer
+        self._requests: dict[str, _Request] = {}  # by reply subject
         self._scopes: list[trio.CancelScope] = []
         self._is_over = False
 
     def publish(self, subject: str, data: bytes, reply: str = "") -> bool:
-        """Queue a message; return False if the broker would end the connection for it."""
+        """Queue a message. Return False if it is too large or a subject is invalid."""
         fits = len(data) <= self.payload_bytes_max and all(
-            _SUBJECT.fullmatch(one) for one in (subject, reply or subject)
+            _SUBJECT.fullmatch(name) for name in (subject, reply or subject)
         )
         if fits:
             self._connection.publish(subject, data, reply)
@@ -70,10 +71,10 @@ class BrokerSession:
     def subscribe(
         self, subject: str, handler: BrokerHandler, *, queue: str = ""
     ) -> Callable[[], None]:
-        """Pass the messages of `subject` to `handler`, and return a function that ends this.
+        """Pass messages on `subject` to `handler`, and return a function that unsubscribes.
 
-        `handler` runs in the task that reads the connection, so it must be quick and not raise.
-        Of all subscribers with the same `queue`, one gets each message.
+        `handler` runs in the task that reads the connection, so it must be fast and must not raise.
+        Within a `queue` group, only one subscriber gets each message.
         """
         assert _SUBJECT.fullmatch(subject + queue), "callers check the names in their subjects"
         number = next(self._numbers)
@@ -87,16 +88,16 @@ class BrokerSession:
         return unsubscribe
 
     def new_inbox(self) -> str:
-        """Return a subject for answers that nobody else uses."""
+        """Return a new, unique reply subject."""
         return f"akshi.inbox.{self._me}.{secrets.token_hex(NAME_BYTES)}"
 
     async def request(
         self, subject: str, data: bytes = b"", *, within_s: float = REQUEST_S
     ) -> BrokerMessage:
-        """Publish a message, and return the first answer.
+        """Publish a request and return the first reply.
 
-        Its `status` is 0 for a real answer, ABSENT if nobody listens, DENIED if this login may not
-        use `subject`, and otherwise NO_ANSWER.
+        Its `status` is 0 for a real reply, ABSENT if there are no subscribers, DENIED if the
+        credentials do not allow `subject`, and otherwise NO_ANSWER.
         """
         if not self._inbox:
             self._inbox = self.new_inbox()
@@ -133,7 +134,7 @@ class BrokerSession:
                     request.ended.set()
 
     def end(self) -> None:
-        """End the services and the open requests, since the connection has ended."""
+        """Cancel the services and fail pending requests, because the connection has closed."""
         self._is_over = True
         for scope in self._scopes:
             scope.cancel()

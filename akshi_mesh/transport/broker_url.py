@@ -1,4 +1,4 @@
-"""Parse the URLs of brokers, as `[mesh] brokers` and invitations have them."""
+"""Parse the broker URLs used in `[mesh] brokers` and in invitations."""
 
 import re
 from collections.abc import Iterable
@@ -17,7 +17,7 @@ _WANTED: Final = "expected nats://HOST:PORT, tls://HOST:PORT, wss://HOST:PORT or
 
 @dataclass(frozen=True, slots=True, order=True)
 class BrokerUrl:
-    """The place of a NATS server, or of an iroh relay. It never has a login: that is in the vault.
+    """The URL of a NATS server or iroh relay. Credentials belong in the vault, never here.
 
     >>> str(BrokerUrl.parse("tls://Broker.example"))
     'tls://broker.example:4222'
@@ -50,7 +50,7 @@ class BrokerUrl:
 
     @property
     def is_iroh(self) -> bool:
-        """True for an iroh relay: it carries links, and has no mail, pools or fleets."""
+        """Whether this is an iroh relay, which carries links but no mail, pools or fleets."""
         return self.scheme in _IROH_PORTS
 
     @property
@@ -63,7 +63,7 @@ class BrokerUrl:
 
     @property
     def origin(self) -> str:
-        """The same place as a web address, which is how the vault and `[proxy]` name places."""
+        """The equivalent HTTP origin, which the vault and `[proxy]` use to identify hosts."""
         return f"{'https' if self.has_tls else 'http'}://{self.address}"
 
 

@@ -1,12 +1,13 @@
-"""Keep a connection to each broker of this node, and open and accept circuits there.
+"""Stay connected to each configured broker, and open and accept circuits through it.
 
-    node ──▶ broker ◀── node        both connect outward, so neither needs an address
+    node ──▶ broker ◀── node        both connect outward, so neither needs a reachable address
 
-A circuit carries the same handshake and the same records as TCP, so a broker learns only who talks,
-when and how much. All circuits of a connection end with it. If two brokers are servers of one
-cluster, each delivers each frame; a circuit listens only to the one on which it began.
-Of two nodes with one key, the later one stands by: it only watches the other (`copies.py`).
-An iroh relay counts as a broker, but has no session: `iroh_relay.py` does its work.
+A circuit is a byte stream that carries the same handshake and records as TCP, so the broker only
+learns who talks, when and how much. Circuits close with their broker connection. Two servers in one
+cluster both deliver every frame, so a circuit only listens to the connection on which it started.
+
+If two nodes share a key, the one that started later goes on standby (`copies.py`). An iroh relay
+counts as a broker but has no session; see `iroh_relay.py`.
 
 Spec: docs/spec/broker.md.
 """
@@ -50,11 +51,11 @@ log = structlog.get_logger()
 
 PAUSE_FIRST_S: Final = 0.2
 PAUSE_MAX_S: Final = 5.0
-STABLE_S: Final = 30.0  # only a connection that has lasted so long earns a short pause
-ARRIVAL_S: Final = 5.0  # a broker that stays silent delays the start of a node so long
-CIRCUITS_MAX: Final = 256  # of a connection; their windows fit nats-server's max_pending
-UNREAD_BYTES_MAX: Final = 32 << 20  # of a connection; a circuit that gets more ends
-# Frames for unknown circuits: from one name, as a dialler sends them, and from all names together.
+STABLE_S: Final = 30.0  # the backoff resets after a connection lasts this long
+ARRIVAL_S: Final = 5.0  # the longest that an unresponsive broker delays startup
+CIRCUITS_MAX: Final = 256  # per connection; their windows fit nats-server's max_pending
+UNREAD_BYTES_MAX: Final = 32 << 20  # per connection; a circuit that exceeds it is closed
+# Rate limits for frames on unknown circuits, per sender and in total.
 OPENINGS_BURST: Final = 8
 OPENINGS_PER_S: Final = 1.0
 ALL_OPENINGS_PER_S: Final = 100
@@ -72,7 +73,7 @@ class _Broker:
     connection: BrokerConnection | None = None
     session: BrokerSession | None = None
     failure: BrokerLost = field(default_factory=lambda: BrokerLost("not connected yet"))
-    hint: str = ""  # of its login
+    hint: str = ""  # shown for permission errors
     circuits: int = 0
     unread: UnreadBudget = field(default_factory=partial(UnreadBudget, UNREAD_BYTES_MAX))
     openings: TokenBucket = field(
@@ -83,16 +84,16 @@ class _Broker:
 
 
 class Brokers:
-    """The brokers of a node.
+    """Manages a node's connections to NATS brokers and iroh relays.
 
     Args:
-        me: the public key of this node.
-        run: tells this node from a copy of it.
-        accept: holds the link of a peer that has dialled this node.
+        me: this node's public key.
+        run: distinguishes this process from another node with the same key.
+        accept: runs the link for an incoming connection.
         start: runs a function in a task that outlives the connections.
 
     Attributes:
-        access: returns the way to a broker and the login, before each attempt. Raises BrokerLost.
+        access: returns a broker's settings and credentials for each attempt. Raises BrokerLost.
         iroh_access: must be set before an iroh relay is used.
         relays: the iroh relays among the brokers.
     """
@@ -115,7 +116,7 @@ class Brokers:
         self._accept = accept
         self._start = start
         self._brokers: dict[BrokerUrl, _Broker] = {}
-        self._circuits: dict[str, CircuitStream] = {}  # by the subject of this end
+        self._circuits: dict[str, CircuitStream] = {}  # by receiving subject
         self._openings = SourceBudgets(burst=OPENINGS_BURST, per_s=OPENINGS_PER_S)
         self._lines = StrangerLogLimit()
         self._services: list[BrokerService] = []
@@ -127,10 +128,10 @@ class Brokers:
     @property
     def sessions(self) -> list[BrokerSession]:
         """The brokers that are connected now, in the order of the configuration."""
-        return [one.session for one in self._brokers.values() if one.session is not None]
+        return [broker.session for broker in self._brokers.values() if broker.session is not None]
 
     def serve(self, service: BrokerService) -> None:
-        """Run `service` for each later connection to a broker; it is cancelled when that ends."""
+        """Run `service` on every future broker connection, and cancel it on disconnect."""
         self._services.append(service)
 
     def use(self, urls: Iterable[BrokerUrl]) -> None:
@@ -171,7 +172,7 @@ class Brokers:
         return broker.connection.version if broker and broker.connection else ""
 
     async def wait_tried(self) -> None:
-        """Wait until peers find this node at each broker that lets it in, or ARRIVAL_S pass."""
+        """Wait up to ARRIVAL_S for the first connection attempt to each NATS broker to finish."""
         if not self._brokers:
             return
         await load_client()
@@ -180,27 +181,31 @@ class Brokers:
                 await broker.tried.wait()
 
     def errors(self) -> dict[BrokerUrl, BrokerLost | None]:
-        """Return what is wrong with each broker, except those whose first attempt goes on."""
-        found = {url: _error(one) for url, one in self._brokers.items() if one.tried.is_set()}
-        return found | {url: one.error for url, one in self.relays.items() if one.tried.is_set()}
+        """Return each broker's error or None, omitting those still on their first attempt."""
+        found = {
+            url: _error(broker) for url, broker in self._brokers.items() if broker.tried.is_set()
+        }
+        return found | {
+            url: relay.error for url, relay in self.relays.items() if relay.tried.is_set()
+        }
 
     async def dial(self, peer: bytes) -> Connection:
-        """Return a connection to `peer` through the first broker at which it answers.
+        """Connect to `peer` through the first broker on which it responds.
 
-        NATS servers come first, since they say at once that a peer is absent.
+        NATS servers are tried before iroh relays, because they report an absent peer immediately.
 
         Raises:
-            NotReached: `peer` is at none of the brokers, or does not answer.
-            DialFailed: `peer` refuses.
+            NotReached: `peer` is not on any broker, or did not respond.
+            DialFailed: `peer` refused.
         """
         why: NotReached = NoAddressAnswers("this node has no broker")
-        for broker in sorted(self._brokers.values(), key=lambda one: one.connection is None):
+        for broker in sorted(self._brokers.values(), key=lambda broker: broker.connection is None):
             await broker.tried.wait()
             try:
                 return await self._dial(broker, peer)
             except NotReached as failure:
                 why = failure if isinstance(why, NoAddressAnswers) else why
-        for relay in sorted(self.relays.values(), key=lambda one: one.error is not None):
+        for relay in sorted(self.relays.values(), key=lambda relay: relay.error is not None):
             try:
                 return await relay.dial(peer)
             except NotReached as failure:
@@ -278,14 +283,14 @@ class Brokers:
                         stream.close()
 
     async def _stand_by(self, broker: _Broker) -> None:
-        """Take part in nothing at a broker until the earlier copy has gone. Raises BrokerLost."""
+        """Only exchange probes until the older duplicate node is gone. Raises BrokerLost."""
         connect = await load_client()
         copies = broker.copies
         async with connect(self.access(broker.url), copies.subject) as connection:
             watching = BrokerSession(connection, self._me)
             self._start(partial(watching.run, lambda _: copies.run(connection.publish)))
             try:
-                while copies.stands_by:  # this node hears its own probes, too
+                while copies.stands_by:  # our own probes wake this loop
                     for delivery in await connection.receive():
                         _take_probe(broker, connection, delivery)
             finally:
@@ -309,12 +314,13 @@ class Brokers:
             stream = self._add(broker, connection, here, role=0)
             stream.take(delivery)
             self._start(partial(self._admit, stream))
-        else:  # such as a circuit from before this connection, or of a copy
+        else:  # a circuit from an earlier connection, or a duplicate node's
             broker.copies.suspect()
             connection.publish(here.back, b"")
 
     async def _admit(self, stream: CircuitStream) -> None:
-        # Anybody can invent names, so a broker is one source: it crowds out no direct caller.
+        # Sender names can be forged, so the whole broker counts as one source. That way it cannot
+        # crowd out direct callers.
         source = f"{THROUGH}{stream.broker.url}"
         if connection := await self._authenticator.admit(stream, source, is_limited=True):
             await self._accept(connection)
@@ -352,7 +358,7 @@ def _error(broker: _Broker) -> BrokerLost | None:
 
 
 async def load_client() -> _Connect:
-    """Import nats-py in a thread: that takes too long for a turn of the loop."""
+    """Import nats-py in a thread, because the import would block the event loop."""
     bridge = await trio.to_thread.run_sync(import_module, "akshi_mesh.transport.nats_bridge")
     connect: _Connect = bridge.connect
     return connect

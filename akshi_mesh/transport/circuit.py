@@ -1,10 +1,10 @@
-"""Byte streams between two nodes, in messages of a broker.
+"""Circuits: byte streams between two nodes, carried in broker messages.
 
-    subject  akshi.link.TO.FROM.CIRCUIT        data  number u32 ‖ bytes; no bytes: the end
+    subject  akshi.link.TO.FROM.CIRCUIT        data  sequence u32 ‖ bytes; empty data closes
 
-A missing number ends the circuit. Nothing is sent again: the engines do that over the next link.
-Each frame names the way back as its reply subject, so the broker says at once if the other end has
-gone. FROM proves nothing; the handshake inside the circuit does.
+A gap in the sequence closes the circuit. Nothing is retransmitted here: the engines do that on the
+next link. Each frame sets its reply subject, so the broker reports immediately if the other end is
+gone. FROM is not authenticated; the handshake inside the circuit is.
 
 Spec: docs/spec/broker.md.
 """
@@ -20,22 +20,22 @@ from akshi_mesh.transport.broker_url import BrokerUrl
 
 NUMBER_BYTES: Final = 4
 FRAME_BYTES_MAX: Final = 65_536
-DIALLER: Final = 1 << 31  # in the number of each frame of the dialler
+DIALLER: Final = 1 << 31  # set in the sequence number of the initiator's frames
 NAME_BYTES: Final = 8
 ABSENT: Final = 503
 DENIED: Final = 403
-LINKS: Final = 1  # the number of the subscription with which each connection begins
+LINKS: Final = 1  # the ID of each connection's initial subscription
 _NAME: Final = re.compile(r"[A-Z2-7]{52}")
 _SUBJECT: Final = re.compile(r"akshi\.link\.([A-Z2-7]{52})\.([A-Z2-7]{52})\.([0-9a-f]{16})")
 
 
 class BrokerMessage(NamedTuple):
-    """A message from the broker. All of it is hostile input.
+    """A message from the broker. Every field is untrusted.
 
     Attributes:
-        status: the code in its header, or 0. DENIED stands for a refusal of `subject`, which is
-            then in lower case.
-        subscription: the number of the subscription that has brought it.
+        status: the status code in its header, or 0. DENIED reports a permission error for
+            `subject`, which is then lowercased.
+        subscription: the ID of the subscription that received it.
     """
 
     subject: str
@@ -46,21 +46,21 @@ class BrokerMessage(NamedTuple):
 
     @property
     def is_absent(self) -> bool:
-        """Return whether the broker says that nobody got a message of ours."""
+        """Whether this is the broker's "no responders" status for one of our messages."""
         return self.status == ABSENT
 
     @property
     def replies_to_sender(self) -> bool:
-        """Return whether `reply` is an inbox of the last name in `subject`: no broker checks it."""
+        """Whether `reply` is the inbox of the sender in `subject`. Brokers do not check this."""
         return self.reply.startswith(f"akshi.inbox.{self.subject.rpartition('.')[2]}.")
 
 
 class BrokerConnection(Protocol):
-    """A connection to a broker, which is subscribed to the links of this node.
+    """A broker connection that is subscribed to this node's link subjects.
 
     Attributes:
-        refusal: the broker's last words about a subject that it does not allow; mail apart.
-        version: that of nats-server, as it says; empty if it does not.
+        refusal: the broker's latest permission error, other than for mail.
+        version: the version that nats-server reported, or empty.
     """
 
     url: BrokerUrl
@@ -72,22 +72,22 @@ class BrokerConnection(Protocol):
         """Queue a message."""
 
     def subscribe(self, number: int, subject: str, queue: str = "") -> None:
-        """Queue a further subscription, whose messages will have `number`."""
+        """Queue a subscription whose messages will carry the ID `number`."""
 
     def unsubscribe(self, number: int) -> None:
-        """Queue the end of a subscription."""
+        """Queue an unsubscribe."""
 
     async def receive(self) -> list[BrokerMessage]:
         """Wait for messages. Raises BrokerLost."""
 
 
 def subject_name(public_key: bytes) -> str:
-    """Return the name of a node in subjects."""
+    """Encode a node's public key as a NATS subject token."""
     return base64.b32encode(public_key).decode().rstrip("=")
 
 
 def key_of_name(name: str) -> bytes | None:
-    """Return the key whose `subject_name` is `name`, or None if there is none."""
+    """Decode a subject token to a public key, or return None if it is not canonical."""
     key = base64.b32decode(name + "====") if _NAME.fullmatch(name) else None
     return key if key is not None and subject_name(key) == name else None
 
@@ -115,7 +115,7 @@ class LinkSubject(NamedTuple):
 
 
 class UnreadBudget:
-    """The bytes that all circuits of one connection may hold for their readers."""
+    """The limit on unread bytes, shared by all circuits on one connection."""
 
     def __init__(self, bytes_max: int) -> None:
         self.left_bytes = bytes_max
@@ -167,7 +167,7 @@ class CircuitStream(trio.abc.Stream):
             self._event.unpark_all()
 
     def end(self) -> None:
-        """End the circuit without a word to the other end. What has arrived can still be read."""
+        """Close the circuit without notifying the other end. Buffered data stays readable."""
         if not self._is_over:
             self._is_over = True
             self._leave()

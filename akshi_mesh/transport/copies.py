@@ -1,10 +1,10 @@
-"""Notice a second running node with this node's key at a broker.
+"""Detect another running node that uses this node's key on the same broker.
 
-    each copy ── probe: my run, a nonce ──▶ akshi.link.ME.ME.copy ──▶ each copy
-              ◀─ answer: my run, your nonce ─┘
+    each copy ── probe: my run ID, a nonce ──▶ akshi.link.ME.ME.copy ──▶ each copy
+              ◀─ reply: my run ID, your nonce ─┘
 
-Only the holder of the key can write these, and only an answer to a fresh nonce counts. So nobody
-else can make a node leave a broker. Spec: docs/spec/broker.md §4.
+The messages have a MAC derived from the node's key, and only a reply to a recent nonce counts. So
+no third party can make a node leave a broker. Spec: docs/spec/broker.md §4.
 """
 
 import hashlib
@@ -21,35 +21,35 @@ from sandbox.pacing.backoff import Backoff
 from sandbox.pacing.rate import TokenBucket
 from sandbox.pacing.signal import Signal
 
-PROBE_S: Final = 2.0  # between probes while there is a copy; without one, it doubles
-PROBE_S_MAX: Final = 60.0  # two parts of a broker that were apart meet again unannounced
+PROBE_S: Final = 2.0  # probe interval while there is a duplicate; otherwise it backs off
+PROBE_S_MAX: Final = 60.0  # keep probing, because a broker partition can heal without notice
 UNANSWERED_MAX: Final = 5  # probes, after which the copy counts as gone
 ANSWERS_PER_S: Final = 50
-_PART_BYTES: Final = 16  # of a run, a nonce and a tag
+_PART_BYTES: Final = 16  # size of a run ID, nonce or MAC
 _PROBE = b"?"
 _ANSWER = b"!"
 _MESSAGE_BYTES: Final = 1 + 3 * _PART_BYTES
 
 
 class NodeRun:
-    """One run of a node. Of two, the one with the lower `id` has started first."""
+    """Identifies one run of a node. The run with the lower `id` started first."""
 
     def __init__(self, seed: bytes, *, started_ms: int) -> None:
         self.id = max(0, started_ms).to_bytes(8) + secrets.token_bytes(8)
         self._secret = hashlib.blake2b(key=seed, person=b"akshi copy probe").digest()
 
     def sealed(self, content: bytes) -> bytes:
-        """Return `content` with its tag."""
+        """Return `content` with a MAC appended."""
         tag = hashlib.blake2b(content, digest_size=_PART_BYTES, key=self._secret)
         return content + tag.digest()
 
 
 class DuplicateNodeDetector:
-    """Looks for a copy at one broker, over one connection after the other.
+    """Probes one broker for another node with our key. Its state survives reconnects.
 
     Args:
-        me: the name of this node in subjects.
-        found: called when a copy begins to answer.
+        me: this node's subject token.
+        found: called when a duplicate starts responding.
     """
 
     def __init__(self, run: NodeRun, me: str, *, found: Callable[[], None]) -> None:
@@ -58,7 +58,7 @@ class DuplicateNodeDetector:
         self._found = found
         self._nonces: deque[bytes] = deque(maxlen=UNANSWERED_MAX)
         self._probes = 0
-        self._copy_at = self._earlier_at = -math.inf  # the last answered probe, by its count
+        self._copy_at = self._earlier_at = -math.inf  # `_probes` at the last reply
         self._answers = TokenBucket(burst=ANSWERS_PER_S, per_s=ANSWERS_PER_S, now_s=0.0)
         self._suspicion = Signal()
 
@@ -68,7 +68,7 @@ class DuplicateNodeDetector:
 
     @property
     def stands_by(self) -> bool:
-        """True if a copy that has started earlier does the work at this broker."""
+        """Whether this node is on standby, because an older duplicate is active on the broker."""
         return self._probes - self._earlier_at <= UNANSWERED_MAX
 
     async def run(self, publish: Callable[[str, bytes], None]) -> NoReturn:

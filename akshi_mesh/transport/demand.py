@@ -1,43 +1,44 @@
-"""Decide how long a peer is needed, and when a link that nobody keeps is idle. No I/O or clock.
+"""Decide when to dial a peer on demand, and when to close that link. No I/O or clock.
 
-    need ──▶ dialled for NEED_S, and on while a reason holds ──▶ linked ──IDLE_S unused──▶ closed
-      ▲                                                                                      │
-      └──────────────────────────────── a reason holds ──────────────────────────────────────┘
+    need ──▶ dialed for NEED_S, or while work is pending ──▶ linked ──IDLE_S unused──▶ closed
+      ▲                                                                                  │
+      └─────────────────────────────── work is pending ──────────────────────────────────┘
 
-A *reason* is something stored that waits for the peer, such as an envelope in the outbox. So a link
-may close at any moment: whichever end has something to say dials again.
+Pending work is always stored, like an envelope in the outbox. A link can therefore close at any
+moment: whichever side has something to send dials again.
 
-Only the dialler closes an idle link, since the other end cannot know whether the dialler keeps it.
-A node with many such links closes them sooner, also those of others, to have room for new ones.
+Normally only the initiator closes an idle link, because the other side cannot tell whether the
+initiator wants it permanently. A node with many on-demand links closes them sooner, including
+incoming ones, to make space.
 """
 
 from collections.abc import Callable
 from typing import Final
 
-NEED_S: Final = 30.0  # between two polls of the reasons; longer than a restart of the peer
-IDLE_S: Final = 180.0  # a person who chats answers sooner; a new link costs as much as a task
-CROWD: Final = 128  # links on demand: half of the circuits of a broker
+NEED_S: Final = 30.0  # interval for rechecking pending work; outlasts a peer restart
+IDLE_S: Final = 180.0  # outlasts pauses in a chat; a new link costs as much as a task
+CROWD: Final = 128  # on-demand links; half of a broker connection's circuits
 IDLE_IN_CROWD_S: Final = 3.0
-IDLE: Final = "idle"  # the reason to close a link; the peer gets it, too
+IDLE: Final = "idle"  # the close reason, which is also sent to the peer
 
 
 class Demand:
-    """The peers that are needed and have no link.
+    """Tracks the unconnected peers that should be dialed on demand.
 
     Attributes:
-        reasons: each returns True if something waits for a peer.
+        reasons: callbacks that return True if work is pending for a peer.
     """
 
     def __init__(self) -> None:
         self.reasons: list[Callable[[bytes], bool]] = []
-        self._until: dict[bytes, float] = {}  # in the order of their times
+        self._until: dict[bytes, float] = {}  # ordered by deadline
 
     def is_awaited(self, peer: bytes) -> bool:
-        """Return True if something waits for `peer`."""
+        """Return whether any work is pending for `peer`."""
         return any(reason(peer) for reason in self.reasons)
 
     def add(self, peer: bytes, now: float) -> None:
-        """Need `peer` for at least NEED_S."""
+        """Keep dialing `peer` for at least NEED_S seconds."""
         self.discard(peer)
         self._until[peer] = now + NEED_S
 
@@ -45,7 +46,7 @@ class Demand:
         self._until.pop(peer, None)
 
     def take_ended(self, now: float) -> list[bytes]:
-        """Return the peers whose time is over and for which nothing waits, and forget them."""
+        """Remove and return the peers whose deadline has passed with no work pending."""
         ended: list[bytes] = []
         while self._until and next(iter(self._until.values())) <= now:
             peer = next(iter(self._until))
@@ -57,7 +58,7 @@ class Demand:
         return ended
 
     def is_idle(self, peer: bytes, *, unused_s: float, dialled_by_us: bool, among: int) -> bool:
-        """Return True if the link to `peer`, one `among` those on demand, should be closed."""
+        """Return whether to close the link to `peer`. `among` is the number of on-demand links."""
         if among > CROWD:
             is_unused = unused_s >= IDLE_IN_CROWD_S
         else:

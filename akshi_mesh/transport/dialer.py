@@ -35,7 +35,7 @@ def load_transports() -> dict[str, MakeTransport]:
 
 @dataclass(frozen=True, slots=True)
 class Dialer:
-    """Tries the ways to a peer, one after the other. It keeps no state and checks no trust."""
+    """Tries each network path to a peer in turn. It is stateless and does not check trust."""
 
     transports: Mapping[str, Transport]  # by the scheme of their addresses
     relay: Relay
@@ -47,12 +47,12 @@ class Dialer:
     async def connect(
         self, peer: bytes, addresses: tuple[Address, ...], *, relays: Sequence[bytes] | None = None
     ) -> Connection:
-        """Return a connection to `peer`: direct, through one of `relays`, or through a broker.
+        """Connect to `peer` directly, through one of `relays`, or through a broker.
 
-        Without `relays`, some neighbours are tried.
+        If `relays` is None, a few direct peers are tried as relays.
 
         Raises:
-            DialFailed: the failure that tells the owner most.
+            DialFailed: the most informative of the failures.
         """
         failure: NotReached | None = None
         with trio.move_on_after(DIRECT_S if self.neighbours() or self.brokers.urls else math.inf):
@@ -87,15 +87,15 @@ class Dialer:
             try:
                 return await self.transports[address.scheme].dial(peer, address)
             except NoAddressAnswers as failure:
-                # If the peer itself has refused, that says more than a dead address.
+                # A refusal from the peer is more informative than a dead address.
                 why = failure if isinstance(why, NoAddressAnswers) else why
             except DialFailed as failure:
                 why = failure
         raise why
 
     def _choose_relays(self, peer: bytes) -> list[bytes]:
-        """Return some neighbours from a random start, so that repeated dials try them all."""
-        others = [one for one in self.neighbours() if one != peer]
+        """Pick a few direct peers from a random offset, so that retries eventually cover all."""
+        others = [key for key in self.neighbours() if key != peer]
         first = int(self.random.random() * len(others))
         return (others[first:] + others[:first])[:RELAYS_TRIED]
 

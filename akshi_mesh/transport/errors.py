@@ -18,7 +18,7 @@ from typing import Final
 
 from identity.errors import AkshiError
 
-# The reason of a dial or a link that an unexpected exception has ended. The peer reads it, too.
+# The reason given, also to the peer, when an unexpected exception ends a dial or link.
 BUG: Final = "internal error; see `link.bug` in the log"
 ELSEWHERE: Final = "from another network: akshi-node invite --anywhere"
 # Without this permission, macOS 15 fails connections to private addresses with EHOSTUNREACH.
@@ -29,7 +29,7 @@ LOCAL_NETWORK_PERMISSION = (
 
 
 class AddressMissing(AkshiError):
-    """The node cannot listen: this machine lacks the address, or its name is unknown so far."""
+    """The listen address is not assigned to this machine, or its hostname does not resolve yet."""
 
 
 class MalformedAddress(AkshiError, ValueError):
@@ -60,9 +60,9 @@ class DialFailed(AkshiError):
 
 
 class NotReached(DialFailed):
-    """Nobody has proven to be the peer: anything else may listen at its address.
+    """The peer was never authenticated, so something else may be listening at its address.
 
-    The dialer catches it, and tries to reach the peer through a relay.
+    The dialer catches this and tries a relay.
     """
 
 
@@ -85,9 +85,9 @@ class HostUnreachable(NoAddressAnswers):
 
 
 class Unanswered(NotReached):
-    """The peer closed the connection without an answer, as it does to nodes it does not trust.
+    """The peer closed the connection without responding, as it does for untrusted nodes.
 
-    `join` catches it, and tells the person that the invitation was not accepted.
+    `join` catches this and reports that the invitation was not accepted.
     """
 
 
@@ -154,7 +154,7 @@ class BrokerLost(AkshiError):
 
 
 class LoginRefused(BrokerLost):
-    """A broker wants a login, or another one."""
+    """A broker requires credentials, or rejected the ones given."""
 
 
 class MailRefused(AkshiError):
@@ -177,7 +177,7 @@ def no_address(me: str) -> NoAddressAnswers:
 
 
 def key_shared(whose: str, *, is_claim: bool = False) -> DialFailed:
-    """Return the error for a key that two running nodes use, or for a peer's claim of that."""
+    """Return the error for two running nodes sharing a key. `is_claim`: a peer reported it."""
     why = f"two running nodes use the key of {whose}, a home was copied"
     hint = "stop one of them; on that machine: akshi-node init --home NEW, and trust its new key"
     hint += ", or let it join the fleet"

@@ -72,7 +72,7 @@ MESSAGE_2_BYTES_MAX: Final = MESSAGE_BYTES_MAX + membership.CHAIN_BYTES_MAX
 _PLAIN_MESSAGE_1_BYTES_MAX: Final = 32 + 48 + 16 + 64
 VERSION_MAX: Final = 0xFFFF
 _Version = Annotated[int, Between(0, VERSION_MAX)]
-BAN_PAUSE_S_MAX: Final = 10.0  # between dials to a peer that has banned us; trust ends a ban
+BAN_PAUSE_S_MAX: Final = 10.0  # retry interval while banned, since the peer can lift a ban
 TIMESTAMP_MAX: Final = (1 << 63) - 1  # microseconds for 292,000 years; fits into an SQLite integer
 TIMESTAMP_AHEAD_MAX: Final = 24 * 3600 * 1_000_000  # how far a peer may push our timestamps ahead
 INVITATION_SECRET_BYTES: Final = 16
@@ -254,10 +254,10 @@ class Reason(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class Card(Record):
-    """The dialler's membership, if it has one, and its request for that of the listener.
+    """The initiator's fleet membership, if any, and a request for the responder's.
 
-    It travels in place of a grant, where a release without fleets passes over it. That release
-    would refuse a new field.
+    It is sent in the `grant` field, where releases without fleets ignore it. They would reject a
+    new field.
     """
 
     BYTES_MAX: ClassVar = CHAIN_BYTES_MAX
@@ -267,16 +267,16 @@ class Card(Record):
 
     @classmethod
     def in_place_of(cls, grant: bytes) -> Self | None:
-        """Return the card in the field `grant`: a map, while a grant is an array."""
+        """Decode a card from the `grant` field, or return None. A card is a map, a grant is not."""
         return cls.decode(grant) if grant[:1] in (b"\xa0", b"\xa1") else None
 
 
 @dataclass(frozen=True, slots=True)
 class Initiation(Record):
-    """The payload of message 1.
+    """The payload of the first handshake message.
 
-    It has the caller's key, timestamp, versions and grant, and the proof that the caller knows the
-    secret of an invitation.
+    It has the caller's key, timestamp and protocol versions, and optionally a grant or proof that
+    it knows an invitation's secret.
     """
 
     BYTES_MAX: ClassVar = MESSAGE_1_BYTES_MAX
@@ -296,21 +296,21 @@ class Initiation(Record):
     def check(self) -> None:
         low, high = self.versions
         if low > high:
-            raise HandshakeFailed("versions are [lowest, highest]")
+            raise HandshakeFailed("versions must be [lowest, highest]")
 
 
 @dataclass(frozen=True, slots=True)
 class Refusal:
-    """A refusal of a trusted peer.
+    """The responder's reason for refusing a trusted peer.
 
-    `detail` has the supported versions, the highest timestamp or the end of the ban.
+    `detail` is the supported version range, the highest accepted timestamp, or the ban's expiry.
     """
 
     reason: int
     detail: int | tuple[int, int] = 0
 
     def failure(self, now_ms: int) -> DialFailed:
-        """Return the refusal as the error that the dialler raises."""
+        """Convert this refusal to the exception that the initiator raises."""
         match self.reason, self.detail:
             case Reason.STALE, int(highest):
                 return StaleTimestamp(highest)
@@ -333,9 +333,9 @@ class Refusal:
 
 @dataclass(frozen=True, slots=True)
 class Response:
-    """The payload of message 2: both keys, and the version or a refusal.
+    """The payload of the second handshake message: both keys, and a version or refusal.
 
-    Only the acceptance of a `Card` has a `chain`: the membership of the listener.
+    `chain` is the responder's membership, which is only sent when accepting a `Card`.
     """
 
     listener: bytes
@@ -380,7 +380,7 @@ class Keys:
 
 
 class Initiator:
-    """The dialler's side of a handshake: call `initiate`, then `settle` with the answer."""
+    """The dialing side of a handshake. Call `initiate`, then `settle` with the response."""
 
     def __init__(
         self, *, key: SigningKey, peer: bytes, network: str, ephemeral_secret: bytes
@@ -397,7 +397,7 @@ class Initiator:
         )
 
     def initiate(self, timestamp: int, grant: bytes = b"", secret: bytes = b"") -> bytes:
-        """Return message 1, with the grant or the secret of an invitation that the peer gave."""
+        """Return message 1, optionally with a grant or with proof of an invitation's `secret`."""
 
         def payload(so_far: bytes) -> bytes:
             proof = _prove(secret, so_far) if secret else b""
@@ -413,6 +413,8 @@ class Initiator:
             StaleTimestamp, DialFailed: the peer refuses.
         """
         answer = Response.decode(self._noise.read(message))
+        # Noise only authenticates the X25519 keys. Echoing the Ed25519 keys distinguishes A from
+        # −A.
         if (answer.listener, answer.dialler) != (self._peer, self._me):
             raise HandshakeFailed("message 2 names other keys")
         if isinstance(answer.outcome, Refusal):
@@ -464,24 +466,34 @@ class Responder:
             Stranger: the caller is not trusted, or is this node itself.
             HandshakeFailed: the message is malformed, or its keys do not match.
         """
-        on_file: list[bytes] = []
+        trusted_keys: list[bytes] = []
         may_look = False
         so_far = b""
 
+        # This runs as soon as the static key is decrypted, so that most untrusted callers are
+        # dropped before the second Diffie-Hellman.
         def look_up(static: bytes) -> None:
-            on_file.extend(key for key in owners(static) if key != self._me and is_trusted(key))
+            trusted_keys.extend(
+                key for key in owners(static) if key != self._me and is_trusted(key)
+            )
             nonlocal may_look, so_far
             so_far = self._noise.handshake_hash
-            may_look = not on_file and len(message) > _PLAIN_MESSAGE_1_BYTES_MAX and asks_grant()
-            if not on_file and not may_look and not asks_name(static):
+            # The payload is still encrypted, but only a longer message can contain a credential.
+            may_look = (
+                not trusted_keys and len(message) > _PLAIN_MESSAGE_1_BYTES_MAX and asks_grant()
+            )
+            if not trusted_keys and not may_look and not asks_name(static):
                 raise Stranger(None)
 
         initiation = Initiation.decode(self._noise.read(message, look_up))
+        # Noise proved possession of the X25519 key. Bind the claimed Ed25519 identity to it.
         if known_static(initiation.key) != self._noise.remote_static:
-            raise HandshakeFailed("message 1 claims a key that is not that of its static key")
+            raise HandshakeFailed("message 1 claims a key that does not match its static key")
         if initiation.proof:
             _check_proof(initiation.proof, so_far)
-        if initiation.key not in on_file:  # an untrusted key, or the twin −A of a trusted key A
+        if (
+            initiation.key not in trusted_keys
+        ):  # an untrusted key, or the twin −A of a trusted key A
             may_look = may_look and initiation.key != self._me
             is_admitted = may_look and (
                 (bool(initiation.grant) and is_granted(initiation.key, initiation.grant))
@@ -503,25 +515,25 @@ class Responder:
 
 
 def prologue(network: str, listener: bytes) -> bytes:
-    """Return the Noise prologue, the data that both sides must agree on before message 1.
+    """Return the Noise prologue, which binds the handshake to a network and a listener.
 
-    Each field has a fixed length.
+    Every field has a fixed length or a length prefix, so the encoding is unambiguous.
     """
     name = network.encode()
     return b"akshi-mesh/1 IK" + len(name).to_bytes(2, "big") + name + listener
 
 
 def invitation_key(secret: bytes) -> SigningKey:
-    """Return the key that belongs to the secret of an invitation.
+    """Derive a signing key from an invitation's secret.
 
-    The node that invites stores only the public key, which lets nobody in.
+    The inviter only stores the public key, so reading its database does not allow joining.
     """
     seed = hashlib.blake2b(secret, digest_size=KEY_BYTES, person=_INVITATION_KEY)
     return SigningKey.from_seed(seed.digest())
 
 
 def _prove(secret: bytes, so_far: bytes) -> bytes:
-    """Return the proof for this handshake alone; `so_far` is the hash of all that came before."""
+    """Sign the handshake hash `so_far` with the invitation key, so the proof cannot be reused."""
     key = invitation_key(secret)
     signed = SignedFormat.INVITATION.value + so_far
     return key.public_key + key.sign_as(SignedFormat.INVITATION, signed)
@@ -532,7 +544,7 @@ def _check_proof(proof: bytes, so_far: bytes) -> None:
     try:
         verify(proof[:KEY_BYTES], signed, proof[KEY_BYTES:])
     except BadSignature as failure:
-        raise HandshakeFailed("the proof of an invitation is for another handshake") from failure
+        raise HandshakeFailed("the invitation proof is for another handshake") from failure
 
 
 def common_version(theirs: tuple[int, ...]) -> int | None:
@@ -566,7 +578,7 @@ def known_static(key: bytes) -> bytes:
     try:
         return known_x25519_public(key)
     except MalformedKey as failure:
-        raise HandshakeFailed("message 1 claims a key that is not sound") from failure
+        raise HandshakeFailed("message 1 claims an invalid key") from failure
 
 
 def _fields(data: bytes, *allowed: set[int]) -> dict[int, cbor.Value]:
@@ -575,32 +587,32 @@ def _fields(data: bytes, *allowed: set[int]) -> dict[int, cbor.Value]:
     except Malformed as failure:
         raise HandshakeFailed(str(failure)) from failure
     if type(value) is not dict or set(value) not in allowed:
-        raise HandshakeFailed("other fields than the specification's")
+        raise HandshakeFailed("message 2 has unexpected fields")
     return value
 
 
 def _key(value: cbor.Value) -> bytes:
     if type(value) is not bytes or len(value) != KEY_BYTES:
-        raise HandshakeFailed("a key is 32 bytes")
+        raise HandshakeFailed("a key must be 32 bytes")
     return value
 
 
 def _chain(value: cbor.Value) -> bytes:
     if type(value) is not bytes or not 0 < len(value) <= membership.CHAIN_BYTES_MAX:
-        raise HandshakeFailed("a membership of another size than the specification's")
+        raise HandshakeFailed("the membership has an invalid size")
     return value
 
 
 def _uint(value: cbor.Value, uint_max: int) -> int:
     if type(value) is not int or not 0 <= value <= uint_max:
-        raise HandshakeFailed("a number out of range")
+        raise HandshakeFailed("a number is out of range")
     return value
 
 
 def _range(value: cbor.Value) -> tuple[int, int]:
     if type(value) is not list or len(value) != 2:
-        raise HandshakeFailed("versions are [lowest, highest]")
+        raise HandshakeFailed("versions must be [lowest, highest]")
     low, high = (_uint(item, VERSION_MAX) for item in value)
     if low > high:
-        raise HandshakeFailed("versions are [lowest, highest]")
+        raise HandshakeFailed("versions must be [lowest, highest]")
     return low, high

@@ -16,9 +16,9 @@ from akshi_mesh.transport.address import Address
 
 ADDRESSES_MAX: Final = 4  # as many as an invitation and an address record hold
 _WILDCARDS: Final = {"0.0.0.0": (4,), "::": (6,), "": (4, 6)}  # noqa: S104 - only compared
-# Addresses for documentation (RFC 5737, RFC 3849): the default route leads there.
+# Documentation addresses (RFC 5737, RFC 3849), used to look up the default route.
 _ELSEWHERE: Final = {4: (socket.AF_INET, "192.0.2.1"), 6: (socket.AF_INET6, "2001:db8::1")}
-# Interfaces that lead only to containers or virtual machines, as their programs name them.
+# Conventional names of interfaces that only lead to containers or virtual machines.
 _FOR_GUESTS: Final = re.compile(
     r"br-[0-9a-f]{12}$|bridge1[0-9][0-9]$|docker|podman|cni|veth|virbr|lx[cd]br|incusbr|mpqemubr"
     r"|flannel|cali|cilium|kube-|vmnet|vboxnet"
@@ -38,10 +38,10 @@ class _Assigned(NamedTuple):
 
 
 def reached_at(bound: Address) -> tuple[Address, ...]:
-    """Return the addresses at which other machines may reach a listener at `bound`.
+    """Return the addresses at which other machines may reach a listener bound to `bound`.
 
-    For a wildcard, these are addresses in its families, one for each real network and each VPN. The
-    best of each family come first: that of the default route, unless it leads into a tunnel.
+    For a wildcard, that is one address per physical network or VPN. The best of each IP family
+    comes first: the default route's address, unless that is a tunnel.
     """
     if bound.host not in _WILDCARDS:
         return (bound,)
@@ -54,7 +54,9 @@ def reached_at(bound: Address) -> tuple[Address, ...]:
 
 def own_networks() -> frozenset[IPv4Interface | IPv6Interface]:
     """Return the addresses of this machine in its local networks, each with its prefix."""
-    return frozenset(one.ip for one in _assigned() if not (one.is_tunnel or _is_for_guests(one)))
+    return frozenset(
+        entry.ip for entry in _assigned() if not (entry.is_tunnel or _is_for_guests(entry))
+    )
 
 
 def is_gone(host: str) -> bool:
@@ -70,30 +72,30 @@ def is_gone(host: str) -> bool:
 def _hosts(version: int, assigned: list[_Assigned]) -> list[str]:
     """Return one address of this family for each network of this machine, the best first."""
     routed = _routed(version)
-    passing = _passing() if version == 6 else set()
-    family = [one for one in assigned if one.ip.version == version]
-    outward = {one.interface for one in family if str(one.ip.ip) == routed}
-    real = [one for one in family if one.interface in outward or not _is_for_guests(one)]
+    temporary = _passing() if version == 6 else set()
+    family = [entry for entry in assigned if entry.ip.version == version]
+    outward = {entry.interface for entry in family if str(entry.ip.ip) == routed}
+    real = [entry for entry in family if entry.interface in outward or not _is_for_guests(entry)]
     real.sort(
-        key=lambda one: (
-            one.is_tunnel,
-            one.interface not in outward,
-            str(one.ip.ip) in passing,
-            str(one.ip.ip) != routed,
+        key=lambda entry: (
+            entry.is_tunnel,
+            entry.interface not in outward,
+            str(entry.ip.ip) in temporary,
+            str(entry.ip.ip) != routed,
         )
     )
     by_network: dict[object, str] = {}
-    for one in real:
-        by_network.setdefault(one.ip.network, str(one.ip.ip))
+    for entry in real:
+        by_network.setdefault(entry.ip.network, str(entry.ip.ip))
     return list(by_network.values()) or ([routed] if routed else [])
 
 
-def _is_for_guests(one: _Assigned) -> bool:
-    return _FOR_GUESTS.match(one.interface) is not None
+def _is_for_guests(entry: _Assigned) -> bool:
+    return _FOR_GUESTS.match(entry.interface) is not None
 
 
 def _routed(version: int) -> str | None:
-    """Return the address from which this machine reaches others; None without a default route."""
+    """Return the source address of the default route, or None if there is none."""
     family, elsewhere = _ELSEWHERE[version]
     with suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
         probe.connect((elsewhere, 9))  # finds the route
@@ -103,10 +105,10 @@ def _routed(version: int) -> str | None:
 
 
 def _assigned() -> Iterator[_Assigned]:
-    """Yield the addresses that other machines could use, of the interfaces that work."""
+    """Yield the addresses of running interfaces, except loopback and link-local ones."""
     from ifaddr import get_adapters  # a node that listens on loopback does not need it
 
-    with suppress(OSError):  # a filter of system calls may refuse the question
+    with suppress(OSError):  # a seccomp filter may block the query
         for adapter in get_adapters():
             flags = _flags(adapter.name)
             for entry in adapter.ips if flags & _IFF_RUNNING else ():
@@ -126,7 +128,7 @@ def _flags(interface: str) -> int:
 
 
 def _passing() -> set[str]:
-    """Return the IPv6 addresses that end within days, such as those for privacy (RFC 8981)."""
+    """Return the short-lived IPv6 addresses, such as privacy addresses (RFC 8981)."""
     try:
         rows = [line.split() for line in _IPV6_TABLE.read_text(encoding="utf-8").splitlines()]
     except (OSError, UnicodeError):

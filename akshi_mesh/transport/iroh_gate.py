@@ -1,7 +1,8 @@
-"""Decide which callers at an iroh relay get a QUIC handshake. No I/O.
+"""Decide which callers on an iroh relay get a QUIC handshake. No I/O.
 
-That handshake shows a caller the addresses of this node, and comes before ours. So the node decides
-on the key that the relay names. Passing gives no right: our handshake follows.
+The QUIC handshake reveals this node's addresses, and happens before our Noise handshake. So callers
+are filtered by the key that the relay reports. Passing grants nothing: the Noise handshake still
+follows.
 
 Spec: docs/spec/iroh.md.
 """
@@ -13,10 +14,10 @@ from typing import Final
 from akshi_mesh.transport.limits import SourceBudgets
 from sandbox.pacing.rate import TokenBucket
 
-# Of one key. A caller repeats its first packet until it is answered, and each counts.
+# Per key. A caller retransmits its first packet until it is answered, and each copy counts.
 CALLS_BURST: Final = 16
 CALLS_PER_S: Final = 2.0
-# Of all untrusted keys together, since anybody can make keys: those looked at, and those let pass.
+# Shared by all untrusted keys, since anyone can generate keys: how many are checked, and passed.
 LOOKS_PER_S: Final = 50
 UNKNOWN_BURST: Final = 16
 UNKNOWN_PER_S: Final = 4.0
@@ -24,7 +25,7 @@ UNKNOWN_PER_S: Final = 4.0
 
 class GateVerdict(Enum):
     PASS = auto()
-    STRANGER = auto()  # the owner may want to know of it
+    STRANGER = auto()  # refused, and reported to the owner
     CROWDED = auto()
 
 

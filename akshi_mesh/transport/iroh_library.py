@@ -10,7 +10,7 @@ from akshi_mesh.transport.iroh_side.frames import VERSION
 
 
 def require_iroh() -> None:
-    """Raise BrokerLost, with the command that helps, unless the right iroh is installed."""
+    """Raise BrokerLost with an install hint unless the required iroh version is installed."""
     importlib.invalidate_caches()  # the owner may have installed it while the node runs
     try:
         found = metadata.version("iroh")
@@ -18,6 +18,6 @@ def require_iroh() -> None:
         found = ""
     if found != VERSION:
         state = f"and {found} is installed" if found else "which is not installed"
-        # No index has this package, so pip cannot be given the extra.
+        # This project is not on a package index, so pip cannot install the extra by name.
         hint = f"{shlex.quote(sys.executable)} -m pip install iroh=={VERSION}"
         raise BrokerLost(f"this needs the library iroh {VERSION}, {state}", hint=hint)

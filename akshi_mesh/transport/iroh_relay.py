@@ -1,10 +1,10 @@
-"""Open and accept links at one iroh relay, through a side process.
+"""Open and accept links on one iroh relay, through a helper process.
 
-    node ◀─ sockets ─▶ side process ◀── QUIC, direct or through the relay ──▶ that of the peer
+    node ◀─ sockets ─▶ helper ◀── QUIC, direct or through the relay ──▶ the peer's helper
 
-Each QUIC stream carries the same handshake and the same records as TCP, so iroh's word about a key
-gives no right. All links end with the process, which is started again. Each relay has a process of
-its own, since an endpoint of iroh listens at only one.
+Each QUIC stream carries the same handshake and records as TCP, so iroh's own authentication is not
+relied on. If the helper exits, its links close and it is restarted. Each relay has its own helper,
+because an iroh endpoint only listens on one relay.
 
 Spec: docs/spec/iroh.md.
 """
@@ -39,17 +39,17 @@ from sandbox.runtimes.native.side_program import running_side, side_policy
 
 log = structlog.get_logger()
 
-OPEN_S: Final = 8.0  # for a QUIC handshake; a relay does not say that a peer is absent
+OPEN_S: Final = 8.0  # QUIC handshake timeout; a relay does not report absent peers
 DIALS_MAX: Final = 16  # at the same time; others wait
 STREAMS_MAX: Final = 128  # the process has 256 descriptors
-SILENT_S: Final = 60.0  # then the process is replaced; it reports on the relay every 5 to 10 s
-END_S: Final = 0.5  # for the process to tell its peers that it ends
+SILENT_S: Final = 60.0  # then the helper is restarted; it sends a heartbeat every 5 to 10 s
+END_S: Final = 0.5  # time for the helper to close its connections cleanly
 PAUSE_FIRST_S: Final = 0.5
 PAUSE_MAX_S: Final = 30.0
-STABLE_S: Final = 30.0  # only a process that has lasted so long earns a short pause
+STABLE_S: Final = 30.0  # the backoff resets after the helper runs this long
 QUIC_PORT: Final = 7842  # where a relay with TLS tells an endpoint its public address
-_BUFFER_BYTES: Final = 1 << 20  # of a stream's socket: large pieces cost the process less
-_AGAIN: Final = "the node starts it again; for other ways, see docs/howto/anywhere.md"
+_BUFFER_BYTES: Final = 1 << 20  # per stream socket; larger chunks cost the helper less CPU
+_AGAIN: Final = "the node restarts it automatically; for alternatives, see docs/howto/anywhere.md"
 _NO_JAIL: Final = (
     'to get one, read the line "programs" of: akshi-node doctor; to do without it,'
     ' write minimum = "process" under [sandbox], then: akshi-node restart'
@@ -59,13 +59,13 @@ _MAIN: Final = "akshi_mesh.transport.iroh_side.main"
 
 @dataclass(frozen=True, slots=True)
 class IrohAccess:
-    """What a node needs to be at iroh relays.
+    """The settings that a node needs to use iroh relays.
 
     Attributes:
-        key: of the node; its public half is the node's name at a relay.
-        hidden: paths of the node that the jail must not reveal.
-        is_trusted, is_expected: as in `IrohGate`.
-        needs_jail: False if the owner lets the process run where it can have no jail.
+        key: the node's key; the public half is its ID on a relay.
+        hidden: paths that the helper's jail must not expose.
+        is_trusted, is_expected: see `IrohGate`.
+        needs_jail: False if the owner lets the helper run when no jail is available.
     """
 
     key: SigningKey
@@ -76,17 +76,17 @@ class IrohAccess:
 
 
 class IrohStream(FastSocketStream):
-    """The node's end of a socket whose bytes the side process carries.
+    """The node's end of a socket that the iroh helper forwards over QUIC.
 
     Attributes:
-        is_direct: True while its packets do not pass the relay.
+        is_direct: True while the packets bypass the relay.
     """
 
     def __init__(self, ours: socket.socket, leave: Callable[[], object]) -> None:
         super().__init__(ours)
         self.is_direct = False
         self.is_open = False
-        self.settled = trio.Event()  # it is open, or will never be
+        self.settled = trio.Event()  # set once opening has succeeded or failed
         self._leave = leave
 
     def close(self) -> None:
@@ -96,17 +96,17 @@ class IrohStream(FastSocketStream):
 
 
 class IrohRelay:
-    """One relay of this node; `run` keeps its process.
+    """A connection to one iroh relay. `run` supervises its helper process.
 
     Args:
-        accept: holds the link of a peer that has dialled this node.
-        start: runs a function in a task that outlives the process.
+        accept: runs the link for an incoming connection.
+        start: runs a function in a task that outlives the helper.
 
     Attributes:
-        tried: set when the first attempt to reach the relay has ended.
-        error: the reason why this node is not at the relay, or None.
-        pid: of the process, or of its launcher, while it runs.
-        no_jail: the reason why the process runs without a jail; else empty.
+        tried: set when the first connection attempt has finished.
+        error: why this node is not connected to the relay, or None.
+        pid: the PID of the running helper or its launcher.
+        no_jail: why the helper runs without a jail, or empty.
     """
 
     def __init__(
@@ -137,7 +137,7 @@ class IrohRelay:
         self._last_words = b""
 
     async def run(self) -> None:
-        """Keep the process running until `stop`."""
+        """Run the helper process, restarting it with backoff, until `stop` is called."""
         backoff = Backoff(PAUSE_FIRST_S, PAUSE_MAX_S, jitter=0.5)
         failures = 0
         with self._scope:
@@ -157,7 +157,7 @@ class IrohRelay:
                 await trio.sleep(backoff.pause_s(failures + 1))
 
     def stop(self) -> None:
-        """End the process, and all links through it."""
+        """Stop the helper process, closing all links through it."""
         self.error = BrokerLost(f"this node has stopped using the relay {self.url}")
         self._scope.cancel()
         self.tried.set()
@@ -186,7 +186,7 @@ class IrohRelay:
     # --- the process ------------------------------------------------------------------------------
 
     async def _serve(self) -> str:
-        """Run one process, and return why it has ended."""
+        """Run the helper process once, and return why it exited."""
         self._last_words = b""
         control, theirs = socket.socketpair()
         with control, theirs:
@@ -205,7 +205,7 @@ class IrohRelay:
                     return await self._attend(program.stdout, program.stderr)
                 finally:
                     self.pid = self._control = None
-                    for stream in self._streams.values():  # a link reads the end of its socket
+                    for stream in self._streams.values():  # open links see EOF on their sockets
                         stream.settled.set()
                     self._streams = {}
                     control.close()
@@ -213,7 +213,7 @@ class IrohRelay:
                         await program.wait()
 
     def _settings(self, control: int) -> bytes:
-        """Return the first input of the process; others could read arguments or the environment."""
+        """Return the helper's settings for stdin. Arguments or variables could leak the key."""
         settings = {
             "seed": self._access.key.seed.hex(),
             "relay": self.url.origin,
@@ -223,7 +223,7 @@ class IrohRelay:
         return json.dumps(settings).encode() + b"\n"
 
     async def _attend(self, stdout: trio.abc.ReceiveStream, stderr: trio.abc.ReceiveStream) -> str:
-        share = LoopShare()  # not `charged`, which would hold for the links that begin here, too
+        share = LoopShare()  # `charged` would also apply to the links started here
         with trio.move_on_after(SILENT_S) as silence:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._drain, stderr)
@@ -237,7 +237,7 @@ class IrohRelay:
                             self._take(kind, number, key)
                         await share.settle()
                     data = data[whole:]
-                nursery.cancel_scope.deadline = trio.current_time() + 1  # for its last words
+                nursery.cancel_scope.deadline = trio.current_time() + 1  # to collect stderr
         if silence.cancelled_caught:
             return f"its process did not answer for {SILENT_S:g} s"
         last_line = self._last_words.decode(errors="replace").strip().rpartition("\n")[2]
@@ -294,7 +294,7 @@ class IrohRelay:
             await self._accept(connection)
 
     def _add(self, kind: IrohFrame, number: int, peer: bytes) -> IrohStream | None:
-        """Give the process one end of a new stream, and return the other; None without room."""
+        """Send the helper one end of a new socket pair. Return our end, or None on failure."""
         if len(self._streams) >= STREAMS_MAX or number in self._streams:
             return None
         try:
@@ -307,16 +307,16 @@ class IrohRelay:
             if not self._send(frame(kind, number, peer), theirs.fileno()):
                 ours.close()
                 return None
-        # A later process uses the same numbers, and has another table.
+        # Bind the current dict: a restarted helper reuses stream numbers, but gets a new dict.
         stream = IrohStream(ours, partial(self._streams.pop, number, None))
         self._streams[number] = stream
         return stream
 
     def _send(self, data: bytes, *descriptors: int) -> bool:
-        """Send a frame without waiting; return False if the process takes none."""
+        """Send a control frame without blocking. Return False if the helper cannot accept it."""
         if self._control is None:
             return False
-        try:  # so small a message is taken whole, or not at all
+        try:  # a message this small is never written partially
             socket.send_fds(self._control, [data], descriptors)
         except OSError:
             return False
@@ -324,7 +324,7 @@ class IrohRelay:
 
 
 async def _wait_open(stream: IrohStream) -> bool:
-    """Return True when the QUIC stream is there; else close `stream`, which ends the attempt."""
+    """Return True once the QUIC stream opens. Otherwise close `stream` to abort the attempt."""
     is_open = False
     try:
         with trio.move_on_after(OPEN_S):
@@ -339,7 +339,7 @@ async def _wait_open(stream: IrohStream) -> bool:
 def _policy(hidden: Sequence[str], control: int) -> JailPolicy:
     jail = side_policy(_MAIN, library="iroh", hidden=hidden)
     return jail._replace(
-        env=(*jail.env, ("TOKIO_WORKER_THREADS", "2")),  # else one for each processor
+        env=(*jail.env, ("TOKIO_WORKER_THREADS", "2")),  # the default is one per CPU
         network=True,
         sees_routes=True,
         channels=(control,),

@@ -1,6 +1,6 @@
-"""The stream that holds all letters at a broker, and the mailbox of one node in it.
+"""Manage the JetStream stream that stores mail, and each node's mailbox (a consumer) on it.
 
-JetStream is asked with JSON requests. Spec: docs/spec/mail.md.
+Spec: docs/spec/mail.md.
 """
 
 import json
@@ -13,23 +13,23 @@ from akshi_mesh.transport.errors import MailRefused
 from sandbox.formats.plain_text import replace_unprintable
 
 STREAM: Final = "AKSHI_MAIL"
-# nats-server lets no client name a subject below `_R_.` for a reply. Otherwise a confined node
-# could have the broker's own answers stored under another sender's name, and fill that one's room.
+# nats-server forbids reply subjects under `_R_.`. Without that prefix, a restricted node could get
+# the broker's own replies stored under another sender's name, and fill that sender's quota.
 LETTERS: Final = "_R_.akshi.mail"
 API: Final = "$JS.API"
-FLEET_API: Final = "_R_.akshi.js"  # the same requests at a fleet's broker, where no reply names one
-ACKS: Final = "$JS.ACK"  # no client may name these for a reply either
+FLEET_API: Final = "_R_.akshi.js"  # the API on a fleet's broker; not usable as a reply subject
+ACKS: Final = "$JS.ACK"  # also not usable as a reply subject
 KEPT_S: Final = 7 * 24 * 3600
 STREAM_BYTES_MAX: Final = 1 << 30
-# 240 MiB to 960 KiB: an account of a round size keeps room for the revocations of a fleet.
+# 240 MiB down to 960 KiB. Staying just below round sizes leaves space for revocation lists.
 SMALL_STREAMS_BYTES: Final = tuple(15 << bits for bits in range(24, 15, -1))
-MAILBOXES_MAX: Final = 1_000_000  # without a number, nats-server 2.15 allows 1,000
-# Between two accounts, nats-server adds a header of some 120 bytes, which a cluster counts.
+MAILBOXES_MAX: Final = 1_000_000  # nats-server 2.15 defaults to 1,000
+# Across accounts, nats-server adds a header of about 120 bytes, which a cluster counts.
 POSTED_BYTES_MAX: Final = FRAME_BYTES_MAX - 256
 PAIR_LETTERS_MAX: Final = 512  # four windows of the outbox
-ACK_WAIT_S: Final = 10  # after which a letter that a node has fetched comes again
+ACK_WAIT_S: Final = 10  # then an unacknowledged message is redelivered
 NS: Final = 10**9
-_ANSWER_BYTES_MAX: Final = 16_384  # the longest, about a stream in a cluster, has 2,000
+_ANSWER_BYTES_MAX: Final = 16_384  # the largest, a clustered stream's info, is 2,000
 _WHY_CHARS_MAX: Final = 200
 NO_STREAM: Final = 10059  # the codes are those of nats-server's errors.json
 NO_CONSUMER: Final = 10014
@@ -39,15 +39,15 @@ _NEEDS_SMALLER: Final = (10113, 10122)  # the account wants a `max_bytes`, or a 
 _HINTS: Final = {
     TOO_MANY_CONSUMERS: f"raise max_consumers of the broker's account, or of the stream {STREAM}",
     10027: "raise max_streams of the broker's account",
-    _NO_ROOM: "give the broker's JetStream more room: max_file",
+    _NO_ROOM: "give the broker's JetStream more storage: raise max_file",
 }
 _NOT_ENABLED: Final = (10039, 10076)  # for the account, and for the server
-GIVE_SUBJECTS: Final = "give this login the subjects of docs/spec/mail.md"
+GIVE_SUBJECTS: Final = "allow this login the subjects listed in docs/spec/mail.md"
 NO_MAILBOX: Final = (ABSENT, DENIED, NO_STREAM, NO_CONSUMER)
 
 
 def letter_subject(receiver: bytes, *, sender: bytes) -> str:
-    """Return the subject of the letters from one node to another."""
+    """Return the NATS subject for mail from `sender` to `receiver`."""
     return f"{LETTERS}.{subject_name(receiver)}.{subject_name(sender)}"
 
 
@@ -57,20 +57,21 @@ def permissions(name: str, *, api: str = API) -> list[str]:
         f"{LETTERS}.*.{name}",
         f"{api}.CONSUMER.INFO.{STREAM}.{name}",
         f"{api}.CONSUMER.MSG.NEXT.{STREAM}.{name}",
-        # Both forms, each with its number of parts: with `>`, one would match the other of anybody.
+        # Both ack subject formats, with explicit token counts. A bare `>` in one would also match
+        # other nodes' acks in the other.
         f"{ACKS}.{STREAM}.{name}.*.*.*.*.*",
         f"{ACKS}.*.*.{STREAM}.{name}.*.*.*.*.>",
     ]
 
 
 async def make_stream(session: BrokerSession, *, replicas: int = 1, api: str = API) -> None:
-    """Make the stream, unless it exists; its owner may have changed it. Raises MailRefused."""
+    """Create the mail stream, leaving an existing one unchanged. Raises MailRefused."""
     if await has_stream(session, STREAM, api=api):
         return
     config = {
         "name": STREAM,
         "subjects": [f"{LETTERS}.*.*"],
-        "retention": "interest",  # letters to a name without a mailbox take no room
+        "retention": "interest",  # discards mail for nodes without a mailbox
         "storage": "file",
         "num_replicas": replicas,
         "max_age": KEPT_S * NS,
@@ -82,7 +83,7 @@ async def make_stream(session: BrokerSession, *, replicas: int = 1, api: str = A
         "max_bytes": STREAM_BYTES_MAX,
     }
     smaller = iter(SMALL_STREAMS_BYTES)
-    while True:  # each turn asks for less
+    while True:  # retry with lower limits until the account accepts them
         try:
             await ask(session, f"{api}.STREAM.CREATE.{STREAM}", config)
         except MailRefused as refusal:
@@ -113,7 +114,7 @@ async def has_stream(session: BrokerSession, name: str, *, api: str) -> bool:
 async def make_mailbox(
     session: BrokerSession, node: bytes, *, replicas: int = 1, api: str = API
 ) -> None:
-    """Make the mailbox of `node`, and the stream if there is none. Raises MailRefused."""
+    """Create the mailbox for `node`, and the stream if necessary. Raises MailRefused."""
     name = subject_name(node)
     config = {
         "durable_name": name,
@@ -132,10 +133,10 @@ async def make_mailbox(
 
 
 async def _lift_default_limit(session: BrokerSession, api: str) -> bool:
-    """Give a stream without a limit of mailboxes its number; return True if that has worked."""
+    """Raise the mail stream's consumer limit if it is unset. Return whether that worked."""
     config = (await ask(session, f"{api}.STREAM.INFO.{STREAM}")).get("config")
     if not isinstance(config, dict) or config.get("max_consumers") != -1:
-        return False  # its owner has chosen one
+        return False  # the operator set a limit
     try:
         more = {"max_consumers": MAILBOXES_MAX}
         await ask(session, f"{api}.STREAM.UPDATE.{STREAM}", config | more)
@@ -145,7 +146,7 @@ async def _lift_default_limit(session: BrokerSession, api: str) -> bool:
 
 
 async def remove_mailbox(session: BrokerSession, node: bytes, *, api: str = API) -> None:
-    """Remove the mailbox of `node` with its letters, if there is one. Raises MailRefused."""
+    """Delete the mailbox of `node` and its mail, if it exists. Raises MailRefused."""
     try:
         await ask(session, f"{api}.CONSUMER.DELETE.{STREAM}.{subject_name(node)}")
     except MailRefused as refusal:
@@ -164,8 +165,11 @@ async def ask(
     data = body if isinstance(body, bytes) else json.dumps(body).encode()
     answer = await session.request(subject, data)
     if answer.status == ABSENT and subject.startswith(FLEET_API):
-        hint = "at a site, see that its server reaches the fleet's broker; else see that one's log"
-        raise MailRefused("the fleet's mail is out of its reach", hint=hint, code=ABSENT)
+        hint = (
+            "at a site, check that its server can reach the fleet's broker; otherwise see that "
+            "broker's log"
+        )
+        raise MailRefused("the broker cannot reach the fleet's mail stream", hint=hint, code=ABSENT)
     if answer.status == ABSENT:
         raise _no_jetstream()
     if answer.status == DENIED:
@@ -176,13 +180,13 @@ async def ask(
 
 
 def read_answer(data: bytes, *, bytes_max: int = _ANSWER_BYTES_MAX) -> dict[str, Any]:
-    """Return an answer of JetStream. Raises MailRefused if it is an error, or no answer."""
+    """Parse a JetStream response. Raises MailRefused if it is an error or is malformed."""
     try:
         answer = json.loads(data) if len(data) <= bytes_max else None
     except (ValueError, RecursionError):
         answer = None
     if not isinstance(answer, dict) or not isinstance(error := answer.get("error", {}), dict):
-        raise MailRefused("its JetStream gives a malformed answer")
+        raise MailRefused("JetStream sent a malformed response")
     if error.get("err_code") in _NOT_ENABLED:
         raise _no_jetstream()
     if error:

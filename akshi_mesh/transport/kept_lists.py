@@ -1,6 +1,6 @@
-"""Keep the newest list of revocations of a fleet at a broker, for when its registrar is away.
+"""Store a fleet's latest revocation list on the broker, for when the registrar is offline.
 
-A list proves itself, so the broker can only withhold it. Spec: docs/spec/fleet.md §5.
+The list is signed, so the broker can withhold it but not forge it. Spec: docs/spec/fleet.md §5.
 """
 
 from typing import Final
@@ -10,7 +10,7 @@ from akshi_mesh.transport.broker_session import BrokerSession
 from akshi_mesh.transport.circuit import subject_name
 
 LISTS_STREAM: Final = "AKSHI_LISTS"
-LISTS: Final = "_R_.akshi.list"  # as with letters, no client may name this for a reply
+LISTS: Final = "_R_.akshi.list"  # like the mail subjects, not usable as a reply subject
 GET_LIST: Final = f"DIRECT.GET.{LISTS_STREAM}.{LISTS}"
 LISTS_BYTES_MAX: Final = 1 << 20  # 16 full lists; the fleets at a stock broker share the stream
 
@@ -18,10 +18,9 @@ LISTS_BYTES_MAX: Final = 1 << 20  # 16 full lists; the fleets at a stock broker 
 async def store_list(
     session: BrokerSession, fleet: bytes, signed: bytes, *, replicas: int, api: str
 ) -> None:
-    """Make the stream if there is none, and store `signed` unless it is empty.
+    """Store a signed revocation list, creating the stream if necessary. Raises MailRefused.
 
-    Raises:
-        MailRefused: the broker has not stored it.
+    If `signed` is empty, only the stream is created.
     """
     if not await jetstream.has_stream(session, LISTS_STREAM, api=api):
         config = {
@@ -39,6 +38,6 @@ async def store_list(
 
 
 async def fetch_list(session: BrokerSession, fleet: bytes, *, api: str) -> bytes:
-    """Return what the broker keeps for `fleet`, which may be anything; empty without an answer."""
+    """Return the broker's unverified copy of a fleet's revocation list, or empty bytes."""
     answer = await session.request(f"{api}.{GET_LIST}.{subject_name(fleet)}")
     return b"" if answer.status else answer.data

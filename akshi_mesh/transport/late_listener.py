@@ -1,4 +1,4 @@
-"""Listen at an address that may come later than the node, while all its other work goes on."""
+"""Listen on an address that may only appear after the node starts, without delaying startup."""
 
 from collections.abc import Awaitable, Callable
 from typing import Final, NoReturn
@@ -11,7 +11,7 @@ from akshi_mesh.transport.errors import AddressMissing
 from identity.errors import AkshiError
 
 log = structlog.get_logger()
-POLL_S: Final = 1.0  # a try asks only the kernel, or the resolver for a name
+POLL_S: Final = 1.0  # a retry only costs a bind, or a DNS lookup
 
 
 async def listen_when_there(
@@ -20,10 +20,12 @@ async def listen_when_there(
     *,
     task_status: trio.TaskStatus[Address] = trio.TASK_STATUS_IGNORED,
 ) -> None:
-    """Run `listen` until cancelled. While the machine lacks `address`, count as started and retry.
+    """Run `listen` until cancelled.
+
+    If `address` is missing, report as started and keep retrying.
 
     Raises:
-        AkshiError: the address is there at the first try, and cannot be used.
+        AkshiError: the address exists on the first attempt, but cannot be used.
     """
     async with trio.open_nursery() as nursery:
         try:

@@ -1,11 +1,12 @@
-"""A letter: envelopes that wait at a broker, encrypted for their receiver.
+"""Mail messages ("letters"): envelopes stored on a broker, encrypted for their receiver.
 
     Noise X:  <- s
               ...
-              -> e, es, s, ss      {1: hello, 2: [envelope, …], 3: chain of a member}
+              -> e, es, s, ss      {1: hello, 2: [envelope, …], 3: membership chain}
 
-The broker can repeat a letter, and a stolen key of the receiver opens recorded ones. The envelopes
-are signed, and the engine takes each once.
+This one-way pattern has no replay protection or forward secrecy: the broker can replay a message,
+and the receiver's key decrypts recorded ones. The envelopes are signed, and the engine deduplicates
+them.
 
 Spec: docs/spec/mail.md.
 """
@@ -32,7 +33,7 @@ _CHAIN = 3
 
 @dataclass(frozen=True, slots=True)
 class Letter:
-    """The content of a letter; `hello` is the message with which its sender begins a link."""
+    """The plaintext of a mail message. `hello` is the greeting that would start a link."""
 
     hello: bytes
     envelopes: tuple[bytes, ...] = ()
@@ -44,7 +45,7 @@ class Letter:
 
     @classmethod
     def decode(cls, data: bytes) -> "Letter":
-        """Read a letter; unknown fields are ignored. Raises Malformed."""
+        """Decode a mail message, ignoring unknown fields. Raises Malformed."""
         fields = cbor.loads(data, size_max=LETTER_BYTES_MAX, values_max=_VALUES_MAX)
         if not isinstance(fields, dict):
             raise Malformed("letter", "it must be a map")
@@ -53,20 +54,22 @@ class Letter:
         chain = fields.get(_CHAIN, b"")
         if type(hello) is not bytes or type(chain) is not bytes or type(found) is not list:
             raise Malformed("letter", "expected a hello and an array of envelopes")
-        envelopes = tuple(one for one in found if type(one) is bytes)
+        envelopes = tuple(item for item in found if type(item) is bytes)
         if len(envelopes) != len(found) or len(found) > ENVELOPES_MAX:
-            raise Malformed("letter", f"it has at most {ENVELOPES_MAX} envelopes, each as bytes")
+            raise Malformed(
+                "letter", f"expected at most {ENVELOPES_MAX} envelopes, each a byte string"
+            )
         return cls(hello, envelopes, chain)
 
     def room_bytes(self, payload_bytes_max: int) -> int:
-        """Return the room for further envelopes, at a broker with this limit."""
+        """Return how many more envelope bytes fit, given the broker's payload limit."""
         longer_array = 1
         used = _NOISE_BYTES + len(self.encode()) + longer_array
         return min(payload_bytes_max, LETTER_BYTES_MAX) - used
 
 
 class LetterCipher:
-    """Encrypts the letters of one node, and decrypts those to it."""
+    """Encrypts a node's outgoing mail and decrypts its incoming mail."""
 
     def __init__(self, key: SigningKey, *, network: str) -> None:
         self._me = key.public_key
@@ -85,15 +88,15 @@ class LetterCipher:
         ).write(letter.encode())
 
     def decrypt(self, data: bytes, *, sender: bytes) -> Letter:
-        """Return the letter that `sender` has written to this node.
+        """Decrypt a mail message from `sender` to this node.
 
         Raises:
-            Malformed: it has not, or the content is no letter.
+            Malformed: it is not from `sender` to this node, or its content is invalid.
         """
 
         def check(static: bytes) -> None:
             if static != known_x25519_public(sender):
-                raise HandshakeFailed("another key has written it")
+                raise HandshakeFailed("it was encrypted by a different key")
 
         handshake = Handshake(
             X,

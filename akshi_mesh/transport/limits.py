@@ -12,17 +12,17 @@ from typing import Final
 from sandbox.pacing.rate import TokenBucket
 
 THROUGH: Final = "through "  # before the DID of the relaying peer, or the URL of a broker
-HALF_OPEN_MAX: Final = 64  # then the oldest of the source that has most of them is closed
+HALF_OPEN_MAX: Final = 64  # then the busiest source's oldest connection is closed
 HALF_OPEN_PER_SOURCE_MAX: Final = 4
 ARRIVALS_PER_S_MAX: Final = 20
 SOURCES_MAX: Final = 1_024  # beyond this, the least recent source is forgotten
 NAMED_EVERY_S: Final = 600.0
 LINES_PER_MINUTE_MAX: Final = 10
-NAMED_PER_MINUTE_MAX: Final = 60  # strangers that the owner may see; each costs a Diffie-Hellman
+NAMED_PER_MINUTE_MAX: Final = 60  # untrusted callers identified; each costs a Diffie-Hellman
 LINES_OF_A_SOURCE_MAX: Final = 4  # in a minute
 NAMES_MAX: Final = 1_024
 GRANT_LOOKS_PER_S_MAX: Final = 50  # each costs a Diffie-Hellman and up to four verifications
-GRANT_LOOKS_PER_SOURCE_MAX: Final = 4  # at once, then one per second; not for loopback
+GRANT_LOOKS_PER_SOURCE_MAX: Final = 4  # burst, then one per second; not for loopback
 
 
 def source_of(host: str) -> str | None:
@@ -34,9 +34,9 @@ def source_of(host: str) -> str | None:
 
 
 def site_of(host: str) -> str | None:
-    """Return the source that competes with others for the attention of the owner.
+    """Return the source to use when limiting log lines and pending peers.
 
-    As `source_of`, but an IPv6 /48: one customer of a provider gets so many addresses (RFC 6177).
+    Like `source_of`, but uses an IPv6 /48, which a single customer can be assigned (RFC 6177).
     """
     return _network_of(host, ipv6_prefix=48)
 
@@ -55,7 +55,7 @@ def _network_of(host: str, *, ipv6_prefix: int) -> str | None:
 
 
 class SourceBudgets:
-    """A token bucket for each source; the least recent source is forgotten."""
+    """A token bucket per source, with LRU eviction."""
 
     def __init__(self, *, burst: float, per_s: float) -> None:
         self._burst = burst
@@ -84,14 +84,14 @@ class _HalfOpen:
 
 @dataclass(frozen=True, slots=True)
 class Admitted:
-    """An admitted connection; `dropped` is the ticket of the one to close for it."""
+    """An admitted connection. `dropped` is the ticket of a connection to evict for it, if any."""
 
     ticket: int
     dropped: int | None = None
 
 
 class HalfOpen:
-    """The connections whose handshake has not ended."""
+    """Tracks and limits incoming connections that have not completed their handshake."""
 
     def __init__(self) -> None:
         self._open: OrderedDict[int, _HalfOpen] = OrderedDict()
@@ -126,9 +126,9 @@ class HalfOpen:
         self._open.pop(ticket, None)
 
     def _oldest(self) -> int:
-        """Return the oldest that has not sent message 1, of the source that has most of these.
+        """Pick a connection to evict: the oldest silent one from the source with the most.
 
-        So a source without a limit, such as the users of this machine, crowds out no other.
+        That way an unlimited source, such as loopback, cannot crowd out the others.
         """
         waiting = {
             ticket: half.source for ticket, half in self._open.items() if not half.has_message_1
@@ -140,22 +140,22 @@ class HalfOpen:
 
 
 class GrantCheckLimit:
-    """The limit for checking grants of unknown callers; beyond it, a caller is refused."""
+    """Rate-limits the verification of untrusted callers' grants. Excess callers are refused."""
 
     def __init__(self) -> None:
         self._all = TokenBucket(burst=GRANT_LOOKS_PER_S_MAX, per_s=GRANT_LOOKS_PER_S_MAX, now_s=0.0)
         self._sources = SourceBudgets(burst=GRANT_LOOKS_PER_SOURCE_MAX, per_s=1.0)
 
     def may_look(self, source: str | None, now: float) -> bool:
-        """Return True if the limit allows to check another grant, and count it."""
+        """Consume a token for one grant check, or return False if over the limit."""
         is_within = source is None or self._sources.take(source, now)
         return is_within and self._all.take(now)
 
 
 class StrangerLogLimit:
-    """The limit for log lines about strangers: one per name in 10 min, `lines_max` per minute.
+    """Rate-limits logging about untrusted callers: once per name in 10 min, `lines_max` a minute.
 
-    Of these, one source gets 4, so that it cannot hide the strangers of all others.
+    Each source gets at most 4 lines a minute, so that it cannot drown out the others.
     """
 
     def __init__(self, *, lines_max: int = LINES_PER_MINUTE_MAX) -> None:

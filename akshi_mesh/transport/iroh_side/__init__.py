@@ -1,4 +1,5 @@
-"""The side process that carries the bytes of links over iroh. Begin with `main.py`.
+"""The helper process that carries links over iroh. Start with `main.py`.
 
-It holds the node's key (ADR 0041), sees no file of the node, and imports nothing else of it.
+It holds the node's key (ADR 0041), but cannot see the node's files and imports none of its other
+code.
 """

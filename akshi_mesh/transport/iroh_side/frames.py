@@ -1,18 +1,18 @@
-"""The messages between a node and its process for iroh; the number names a stream.
+"""The control messages between a node and its iroh helper. A number identifies each stream.
 
-    node ── DIAL, a socket ─▶ side ── OPEN, PATH … ─▶ node           then bytes on that socket
-    side ── CALL ─▶ node ── ANSWER, a socket ─▶ side ── OPEN, PATH … ─▶ node
-                         └─ IGNORE ─▶ side                           the caller gets no packet
+    node ── DIAL, a socket ─▶ helper ── OPEN, DIRECT … ─▶ node       then bytes on that socket
+    helper ── CALL ─▶ node ── ANSWER, a socket ─▶ helper ── OPEN, DIRECT … ─▶ node
+                           └─ IGNORE ─▶ helper                       the caller gets no packet
 
-The node writes on a Unix socket, which can carry other sockets; the process answers on its
-standard output. Either end closes the socket of a stream that it gives up.
+The node writes to a Unix socket, which can pass file descriptors, and the helper replies on stdout.
+Either side abandons a stream by closing its socket.
 """
 
 import struct
 from enum import IntEnum
 from typing import Final
 
-VERSION: Final = "1.2.0"  # of iroh: `main.py` replaces a private method of it
+VERSION: Final = "1.2.0"  # pinned, because `main.py` patches a private iroh method
 FRAME: Final = struct.Struct("!BQ32s")  # kind, number, key
 
 
@@ -21,10 +21,10 @@ class IrohFrame(IntEnum):
     CALL = 2  # with the key that the relay names; the process chooses odd numbers
     ANSWER = 3
     IGNORE = 4
-    OPEN = 5  # the QUIC stream is there
+    OPEN = 5  # the QUIC stream is open
     DIRECT = 6  # its packets go directly to the peer from here on
     RELAYED = 7  # they go through the relay again
-    ONLINE = 8  # the relay has let this node in; this or OFFLINE is repeated, as a sign of life
+    ONLINE = 8  # connected to the relay; this or OFFLINE is repeated as a heartbeat
     OFFLINE = 9
     FAILED = 10  # in place of OPEN
 

@@ -1,6 +1,6 @@
-"""Carry the bytes of the node's sockets over QUIC streams, until the node closes its end.
+"""Forward the node's sockets over QUIC streams, until the node closes the control socket.
 
-The first line of the input has the settings. This runs on asyncio, which the library needs.
+The settings are on the first line of stdin. This runs on asyncio, which the iroh bindings require.
 """
 
 import asyncio
@@ -21,16 +21,16 @@ from akshi_mesh.transport.iroh_side.frames import FRAME, IrohFrame, frame
 
 ALPN: Final = b"akshi/1"
 CHUNK_BYTES: Final = 1 << 20
-# A call of the library costs as much as many packets. So after a piece of bulk data, the next ones
-# gather for a moment; a small message never waits, unless it follows such a piece.
+# One library call costs as much as many packets. So after a chunk of bulk data, pause briefly to
+# let more accumulate. A small message is only delayed if it follows such a chunk.
 BULK_BYTES: Final = 4_096
 GATHER_S: Final = 0.005
-OPEN_S: Final = 10.0  # for a QUIC handshake; the node gives up before
-LAST_BYTES_S: Final = 2.0  # for the peer to take what was sent before the end
-ONLINE_S: Final = 10.0  # without the relay, until the node hears of it
+OPEN_S: Final = 10.0  # QUIC handshake timeout; the node's is shorter
+LAST_BYTES_S: Final = 2.0  # time to flush data to the peer before closing
+ONLINE_S: Final = 10.0  # time without the relay before reporting OFFLINE
 ONLINE_POLL_S: Final = 5.0
 PATH_POLL_S: Final = 1.0
-CALLS_MAX: Final = 64  # that wait for the node's verdict; further ones are ignored
+CALLS_MAX: Final = 64  # callers awaiting the node's decision; more are ignored
 ADDRESSES_MAX: Final = 256  # of peers; beyond this, the oldest is forgotten
 
 
@@ -41,7 +41,7 @@ def main() -> None:
 
 
 def _copy_whole_buffers() -> None:
-    """Replace the method by which the bindings copy each written byte in a Python loop."""
+    """Patch the iroh bindings to use memmove instead of copying byte by byte in Python."""
 
     def write(builder: Any, value: bytes) -> None:
         with builder._reserve(len(value)):
@@ -72,7 +72,7 @@ def _tell(kind: IrohFrame, number: int = 0, key: bytes = b"") -> None:
 
 
 class _Carrier:
-    """The endpoint of the node, with its calls and streams."""
+    """Runs the node's iroh endpoint, with its incoming calls and streams."""
 
     def __init__(self, endpoint: iroh.Endpoint, relay: str) -> None:
         self._endpoint = endpoint
@@ -81,7 +81,7 @@ class _Carrier:
         self._numbers = itertools.count(1, 2)
         self._calls: dict[int, tuple[iroh.Incoming, bytes]] = {}
         self._connections: set[iroh.Connection] = set()
-        self._keys: dict[str, bytes] = {}  # of peers, by an address at which they have proven it
+        self._keys: dict[str, bytes] = {}  # direct address -> the key authenticated there
 
     async def run(self, control: socket.socket) -> None:
         async with self._tasks:
@@ -91,7 +91,7 @@ class _Carrier:
                 await _wait_readable(control)
                 data, descriptors, _, _ = socket.recv_fds(control, FRAME.size, 1)
                 if not data:
-                    with suppress(TimeoutError):  # else peers would wait for their time limits
+                    with suppress(TimeoutError):  # otherwise peers would have to time out
                         await asyncio.wait_for(self._endpoint.close(), LAST_BYTES_S)
                     os._exit(0)  # the library's threads would delay an orderly end
                 kind, number, key = FRAME.unpack(data)
@@ -114,7 +114,7 @@ class _Carrier:
                 await asyncio.sleep(ONLINE_POLL_S)
 
     async def _accept(self) -> None:
-        """Ask the node about each caller that has a name, before the caller gets any packet."""
+        """Ask the node whether to accept each identified caller, before sending it any packet."""
         while incoming := await self._endpoint.accept_next():
             key = self._key_of(await incoming.remote_addr())
             if key is None or len(self._calls) >= CALLS_MAX:
@@ -124,9 +124,10 @@ class _Carrier:
                 _tell(IrohFrame.CALL, number, key)
 
     def _key_of(self, source: Any) -> bytes | None:
-        """Return the key that the relay names, or that of the peer which had this address.
+        """Identify a caller by the relay's report, or by who last used its direct address.
 
-        While iroh knows a direct path to a peer, it begins further connections only there.
+        The second case is needed because iroh bypasses the relay for new connections while it knows
+        a direct path.
         """
         if source.is_relay():
             return bytes(source.endpoint_id.to_bytes())
@@ -138,7 +139,7 @@ class _Carrier:
         return self._keys.get(source.addr)
 
     def _note_paths(self, connection: iroh.Connection) -> bool:
-        """Remember the addresses of a peer; return True if its packets go there directly."""
+        """Record a peer's direct addresses, and return whether a direct path is in use."""
         direct = [path for path in connection.paths() if path.is_ip]
         for path in direct:
             self._keys.pop(path.remote_addr, None)
@@ -203,7 +204,7 @@ async def _send(local: socket.socket, stream: iroh.SendStream) -> None:
         while data := await loop.sock_recv(local, CHUNK_BYTES):
             await stream.write_all(data)
             await _gather_after(data)
-    # To close the connection would drop what the peer has not got, such as the reason for the end.
+    # Closing the connection right away would drop undelivered data, such as the close reason.
     await stream.finish()
     await asyncio.wait_for(stream.stopped(), LAST_BYTES_S)
 
