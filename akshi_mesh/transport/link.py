@@ -1,14 +1,14 @@
-"""Run a live link: one trio task writes, two take turns at reading, and one delivers sync.
+"""Run a live link: one trio task writes, two take turns reading, and one delivers sync messages.
 
-The writer packs all queued messages into one record, sends the record, and repeats. Messages that
-are queued during a write share the next record. So an idle link sends at once, and a busy link
-sends large records. The first message after a pause does not even wait for the writer task, which
-saves 4 µs (measured). A cancelled write may leave half a record in the stream, so the tasks of a
-link are cancelled only to close it.
+The writer packs all queued messages into one record, sends it, and repeats. Messages queued during
+a write share the next record, so an idle link sends immediately and a busy link sends large
+records. The first message after a pause bypasses the writer task, which saves 4 µs (measured). A
+cancelled write can leave half a record in the stream, so a link's tasks are only cancelled to close
+it.
 
     stream ─▶ read ─▶ first lane ─▶ deliver (control, tasks)     no task switch
-                  └─▶ sync lane ──▶ deliver (sync)               one task switch for each record
-    stream ◀─ write ◀─ outbox ◀─ send                            one task switch for each record
+                  └─▶ sync lane ──▶ deliver (sync)               one task switch per record
+    stream ◀─ write ◀─ outbox ◀─ send                            one task switch per record
 """
 
 import errno
@@ -45,11 +45,11 @@ from sandbox.formats.plain_text import replace_unprintable
 from sandbox.pacing.rate import TURN_MS, LoopShare
 from sandbox.pacing.socket_stream import FastSocketStream
 
-PING_AFTER_S: Final = 20.0  # of silence until a ping is sent
+PING_AFTER_S: Final = 20.0  # idle time before a ping is sent
 PINGS_KEPT: Final = 5
 MEASURE_S: Final = 20.0  # the age at which the round-trip time is measured again
-SILENT_S: Final = 30.0  # of silence until the link is closed, 10 s after the ping
-AWAKE_S: Final = 5.0  # the time for the answer to a ping after this machine was suspended
+SILENT_S: Final = 30.0  # idle time before the link is closed, 10 s after the ping
+AWAKE_S: Final = 5.0  # ping timeout after this machine resumes from suspend
 RECORD_S: Final = 10.0  # the time in which a record must arrive completely
 WRITE_S: Final = 10.0  # the time after which a peer that reads nothing is dropped
 LIFE_S: Final = 24 * 3600.0
@@ -65,7 +65,7 @@ _CHUNK_BYTES: Final = 65_536
 # The share of the event loop that one peer may use while other tasks have work.
 SHARE: Final = 0.1
 CLOSED_THERE: Final = "the peer closed it: "
-# The errors with which the kernel ends a connection whose bytes nobody acknowledges.
+# The errors that the kernel reports when it gives up on unacknowledged data.
 _TIMEOUTS: Final = (errno.ETIMEDOUT, errno.EHOSTUNREACH, errno.ENETUNREACH)
 ResultT = TypeVar("ResultT")
 _PING_MESSAGE: Final = pack(PING, b"")
@@ -73,18 +73,18 @@ _PONG_MESSAGE: Final = pack(PONG, b"")
 
 
 class Link:
-    """A live link over a new connection; ``await link.run()`` returns when it has ended.
+    """A live link over an authenticated connection. ``await link.run()`` returns when it closes.
 
     Args:
         connection: the connection to the peer; `run` closes its stream.
-        deliver: handles messages in order; their bytes count as in flight until it returns. It may
-            return the last ones to get them again later.
-        on_room: called when a lane that refused a message has room again.
-        share: the share of the event loop for the messages of this peer.
+        deliver: handles messages in order; they count as in flight until it returns. It may return
+            unhandled messages, which are then delivered again.
+        on_room: called when a lane that refused a message has space again.
+        share: this peer's share of the event loop.
 
     Attributes:
-        is_broken: True if the link has ended by an error of its way, or by a timeout.
-        has_stalled: True if it was a timeout, and the peer had not confirmed all messages.
+        is_broken: True if the link ended with a network error or timeout.
+        has_stalled: True if it timed out with unacknowledged messages.
     """
 
     def __init__(
@@ -118,8 +118,8 @@ class Link:
         self._write_began: float | None = None
         self._partial_since: float | None = None
         self._pinged = False
-        self._pinged_at: float | None = None  # of a ping without an answer
-        self._bytes_at_ping = 0  # received ones
+        self._pinged_at: float | None = None  # when the outstanding ping was sent
+        self._bytes_at_ping = 0  # `bytes_received` at that time
         self._silence_s = 0.0  # the longest since that ping
         self._measure_at = -math.inf
         self._round_trips: deque[float] = deque(maxlen=PINGS_KEPT)
@@ -134,7 +134,7 @@ class Link:
 
     @property
     def round_trip_s(self) -> float | None:
-        """Return the shortest time of the last pings: others waited for busy nodes."""
+        """The minimum round-trip time of recent pings, which filters out processing delays."""
         return min(self._round_trips, default=None)
 
     @property
@@ -142,9 +142,9 @@ class Link:
         return self._why is None
 
     def send(self, message_type: int, body: bytes, *, has_more: bool = False) -> bool:
-        """Queue a message; return False if its lane is full or the link is closing.
+        """Queue a message. Return False if its lane is full or the link is closing.
 
-        With `has_more`, it shares a record with the other messages of this turn of the loop.
+        With `has_more`, it is batched with other messages from this event loop step.
         """
         if not self.is_open or not self._outbox.put(message_type, body):
             return False
@@ -156,12 +156,12 @@ class Link:
         return True
 
     def widen(self) -> None:
-        """Let the peer, which must know the message WIDEN, have more sync in flight."""
+        """Enlarge the receive window for sync traffic. The peer must support the WIDEN message."""
         if self._inbox.widen():
             self._send_transport(pack(WIDEN, b""))
 
     def limit_flight(self, bytes_max: int) -> None:
-        """Keep the sync in flight within `bytes_max`, however wide the peer's window is."""
+        """Cap the sync bytes in flight at `bytes_max`, regardless of the peer's window."""
         self._outbox.wide_bytes_max = bytes_max
 
     def close(self, why: str, *, send_bye: bool = True) -> None:
@@ -191,7 +191,7 @@ class Link:
             self.close(why, send_bye=send_bye)
 
     def probe(self, now: float) -> None:
-        """Send a ping at once, with a short time limit, after a suspension or a network change."""
+        """Ping immediately with a short timeout, for use after a suspend or network change."""
         self._received_at = min(self._received_at, now - SILENT_S + AWAKE_S)
         self._ping(now)
 
@@ -214,6 +214,7 @@ class Link:
                     nursery.start_soon(self._until_lost, self._serve)
                     nursery.start_soon(self._until_lost, self._serve)
                     nursery.start_soon(self._serve_sync)
+            # After a partially written record, the peer could not parse a BYE.
             if self._sends_bye and self._write_began is None and not self._unsent:
                 await self._send_bye()
         finally:
@@ -281,10 +282,10 @@ class Link:
         self._arrived = []
 
     async def _serve(self) -> None:
-        """Read records, and deliver the first lane. If a delivery waits, the second task reads on.
+        """Read records and deliver the first lane, handing off the reading if a handler blocks.
 
-        Two tasks run this method, and one of them always reads. So credit and pings are processed
-        while a handler waits. A handler that does not wait costs no task switch.
+        Two tasks run this method, and one of them is always reading. Credit and pings are therefore
+        processed while a handler waits, and a handler that does not wait costs no task switch.
         """
         while True:
             while self._is_reading:
@@ -312,7 +313,7 @@ class Link:
             await self._deliver_lane(SYNC_LANE, lambda: None)
 
     async def _read(self) -> None:
-        await self._share.settle()  # nothing is read meanwhile, which slows the peer down
+        await self._share.settle()  # not reading applies backpressure to the peer
         reader = self._reader
         data = b""
         if not reader.has_record:
@@ -326,7 +327,8 @@ class Link:
         self._pinged = False
         self.bytes_received += len(data)
         began_s = time.thread_time()
-        # Small records cost more than their size suggests; to dispatch them takes as long again.
+        # Many small records are expensive. Decrypt for half the time slice, and leave the other
+        # half for dispatching.
         until_s = time.perf_counter() + _TURN_S / 2
         messages = reader.feed(data, is_late=lambda: time.perf_counter() >= until_s)
         if not reader.is_partial:
@@ -362,12 +364,12 @@ class Link:
                 pace.pong(trip_s, self._received_at, behind_bytes=behind, silence_s=self._silence_s)
         elif message_type == WIDEN:
             self._outbox.widen(self.round_trip_s)
-            if self._measure_at == -math.inf:  # the pace needs the time of a round trip
+            if self._measure_at == -math.inf:  # pacing needs a round-trip time
                 self._ping(self._received_at)
         elif message_type == BYE:
             raise LinkLost(f"{CLOSED_THERE}{_readable(body)}")
         elif message_type == READY:
-            raise MalformedRecord("ready comes once")
+            raise MalformedRecord("unexpected second READY message")
 
     def _send_transport(self, message: bytes) -> None:
         self._outbox.put_transport(message)
@@ -404,7 +406,7 @@ class Link:
     async def _deliver_timed(
         self, messages: list[tuple[int, bytes]], on_wait: Callable[[], None]
     ) -> tuple[float, Messages | None]:
-        """Deliver `messages`; return the CPU time until the handler first waited, and the rest."""
+        """Deliver `messages`. Return the CPU time until the first wait, and any unhandled ones."""
         began_s = time.thread_time()
         used_s = 0.0
 
@@ -427,7 +429,7 @@ class Link:
 
 
 def _readable(text: bytes) -> str:
-    """Return text of a peer as one line without control characters."""
+    """Decode untrusted text from a peer, replacing control characters."""
     shown = text.decode("utf-8", "replace")
     return replace_unprintable(shown, "�")
 

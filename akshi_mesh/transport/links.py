@@ -1,18 +1,18 @@
-"""Keep the links of this node: listen, connect to trusted peers, and close untrusted links.
+"""Manage this node's links: listen, connect to trusted peers, and close untrusted links.
 
-One nursery has all tasks: the listener, one for each dial and each live link, a timer for the
-reconnect policy, and one tick per second for all links (pings, ages, trust, own addresses).
-`reconnect_policy.py` decides when to dial and which of two links to keep, `refusal_policy.py` when
-to refuse a trusted peer. `dialer.py` and the transports open the connections. A link is *kept* at
-all times, or made when it is *needed* and closed when it is idle (`demand.py`).
+One nursery holds all the tasks: the listener, one per dial and per live link, a timer for the
+reconnect policy, and a one-second tick for all links (pings, ages, trust, local addresses).
+`reconnect_policy.py` decides when to dial and which of two links to keep, and `refusal_policy.py`
+when to refuse a trusted peer. `dialer.py` and the transports open the connections. A link is either
+permanent (`keep`), or opened on demand (`need`) and closed when idle (`demand.py`).
 
-    handshake ─▶ live ──Adopt──▶ current ──closed or replaced──▶ retired ─▶ its task ends
+    handshake ─▶ live ──Adopt──▶ current ──closed or replaced──▶ retired ─▶ its task exits
 
-A peer has at most one current link, and `send` uses only that one. The sink gets `link_up` when a
-link becomes current, and `link_down` when it is retired.
+A peer has at most one current link, which `send` uses. The sink gets `link_up` when a link becomes
+current, and `link_down` when it is retired.
 
-An unexpected exception in a dial, a handshake or a link ends only that connection. One in the
-timers, or in the cleanup after a link, ends the node (ADR 0032).
+An unexpected exception in a dial, handshake or link only closes that connection. One in the timers
+or in link cleanup stops the node (ADR 0032).
 """
 
 import itertools
@@ -89,14 +89,14 @@ from sync.hook import Hook
 UPGRADE_EVERY_S: Final = 600.0  # between two attempts to replace a relayed link by a direct one
 TICK_S: Final = 1.0
 STOPPING: Final = "the node is stopping"
-WIDE_AT_BROKERS_MAX: Final = 4  # links; nats-server drops a node for which 64 MB wait
-JOIN_RELAYS_MAX: Final = 8  # one that cannot relay says so at once; a silent one takes 5 s
+WIDE_AT_BROKERS_MAX: Final = 4  # links; nats-server drops a client with 64 MB pending
+JOIN_RELAYS_MAX: Final = 8  # a peer that cannot relay fails fast, but a timeout takes 5 s
 # If a direct link opens earlier than this, the policy may keep the relayed one.
 SETTLED_S: Final = BOTH_DIALLED_S + TICK_S
 
 _NO_GRANTS: Final = NoGrants()
-_UPKEEP: Final = frozenset({HELLO, SYNC, ADDRESS})  # these are only for a link that is open anyway
-_DIGEST_BYTES_MAX: Final = 64  # all that journals say on a quiet link
+_UPKEEP: Final = frozenset({HELLO, SYNC, ADDRESS})  # these never trigger a dial
+_DIGEST_BYTES_MAX: Final = 64  # an idle link only carries journal digests, up to this size
 
 
 @dataclass(slots=True)
@@ -108,7 +108,7 @@ class _LiveLink:
     circuit: RelayStream | None  # if a peer relays the link
     own_host: str | None
     upgrade_at: float  # the next attempt to replace this link, if it is not direct
-    used_at: float  # of the last message that is more than upkeep
+    used_at: float  # time of the last message other than maintenance traffic
     is_wide_at_broker: bool = False
     over_iroh: IrohStream | None = None
     has_wide_circuits: bool = False  # as its hello says
@@ -179,7 +179,7 @@ class Links:
         self._is_trusted = is_trusted
         self.may_dial: Hook[[bytes], bool] = Hook(is_trusted)
         self.hint_if_moved: Hook[[bytes, HostUnreachable], str | None] = Hook(
-            lambda _, one: one.hint
+            lambda _, failure: failure.hint
         )
         self._had_link = had_link
         self.demand = Demand()
@@ -217,7 +217,7 @@ class Links:
         self._failures: dict[bytes, DialFailed] = {}  # the last one of each peer, for `links`
         self._down_since: dict[bytes, float] = {}  # peers without a link
         self._stalls = Stalls()
-        self._loop_shares: dict[bytes, LoopShare] = {}  # by sponsor: a new key gives no new share
+        self._loop_shares: dict[bytes, LoopShare] = {}  # by quota owner, so new keys add no share
 
     def _make_relay(self, me: bytes, *, passes_on: bool) -> Relay:
         return Relay(
@@ -280,9 +280,9 @@ class Links:
             self._down_since.setdefault(peer, trio.current_time())
 
     def need(self, peer: bytes) -> None:
-        """Dial `peer` soon, for a while; or use its link, so that it stays open. This never waits.
+        """Request an on-demand link to `peer`, or reset its idle timer. Never blocks.
 
-        To dial for as long as something waits, also add to `demand.reasons`.
+        To keep dialing for as long as work is pending, also add a callback to `demand.reasons`.
         """
         if live := self._current.get(peer):
             live.used_at = trio.current_time()
@@ -295,7 +295,7 @@ class Links:
         self._down_since.setdefault(peer, trio.current_time())
 
     def use_brokers(self, urls: Sequence[BrokerUrl]) -> None:
-        """Keep connections to exactly these brokers; links through others end."""
+        """Use exactly these brokers, closing any links through others."""
         if self._nursery is None:
             self._first_brokers = urls
         else:
@@ -317,11 +317,11 @@ class Links:
             Unanswered: the peer does not let this node in.
             DialFailed: the peer refuses for another reason, or another node answers.
         """
-        relays = sorted(set(self.neighbours()) - {peer}, key=lambda one: one not in likely)
+        relays = sorted(set(self.neighbours()) - {peer}, key=lambda key: key not in likely)
         connection = await self._dialer.connect(peer, addresses, relays=relays[:JOIN_RELAYS_MAX])
         is_accepted = False
         try:
-            with trio.move_on_after(ANSWER_S):  # its first record comes once it trusts this node
+            with trio.move_on_after(ANSWER_S):  # the peer only sends once it trusts this node
                 is_accepted = bool(await connection.stream.receive_some())
         except trio.BrokenResourceError:
             pass
@@ -332,12 +332,13 @@ class Links:
         return connection.address
 
     async def reach(self, peer: bytes) -> None:
-        """Dial `peer` now, and return once it is linked. If that fails, it is needed for a while.
+        """Dial `peer` now, and return once it is connected. The caller sets the timeout.
 
-        The caller sets the time limit. Unless the link is kept, it closes when it is idle.
+        After a failure, dialing continues in the background for a while. Unless the link is
+        permanent, it closes when idle.
 
         Raises:
-            DialFailed: the reason why the first attempt has failed.
+            DialFailed: the first attempt failed.
             AkshiError: `peer` is this node.
         """
         if peer not in self._current:
@@ -349,12 +350,12 @@ class Links:
             if failure := self._failures.get(peer):
                 raise failure
             if not self._policy.has(peer):
-                raise DialFailed("its link has ended, or no way to it is known")
+                raise DialFailed("the link to the peer closed, or no route to it is known")
             await self._policy_changed.wait()
         self.need(peer)
 
     async def reach_once(self, peer: bytes) -> None:
-        """Do as `reach`, but dial no more after a failure, unless something else wants `peer`."""
+        """Like `reach`, but do not keep dialing after a failure unless `peer` is still needed."""
         was_wanted = self._policy.has(peer)
         try:
             await self.reach(peer)
@@ -365,7 +366,7 @@ class Links:
                 self._tidy(peer)
 
     def _end_outdated_dial(self, peer: bytes) -> None:
-        """End a dial that may wait for an address that is not the newest any more."""
+        """Cancel a running dial if the peer's addresses have changed since it started."""
         dial = self._dials.get(peer)
         if dial and dial.known != self._addresses.addresses(peer, trio.current_time()):
             is_kept = self._policy.is_wanted(peer)
@@ -374,7 +375,7 @@ class Links:
                 self.keep(peer)
 
     def probe(self) -> None:
-        """Close each link whose peer does not answer soon; for a new address or after a suspend."""
+        """Ping all links and close the unresponsive ones, after an address change or suspend."""
         for live in self._live.values():
             live.link.probe(trio.current_time())
 
@@ -386,7 +387,7 @@ class Links:
         self._refusals.lift_ban(peer)
 
     def _tidy(self, peer: bytes) -> None:
-        """Forget a peer that neither has a link nor should have one."""
+        """Drop the state of a peer that is neither connected nor wanted."""
         if not self._policy.has(peer):
             self._failures.pop(peer, None)
             self._down_since.pop(peer, None)
@@ -403,14 +404,14 @@ class Links:
             self._close(live, why)
 
     def note_epoch(self, peer: bytes, epoch: bytes) -> None:
-        """Record the epoch of `peer`, which identifies the run of its node."""
+        """Record the epoch that identifies `peer`'s current run, to detect a duplicated key."""
         if self._refusals.shared_keys.record_epoch(peer, epoch, trio.current_time()):
             did = str(Did(peer))
             failure = key_shared(did)
             self._sink.note("peer.key_shared", did=did, why=str(failure), hint=failure.hint or "")
 
     def send(self, peer: bytes, message_type: int, body: bytes, *, has_more: bool = False) -> bool:
-        """Queue a message; False if its link is full, or if there is none: then it is needed."""
+        """Queue a message. Return False if the link is full or missing, and dial if needed."""
         if peer not in self._current and message_type not in _UPKEEP:
             self.need(peer)
         live = self._current.get(peer)
@@ -419,9 +420,10 @@ class Links:
         return live is not None and live.link.send(message_type, body, has_more=has_more)
 
     def widen(self, peer: bytes, *, has_wide_circuits: bool) -> None:
-        """Widen the window for sync on the link to `peer`, whose hello says that it can use it.
+        """Enlarge the sync window on the link to `peer`, whose hello announced support for it.
 
-        A peer that `has_wide_circuits` relays a wide window, and heeds a neighbour that does not.
+        `has_wide_circuits` means that the peer can relay a wide window, and limits itself when its
+        own relay cannot.
         """
         live = self._current.get(peer)
         if live is None:
@@ -434,14 +436,14 @@ class Links:
                 if not has_wide_circuits:
                     return
             live.circuit.unread_bytes_max = WIDE_BYTES_MAX
-        elif not (live.is_direct or live.over_iroh):  # a broker holds what is in flight
-            if sum(one.is_wide_at_broker for one in self._live.values()) >= WIDE_AT_BROKERS_MAX:
+        elif not (live.is_direct or live.over_iroh):  # the broker buffers the data in flight
+            if sum(other.is_wide_at_broker for other in self._live.values()) >= WIDE_AT_BROKERS_MAX:
                 return
             live.is_wide_at_broker = True
         live.link.widen()
 
     def charge(self, peer: bytes, used_ms: float) -> None:
-        """Count work on messages of `peer` that its link does not measure."""
+        """Charge `peer`'s event loop share for work done outside its link's own accounting."""
         self._share_of(peer).charge(used_ms)
 
     def pass_on(self, *, allowed: bool) -> None:
@@ -504,7 +506,7 @@ class Links:
     # --- incoming ---------------------------------------------------------------------------------
 
     async def _accept(self, connection: Connection) -> None:
-        """Hold a link to a peer that has dialled this node, until it ends."""
+        """Run the link for an incoming connection until it closes."""
         self._refusals.count_opening(connection.peer, trio.current_time())
         await self._run_link(connection, dialled_by_us=False)
 
@@ -552,7 +554,7 @@ class Links:
             return  # it has dialled this node in the meantime
         self._stalls.forget(peer)
         last = self._failures.get(peer)
-        if last is None or had_way:  # else only relays were tried, which says less
+        if last is None or had_way:  # a relay-only failure is less informative
             self._failures[peer] = failure
         if had_way and (last is None or last.topic != failure.topic):
             hint = {"hint": failure.hint} if failure.hint else {}
@@ -587,7 +589,7 @@ class Links:
             why = await link.run()
             is_current = self._current.get(peer) is live
             if why == f"{CLOSED_THERE}{REPLACED}" and is_current and live.is_direct:
-                self._note_key_shared(peer)  # this node has opened no newer link
+                self._note_key_shared(peer)  # we opened no newer link, so a duplicate did
             if link.is_broken and connection.on_broken:
                 connection.on_broken()
             if link.has_stalled or not link.is_broken:
@@ -657,19 +659,21 @@ class Links:
             self._end_unused(now)
 
     def _end_stranded(self) -> None:
-        """Close the links whose address this machine has lost; no packet would say so."""
+        """Close links whose local address is gone, which would otherwise only time out."""
         hosts = {live.own_host for live in self._live.values() if live.own_host}
         if gone := set(filter(is_gone, hosts)):
-            for live in [one for one in self._live.values() if one.own_host in gone]:
+            for live in [link for link in self._live.values() if link.own_host in gone]:
                 live.link.close(
                     f"this machine has lost the address {live.own_host}", send_bye=False
                 )
 
     def _end_unused(self, now: float) -> None:
-        """Close the idle links that nobody keeps, and stop the dials that nothing waits for."""
-        on_demand = [one for one in self._current.values() if not self._policy.is_wanted(one.peer)]
+        """Close idle on-demand links, and stop dialing peers with no pending work."""
+        on_demand = [
+            link for link in self._current.values() if not self._policy.is_wanted(link.peer)
+        ]
         among = len(on_demand)
-        for live in sorted(on_demand, key=lambda one: one.used_at):
+        for live in sorted(on_demand, key=lambda link: link.used_at):
             if self.demand.is_idle(
                 live.peer,
                 unused_s=now - live.used_at,
@@ -712,7 +716,7 @@ class Links:
     def _upgrade_if_due(self, live: _LiveLink, now: float) -> None:
         if live.is_direct or now < live.upgrade_at:
             return
-        # An address may still have a pause, since it was dialled before.
+        # An address may still be in its cooldown from an earlier dial.
         if addresses := self._addresses.to_dial(live.peer, now):
             live.upgrade_at = now + UPGRADE_EVERY_S
             self._start(partial(self._upgrade, live.peer, addresses))
@@ -726,7 +730,7 @@ class Links:
         await self._run_link(connection, dialled_by_us=True)
 
     def _on_room(self, peer: bytes) -> None:
-        """Let this node and the relayed circuits fill the link in turn."""
+        """Offer free link capacity to this node and to relayed circuits, alternating priority."""
         self._relay_is_first = not self._relay_is_first
         if self._relay_is_first:
             self._relay.has_room(peer)
@@ -789,5 +793,5 @@ class Links:
 
 
 def _is_use(message_type: int, body: bytes) -> bool:
-    """Return True for a message that keeps a link on demand open."""
+    """Return whether a message resets an on-demand link's idle timer."""
     return message_type not in _UPKEEP or (message_type == SYNC and len(body) > _DIGEST_BYTES_MAX)

@@ -33,16 +33,16 @@ from identity.keys import SigningKey
 from sandbox.formats.plain_text import replace_unprintable
 from sandbox.pacing.signal import Signal
 
-CONNECT_S: Final = 10  # for TCP, and again for all up to the subscription
-PING_S: Final = 2  # so a frozen server is left within 8 s
+CONNECT_S: Final = 10  # for the TCP connect, and again for login and subscription
+PING_S: Final = 2  # detects a frozen server within 8 s
 PINGS_UNANSWERED_MAX: Final = 3
 PAYLOAD_BYTES_MIN: Final = 512
 PAYLOAD_BYTES_MAX: Final = 8 << 20  # the most that NATS recommends; others may send so much
 INBOX_BYTES_MAX: Final = 16 << 20
-MESSAGE_COST_BYTES: Final = 512  # the objects of a message in the inbox
-BATCH_MAX: Final = 64  # messages in one turn of the node's loop
+MESSAGE_COST_BYTES: Final = 512  # memory overhead per queued message
+BATCH_MAX: Final = 64  # messages per event loop step
 _WHY_CHARS_MAX: Final = 200
-_LOOK: Final = "see that nats-server runs there, and that this machine can reach it"
+_LOOK: Final = "check that nats-server is running there, and that this machine can reach it"
 _SIGNATURE_CHARS: Final = 86  # of a JWT; dashes may follow it without a line end
 _DENIED_SUBJECT: Final = re.compile(r' to "([^"]+)"')
 _OF_MAIL: Final = ("_r_.akshi.", "akshi.inbox.", "$js.")  # links work without these
@@ -55,10 +55,10 @@ logging.getLogger("nats").addHandler(logging.NullHandler())  # the node reports 
 
 @asynccontextmanager
 async def connect(access: BrokerAccess, subject: str) -> AsyncIterator["NatsBridge"]:
-    """Log in at a broker and subscribe to `subject`, for the time of the block.
+    """Log in to a broker and subscribe to `subject` for the duration of the block.
 
     Raises:
-        BrokerLost: the broker cannot be reached, or refuses the login.
+        BrokerLost: the broker is unreachable, or rejected the credentials.
     """
     try:
         bridge = await _started(access, subject, info_s=INFO_S)
@@ -114,7 +114,7 @@ class NatsBridge:
         self._is_trio_called = self._is_thread_called = False
 
     async def start(self, connected: socket.socket) -> None:
-        """Start the thread, and return when the subscription holds. Raises BrokerLost."""
+        """Start the thread, and return once the subscription is active. Raises BrokerLost."""
         self._loop = asyncio.new_event_loop()
         self._task = self._loop.create_task(self._serve(connected))
         threading.Thread(target=self._run, args=(connected,), name="broker", daemon=True).start()
@@ -129,7 +129,7 @@ class NatsBridge:
                 await self._wait_event()
 
     def publish(self, subject: str, data: bytes, reply: str = "") -> None:
-        """Queue a message. After the connection is lost, it goes nowhere."""
+        """Queue a message. It is silently dropped if the connection is lost."""
         self._queue(pub_cmd(subject, reply, data))
 
     def subscribe(self, number: int, subject: str, queue: str = "") -> None:
@@ -146,7 +146,7 @@ class NatsBridge:
                 self._call_thread(self._send)
 
     async def receive(self) -> list[BrokerMessage]:
-        """Wait for messages, and return the first ones. Raises BrokerLost."""
+        """Wait for messages, and return the next batch. Raises BrokerLost."""
         if self._inbox:
             await trio.lowlevel.checkpoint()
         while not self._inbox:
@@ -178,7 +178,7 @@ class NatsBridge:
         except (
             Exception,
             asyncio.CancelledError,
-        ) as failure:  # a broker can make nats-py raise any
+        ) as failure:  # a broker can make nats-py raise anything
             lost = _explained(failure, self._access)
         finally:
             self._lost = lost
@@ -213,12 +213,12 @@ class NatsBridge:
         )
         await client.subscribe(self._subject)
         await asyncio.sleep(0)  # nats-py's flusher writes SUB; `flush` would write its PING first
-        await client.flush(CONNECT_S)  # the limit of an account comes before this answer
+        await client.flush(CONNECT_S)  # the account's max_payload arrives before the PONG
         if client.payload_bytes_max < PAYLOAD_BYTES_MIN:
             raise BrokerLost(f"its max_payload is below {PAYLOAD_BYTES_MIN}", hint="raise it")
 
     async def _note_error(self, error: Exception) -> None:
-        if "permissions violation" not in str(error):  # after that one, the connection stays
+        if "permissions violation" not in str(error):  # only this error keeps the connection open
             return
         subject = found[1] if (found := _DENIED_SUBJECT.search(str(error))) else ""
         if not subject.startswith(_OF_MAIL):
@@ -244,7 +244,7 @@ class NatsBridge:
 
 
 class _Client(Client):
-    """nats-py on our wire. It follows no broker to other servers, and parses no headers."""
+    """A nats-py client that uses `NatsWire`, ignores advertised servers, and skips headers."""
 
     def __init__(
         self, wire: NatsWire, put: Callable[[BrokerMessage], None], *, takes_large: bool
@@ -274,7 +274,7 @@ class _Client(Client):
         self._transport, self._transport_encrypted = self._wire, self._wire.is_encrypted
 
     async def _process_info(self, info: dict[str, Any], *_args: Any, **_options: Any) -> None:
-        """Take the version and the limit, and ignore the other servers that the broker names."""
+        """Record the server's version and payload limit, ignoring advertised cluster members."""
         if isinstance(version := info.get("version"), str) and _VERSION.fullmatch(version):
             self.version = version
         limit = info.get("max_payload", self.payload_bytes_max)
@@ -314,7 +314,7 @@ def _explained(failure: BaseException, access: BrokerAccess) -> BrokerLost:
     if isinstance(failure, BrokerLost):
         return failure
     if isinstance(failure, ssl.SSLCertVerificationError):
-        hint = "if your own authority has signed it, start the node with SSL_CERT_FILE=ca.pem"
+        hint = "if a private CA signed it, start the node with SSL_CERT_FILE=ca.pem"
         return BrokerLost(f"its certificate is not valid: {failure.verify_message}", hint=hint)
     if isinstance(failure, TimeoutError):
         hint = _LOOK if access.url.has_tls else f"{_LOOK}; if that port begins with TLS, use tls://"
@@ -328,6 +328,6 @@ def _explained(failure: BaseException, access: BrokerAccess) -> BrokerLost:
 
 
 def _text(failure: BaseException) -> str:
-    """Return one short line; a broker has chosen the words."""
+    """Sanitize and shorten an error message, which may contain text from the broker."""
     text = str(failure).removeprefix("nats: ")[:_WHY_CHARS_MAX]
     return replace_unprintable(text, "") or type(failure).__name__

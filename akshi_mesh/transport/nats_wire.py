@@ -1,7 +1,7 @@
-"""The bytes below nats-py: a connected socket, then a proxy's tunnel, TLS and WebSocket.
+"""The transport under nats-py: a socket with optional proxy tunnel, TLS and WebSocket layers.
 
-nats-py's own transports know no proxy, and read without a limit. This one runs on asyncio, in the
-thread of `nats_bridge.py`.
+nats-py's own transports do not support proxies, and read without a limit. This one runs on asyncio,
+in the `nats_bridge.py` thread.
 """
 
 import asyncio
@@ -19,16 +19,16 @@ from akshi_mesh.transport.errors import BrokerLost
 
 CHUNK_BYTES: Final = 32_768
 LINE_BYTES_MAX: Final = 65_536  # INFO of a large cluster has a few thousand
-UNSENT_BYTES_MAX: Final = 32 << 20  # beyond this, the broker does not read, and is given up
-# The thread competes with the node's loop for the interpreter. Whatever the broker sends, it gets
-# this share of a processor, after a burst.
+UNSENT_BYTES_MAX: Final = 32 << 20  # above this, the broker is not reading, so disconnect
+# This thread competes with the node's event loop for the GIL. After an initial burst, it is limited
+# to this fraction of a CPU, whatever the broker sends.
 SHARE: Final = 0.5
 BURST_S: Final = 0.25
-INFO_S: Final = 0.5  # a server that is silent so long waits for TLS; it does that for 2 s
+INFO_S: Final = 0.5  # a server that is silent this long expects TLS first, and waits 2 s for it
 
 
 class LateInfo(BrokerLost):
-    """The server has answered the start of TLS with something else: it was only slow."""
+    """The TLS-first attempt failed, so the server was probably just slow to send INFO."""
 
 
 class NatsWire(Transport):
@@ -51,13 +51,14 @@ class NatsWire(Transport):
 
     @classmethod
     async def over(cls, connected: socket.socket) -> Self:
-        """Return the wire over a socket, which it owns from now on."""
+        """Wrap a connected socket, taking ownership of it."""
         return cls(*await asyncio.open_connection(sock=connected))
 
     async def open(self, access: BrokerAccess, *, info_s: float | None) -> None:
-        """Add the layers up to the broker's first line.
+        """Set up the proxy, TLS and WebSocket layers that precede the broker's INFO line.
 
-        For tls://, nats-py adds TLS after that line. If none begins within `info_s`, TLS is first.
+        For tls://, nats-py normally starts TLS after that line. If nothing arrives within `info_s`,
+        the server is assumed to expect TLS first.
         """
         url = access.url
         if access.proxy is not None:
@@ -106,7 +107,10 @@ class NatsWire(Transport):
         self._writer.write(websocket.send(events.Request(host, path)))
         websocket.receive_data(await self._reader.readuntil(b"\r\n\r\n"))
         if not isinstance(next(websocket.events(), None), events.AcceptConnection):
-            hint = "see that the port is the one under `websocket` of nats-server"
+            hint = (
+                "check that this is the port in the `websocket` section of the nats-server "
+                "configuration"
+            )
             raise BrokerLost("it does not speak WebSocket", hint=hint)
         self._websocket = websocket
 
@@ -120,7 +124,7 @@ class NatsWire(Transport):
         buffer_size: int,  # noqa: ARG002 - nats-py's name
         connect_timeout: int,  # noqa: ARG002 - as above
     ) -> None:
-        self._unread = b""  # it came in the clear
+        self._unread = b""  # discard plaintext, so it cannot be injected into the TLS stream
         await self._writer.start_tls(ssl_context, server_hostname=uri)
 
     def write(self, payload: bytes) -> None:
@@ -181,7 +185,7 @@ class NatsWire(Transport):
         return line + end
 
     async def drain(self) -> None:
-        """Do not wait: the windows of the links and UNSENT_BYTES_MAX bound what is unsent."""
+        """Do nothing: the link windows and UNSENT_BYTES_MAX already bound the write buffer."""
 
     def close(self) -> None:
         self._writer.transport.abort()

@@ -1,11 +1,11 @@
-"""Say how many bytes a sender may have in flight: as many as the way holds. No I/O, no clock.
+"""Limit a sender's bytes in flight to the path's bandwidth-delay product. No I/O, no clock.
 
-More would wait in the buffers of the network, in front of the next task. The way holds the bytes of
-one round trip, so the limit follows the credit of the last two.
+Anything more would sit in network buffers and delay the next task. The limit is estimated from the
+credit received during the last two round trips.
 
-The way can become longer at any time, as when a laptop changes from a cable to a mobile network.
-A ping behind a full window cannot show that, since it waits in those buffers, too. So a sender that
-the limit holds back lets the way run empty now and then, and pings there. BBR does the same.
+The round-trip time can grow at any moment, such as when a laptop switches from Ethernet to a mobile
+network. A ping behind a full window cannot measure that, because it waits in the same buffers. So a
+sender that is at its limit occasionally drains the path and then pings, as BBR does.
 
 Spec: docs/spec/handshake.md §6.
 """
@@ -15,11 +15,11 @@ from collections import deque
 from typing import Final
 
 GAIN: Final = 1.25  # so the sender's use of the window nearly doubles with each round trip
-CREDITS_MAX: Final = 1_024  # remembered ones; a peer chooses how small they are
-# To measure costs one round trip without data, so it waits for the longer of these times.
+CREDITS_MAX: Final = 1_024  # bounds the history, since a peer can send tiny credits
+# A measurement idles the link for one round trip, so wait for the longer of these intervals.
 MEASURE_EVERY_S: Final = 0.25
 MEASURE_EVERY_TRIPS: Final = 16
-BEHIND_BYTES_MAX: Final = 16_384  # a pong that comes behind more has waited in the peer's flight
+BEHIND_BYTES_MAX: Final = 16_384  # a pong behind more data than this includes queueing delay
 
 
 class Pace:
@@ -51,17 +51,18 @@ class Pace:
         return now >= self._measured_at + pause_s
 
     def begin_measuring(self, now: float) -> int:
-        """Note that the next pong answers a ping on an empty way, and return the new limit.
+        """Start measuring the round trip on a drained path, and return the new in-flight limit.
 
-        It is about half of the last one, since all of it leaves at once.
+        The limit is roughly halved, because the whole window will be sent in one burst.
         """
         self._is_measuring = True
         return self._limit(since=now - (self._round_trip_s or 0))
 
     def pong(self, round_trip_s: float, now: float, *, behind_bytes: int, silence_s: float) -> None:
-        """Count the time of a ping.
+        """Update the round-trip estimate from a pong.
 
-        Meanwhile `behind_bytes` have come from the peer, and for `silence_s` in a row nothing has.
+        `behind_bytes` is how much data arrived since the ping, and `silence_s` the longest gap in
+        it.
         """
         known_s = self._round_trip_s
         is_exact = self._is_measuring
@@ -71,5 +72,5 @@ class Pace:
         is_alone = is_exact and behind_bytes <= BEHIND_BYTES_MAX
         if known_s is None or round_trip_s < known_s or is_alone:
             self._round_trip_s = round_trip_s
-        elif is_exact:  # the peer's queue is a part of the time, but not of the silence
+        elif is_exact:  # the sample includes the peer's queue, but the gap does not
             self._round_trip_s = max(known_s, silence_s)

@@ -2,21 +2,21 @@
 
   wanted ──▶ waiting ──dial_at──▶ dialling ──opened──▶ linked
                 ▲                    │ failed             │ closed
-                └──── pause grows ───┴────────────────────┘
-                      (after a link that lasted STABLE_S, the pause is short again)
+                └────── backoff ─────┴────────────────────┘
 
-A node cannot know why a peer does not answer, or when it will: the peer may trust this node later,
-a cable may be repaired, a machine may wake up. So the node dials again every 2 s, which is cheaper
-than any notification. If many peers are away, they share 10 dials per second. If more than CROWD
-are away, most are probably gone: those that never had a link wait for their first dial, and each
-one that does not answer within seconds is dialled rarely. It can dial this node at any time.
+A node cannot know when an unresponsive peer will return: it may be given trust, plugged in, or
+woken up at any time. So the node redials every 2 s, which is cheaper than any notification scheme.
+If many peers are offline, they share 10 dials per second. If more than CROWD are, most are probably
+gone: those that never connected queue for their first dial, and those that do not respond within
+seconds are dialed rarely. They can still dial this node at any time.
 
-A *wanted* peer is dialled whenever it has no link. A *needed* one is dialled, and more often than
-the crowd, only until it has one: something waits for it (`demand.py`).
+A *wanted* peer is dialed whenever it has no link. A *needed* peer has pending work (`demand.py`);
+it is dialed with priority, but only until it connects.
 
-Only a link that lasts resets the pause, since a peer may accept a connection and close it at once.
-If both nodes have dialled each other within 10 s, both keep the link that the node with the smaller
-key has dialled. Otherwise the newer link replaces the older one, which the peer must have given up.
+The backoff only resets after a link lasts STABLE_S, because a peer may accept a connection and
+close it immediately. If two nodes dial each other within 10 s, both keep the link dialed by the
+node with the smaller key. Otherwise the newer link replaces the older one, which the peer must have
+abandoned.
 """
 
 import heapq
@@ -35,15 +35,15 @@ DIALS_AT_ONCE_MAX: Final = 64  # if more are due, as at a start, the others foll
 GROUP_EVERY_S: Final = 0.5
 CROWD: Final = 256  # wanted peers without a link
 CROWD_DIALS_PER_S: Final = 1.0  # for all of them: about 0.1 % of a core
-CROWD_RETRIES: Final = 6  # quick ones after a link has ended: 3 s or more
-# A needed peer is dialled again after this part of the time for which it has been away.
+CROWD_RETRIES: Final = 6  # fast retries after a link closes, covering at least 3 s
+# A needed peer's backoff is capped at this fraction of how long it has been needed.
 NEEDED_PAUSE_PART: Final = 0.1
 NEEDED_PAUSE_MAX_S: Final = 60.0
 STABLE_S: Final = 30.0  # longer than a dead link stays undetected
 BOTH_DIALLED_S: Final = 10.0  # as long as a dial may take: 5 s to connect, 5 s for the answer
 DOUBLINGS_MAX: Final = 16  # far beyond any pause; without a limit, the power would overflow
 
-# Reasons to close a link. The peer gets them, too.
+# Close reasons. They are sent to the peer, which compares REPLACED, so do not reword them.
 REPLACED: Final = "replaced by a newer link"
 BOTH_DIALLED: Final = "both dialled, the other link stays"
 
@@ -57,7 +57,7 @@ class JitterSource(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class PeerWanted:
-    """Event: the node wants a link to `peer` at all times. `had_link`: in any run of the node."""
+    """Event: maintain a permanent link to `peer`. `had_link` means it has ever connected."""
 
     peer: bytes
     had_link: bool = True
@@ -65,7 +65,7 @@ class PeerWanted:
 
 @dataclass(frozen=True, slots=True)
 class PeerNeeded:
-    """Event: something new waits for a link to `peer`. With `at_once`, a pause does not count."""
+    """Event: new work needs a link to `peer`. `at_once` skips the backoff."""
 
     peer: bytes
     at_once: bool = False
@@ -73,7 +73,7 @@ class PeerNeeded:
 
 @dataclass(frozen=True, slots=True)
 class NeedEnded:
-    """Event: nothing waits for a link to `peer` any more."""
+    """Event: no work is waiting for a link to `peer` anymore."""
 
     peer: bytes
 
@@ -87,7 +87,7 @@ class AddressSuggested:
 
 @dataclass(frozen=True, slots=True)
 class PeerForgotten:
-    """Event: the node wants no link to `peer` any more."""
+    """Event: close the link to `peer` and stop dialing it."""
 
     peer: bytes
     why: str
@@ -120,9 +120,9 @@ class DialEnded:
 
 @dataclass(frozen=True, slots=True)
 class NeighboursChanged:
-    """Event: the node has got its first neighbour or broker, or has lost the last one.
+    """Event: the node gained its first direct peer or broker, or lost its last one.
 
-    Both can carry connections to peers without an address.
+    Either can relay connections to peers that have no address.
     """
 
     exist: bool
@@ -182,9 +182,9 @@ class _OpenLink:
 
 @dataclass(slots=True)
 class _Peer:
-    is_wanted: bool = False  # else it is forgotten with its link, unless it is needed
+    is_wanted: bool = False  # if False, the peer is dropped with its link unless needed
     needed_since: float | None = None
-    rests_until: float = -math.inf  # not even a need causes a dial before
+    rests_until: float = -math.inf  # even new work does not trigger a dial before this
     had_link: bool = False  # in any run of the node
     has_lost_link: bool = False  # in this run
     is_dialling: bool = False
@@ -291,7 +291,8 @@ class ReconnectPolicy:
                     self._peers[key].is_dialling = True
                     effects.append(Dial(key, addresses))
                 else:
-                    self._dial_later(key, PAUSE_MAX_S, now)  # its addresses pause or expired
+                    # Its addresses are cooling down or expired.
+                    self._dial_later(key, PAUSE_MAX_S, now)
         return effects
 
     def _plan_dial(self, key: bytes, at: float) -> None:
@@ -302,7 +303,7 @@ class ReconnectPolicy:
 
     def _other(self, key: bytes) -> _Peer:
         if key == self._me:
-            hint = "name the DID of another node; this node has its own from: akshi-node whoami"
+            hint = "specify another node's DID; to see this node's own: akshi-node whoami"
             raise AkshiError("a node cannot connect to itself", hint=hint)
         return self._peers.setdefault(key, _Peer())
 
@@ -392,6 +393,7 @@ class ReconnectPolicy:
         if not both_dialled:
             peer.link = link
             return [CloseLink(older.number, REPLACED), Adopt(key, link.number)]
+        # Both nodes evaluate the same tie-break, so they agree without exchanging a message.
         our_dial_wins = self._me < key
         if link.dialled_by_us != our_dial_wins:
             return [CloseLink(link.number, BOTH_DIALLED)]

@@ -23,7 +23,7 @@ RUNS_KEPT: Final = 8  # epochs of each peer
 
 
 class RefusalPolicy:
-    """The reasons to refuse each peer. `now` is on a monotonic clock: the wall clock may jump."""
+    """Decides whether to refuse a trusted peer's connection. `now` must be monotonic time."""
 
     def __init__(self, timestamps: TimestampStore, wall_ms: Callable[[], int]) -> None:
         self._timestamps = timestamps
@@ -33,9 +33,9 @@ class RefusalPolicy:
         self.shared_keys = SharedKeys()
 
     def refusal(self, call: Initiation, linked: Collection[bytes], now: float) -> Refusal | None:
-        """Return the reason to refuse a caller, or None; `linked` are the peers with a link.
+        """Return the reason to refuse a caller, or None. `linked` are the connected peers.
 
-        Anybody can repeat a message 1 that was sent before, so it counts against nobody.
+        Anyone can replay a recorded message 1, so this does not charge the peer's rate limit.
         """
         peer = call.key
         if (ban_s := self.banned_for_s(peer, now)) > 0:
@@ -45,7 +45,7 @@ class RefusalPolicy:
             return Refusal(Reason.STALE, highest)
         if peer in linked and self.shared_keys.is_shared(peer, now):
             self.shared_keys.saw_another(peer, now)
-            return Refusal(Reason.SHARED)  # the other one keeps its link, and none of them flaps
+            return Refusal(Reason.SHARED)  # the connected node keeps its link, to avoid flapping
         if self._openings_of(peer, now).wait_s(now) > 0:
             return Refusal(Reason.BUSY)
         if peer not in linked and len(linked) >= LINKS_MAX:

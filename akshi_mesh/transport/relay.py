@@ -34,11 +34,12 @@ DATA_BYTES_MAX: Final = 16_384  # in one message
 WAITING_BYTES_MAX: Final = 4 * 65_536
 WIDE_BYTES_MAX: Final = WAITING_BYTES_MAX + WIDE_WINDOW_BYTES  # the same with WIDEN
 POOL_BYTES_MAX: Final = 8 * WIDE_WINDOW_BYTES  # of all circuits, beyond WAITING_BYTES_MAX of each
-# Sync in flight through a node that has no pool; the rest is for tasks and the heads of records.
+# The limit on sync bytes in flight through a relay without a buffer pool. The rest of its buffer is
+# for tasks and record overhead.
 NARROW_FLIGHT_BYTES: Final = 176 << 10
 CIRCUITS_PER_PEER_MAX: Final = 32  # circuits that one peer may open
-# A node takes few handshakes at once from one neighbour, and each may last six seconds. So a peer
-# may open this many circuits to one node at once, and then one in two seconds, as a dialler does.
+# A node accepts few concurrent handshakes through one relay, and each can take six seconds. So
+# limit each peer's circuits to one target to this burst, and then to the normal redial rate.
 OPENINGS_BURST: Final = 8
 OPENINGS_PER_S: Final = 0.5
 _KEY_BYTES: Final = 32
@@ -71,12 +72,12 @@ class Frame:
         rest = body[1 + CIRCUIT_BYTES :]
         sizes = {0: range(_KEY_BYTES, _KEY_BYTES + 1), 1: range(1, DATA_BYTES_MAX + 1), 2: range(1)}
         if len(body) <= CIRCUIT_BYTES or body[0] not in sizes or len(rest) not in sizes[body[0]]:
-            raise MalformedRecord("no such relay message")
+            raise MalformedRecord("invalid relay message")
         return cls(RelayKind(body[0]), body[1 : 1 + CIRCUIT_BYTES], rest)
 
 
 class RelayStream(trio.abc.Stream):
-    """One end of a circuit, as a byte stream; it ends if more than `unread_bytes_max` wait."""
+    """One end of a relayed circuit. It closes if more than `unread_bytes_max` are buffered."""
 
     def __init__(self, relay: "Relay", via: bytes, circuit: bytes) -> None:
         self._relay = relay
@@ -136,7 +137,7 @@ class RelayStream(trio.abc.Stream):
 
 @dataclass(slots=True)
 class _Waiting:
-    """The messages of one circuit that wait for room on its link."""
+    """A circuit's outgoing messages that are waiting for link capacity."""
 
     to: bytes = b""  # the target of a waiting OPEN message
     data: bytearray = field(default_factory=bytearray)
@@ -169,16 +170,16 @@ class _Waiting:
 
 
 class Relay:
-    """The ends of this node's own circuits, and the middle of circuits between other nodes.
+    """Terminates this node's own circuits, and forwards circuits between other nodes.
 
     Args:
-        me: the public key of this node.
-        send: queues a message on a direct link; returns False if there is none or it is full.
-        is_neighbour: returns True if there is a direct link to a node.
+        me: this node's public key.
+        send: queues a message on a direct link; returns False if it is missing or full.
+        is_neighbour: returns whether there is a direct link to a node.
         accept: called with each stream that another node opens to this one.
-        passes_on: True if this node relays circuits between other nodes.
-        entropy: returns random bytes, for the names of circuits.
-        sponsor_of: returns the node that counts for a peer where a limit is for one peer.
+        passes_on: whether this node relays circuits between other nodes.
+        entropy: returns random bytes, for circuit IDs.
+        sponsor_of: returns the node whose quota a peer uses.
         clock_s: returns the monotonic time.
     """
 
@@ -246,13 +247,14 @@ class Relay:
     def _take_open(self, sender: bytes, frame: Frame) -> None:
         place = (sender, frame.circuit)
         to = frame.rest
-        # The opening node chooses the name, so a peer may relay a name that is in use here.
+        # The opening node chooses the circuit ID, so even an honest relay can forward one that is
+        # already in use here.
         if (stream := self._ends.pop(place, None)) is not None:
             stream.feed(b"")
         elif place in self._passages:
             self.send_frame(self._end_passage(*place), Frame(RelayKind.CLOSE, frame.circuit))
         if self._has_too_many_unopened(sender) or frame.circuit in self._waiting.get(sender, {}):
-            return  # nor would it hear a refusal; or the end of the last one of this name waits
+            return  # a refusal could not be sent either, or this ID's CLOSE is still queued
         if to == self.me:
             stream = self._ends[place] = RelayStream(self, sender, frame.circuit)
             self._accept(stream)
@@ -265,7 +267,7 @@ class Relay:
             self.send_frame(sender, Frame(RelayKind.CLOSE, frame.circuit))
 
     def _is_free(self, sender: bytes, to: bytes, circuit: bytes) -> bool:
-        """Return True if `sender` may open a circuit to `to` under this name."""
+        """Return whether `sender` may open a circuit to `to` with this ID."""
         place = (to, circuit)
         sponsor = self._sponsor_of(sender)
         is_known = place in self._passages or place in self._ends
@@ -279,7 +281,7 @@ class Relay:
         )
 
     def _is_in_time(self, sponsor: bytes, to: bytes) -> bool:
-        """Count a circuit; return False if `sponsor` has opened too many to this node."""
+        """Charge the rate limit for circuits from `sponsor` to `to`. Return False if exceeded."""
         now_s = self._clock_s()
         openings = self._openings.setdefault(
             (sponsor, to), TokenBucket(burst=OPENINGS_BURST, per_s=OPENINGS_PER_S, now_s=now_s)
@@ -287,7 +289,7 @@ class Relay:
         return openings.take(now_s)
 
     def _has_too_many_unopened(self, peer: bytes) -> bool:
-        """Return True if too many circuits wait for `peer` to open another one."""
+        """Return whether so many circuits are backlogged toward `peer` that no more may open."""
         return len(self._waiting.get(peer, ())) >= CIRCUITS_PER_PEER_MAX
 
     def leave(self, stream: RelayStream, circuit: bytes) -> None:
@@ -317,16 +319,16 @@ class Relay:
         if waiting is None:
             return
         while waiting:
-            circuit, one = next(iter(waiting.items()))
-            frame = one.next(circuit)
+            circuit, backlog = next(iter(waiting.items()))
+            frame = backlog.next(circuit)
             if frame and not self._send(peer, RELAY, frame.dumps()):
                 return
             del waiting[circuit]
             if frame:
-                one.sent(frame)
-                if len(one.data) <= WAITING_BYTES_MAX:
+                backlog.sent(frame)
+                if len(backlog.data) <= WAITING_BYTES_MAX:
                     self._wide.pop((peer, circuit), None)
-                waiting[circuit] = one  # moves this circuit behind the others
+                waiting[circuit] = backlog  # moves this circuit behind the others
         del self._waiting[peer]
         self._wake()
 
@@ -342,10 +344,10 @@ class Relay:
         self._wake()
 
     def _make_room(self, receiver: bytes, circuit: bytes) -> None:
-        """End this circuit if it holds more than a correct node sends, or one if the pool is full.
+        """Enforce the per-circuit and pool-wide buffer limits by closing circuits.
 
-        That one is the fullest of the receiver that takes most of the pool. So a peer that reads
-        nothing ends its own circuits.
+        If the pool is full, close the largest circuit of the receiver that uses the most. A peer
+        that stops reading therefore only loses its own circuits.
         """
         if len(self._wide[receiver, circuit].data) > WIDE_BYTES_MAX:
             self._break(receiver, circuit)
@@ -360,18 +362,18 @@ class Relay:
         return len(self._wide[place].data) - WAITING_BYTES_MAX
 
     def _break(self, receiver: bytes, circuit: bytes) -> None:
-        """Drop what waits for `receiver` in a circuit, and end that at both ends."""
+        """Discard a circuit's data queued for `receiver`, and close the circuit at both ends."""
         waiting = self._wide.pop((receiver, circuit))
         waiting.data.clear()
         waiting.is_over = True
         if (receiver, circuit) in self._passages:  # else its sender has closed it
             self.send_frame(self._end_passage(receiver, circuit), Frame(RelayKind.CLOSE, circuit))
 
-    def _end_passage(self, one: bytes, circuit: bytes) -> bytes:
+    def _end_passage(self, peer: bytes, circuit: bytes) -> bytes:
         """Remove a relayed circuit, and return its other end."""
-        other = self._passages.pop((one, circuit))
+        other = self._passages.pop((peer, circuit))
         del self._passages[other, circuit]
-        for end in (one, other):
+        for end in (peer, other):
             self._opened.pop((end, circuit), None)
         return other
 

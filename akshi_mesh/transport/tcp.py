@@ -1,9 +1,9 @@
 """Connect nodes over TCP.
 
-TCP_NODELAY is on: without it, each answer waits 88 ms for a delayed ACK.
+TCP_NODELAY is enabled. Without it, each response waits 88 ms for a delayed ACK.
 
-A way may drop large packets without a word, as a tunnel with a wrong MTU does. So after a link has
-broken, the next one uses small segments, in both directions.
+A path can silently drop large packets, as a tunnel with the wrong MTU does. So after a link breaks,
+the next one uses a small maximum segment size in both directions.
 """
 
 import errno
@@ -35,11 +35,11 @@ from identity.errors import AkshiError
 from sandbox.pacing.socket_stream import FastSocketStream
 
 CONNECT_S: Final = 5.0
-LOOKUPS_MAX: Final = 16  # of names at the same time; each may block a thread for half a minute
-_LOOK: Final = f"see that the address is right, and that the other machine is on; {ELSEWHERE}"
+LOOKUPS_MAX: Final = 16  # concurrent DNS lookups; each can block a thread for 30 s
+_LOOK: Final = f"check that the address is right, and that the other machine is on; {ELSEWHERE}"
 _MISSING: Final = (errno.EADDRNOTAVAIL, errno.ENODEV)
-# Bytes that the other kernel does not acknowledge for so long end the connection; a busy node does
-# not delay that. A segment is sent about six times meanwhile.
+# TCP_USER_TIMEOUT, which allows about six transmissions of a segment. ACKs come from the peer's
+# kernel, so a busy node does not trigger it.
 UNACKNOWLEDGED_S: Final = 8
 SMALL_SEGMENT_BYTES: Final = 1_200  # with its headers, it fits the smallest MTU of IPv6
 SMALL_FOR_S: Final = 600.0  # after a link has broken, dials to its address ask for such segments
@@ -99,7 +99,9 @@ class TcpTransport:
 
     def _note_broken(self, address: Address) -> None:
         now = trio.current_time()
-        self._small_until = {one: until for one, until in self._small_until.items() if now < until}
+        self._small_until = {
+            known: until for known, until in self._small_until.items() if now < until
+        }
         self._small_until[address] = now + SMALL_FOR_S
 
 
@@ -107,10 +109,10 @@ TRANSPORT: Final[MakeTransport] = TcpTransport
 
 
 class NameLookups(trio.abc.HostnameResolver):
-    """Resolves the host names of peers in threads of its own.
+    """Resolves peers' hostnames using a separate thread limit.
 
-    If the DNS server does not answer, each attempt to connect leaves a thread behind. Otherwise
-    they would use up all threads of the node, and its commands would wait for them.
+    If the DNS server does not respond, each dial leaves a blocked thread behind. With the shared
+    limit, those would starve the node's commands of threads.
     """
 
     def __init__(self) -> None:
@@ -150,7 +152,7 @@ class TcpStream(FastSocketStream):
 
 
 async def _open_listeners(address: Address) -> list[trio.SocketListener]:
-    """Listen at `address`; without a host, in each family that the machine has, on one port."""
+    """Listen on `address`. Without a host, use the same port on IPv4 and, if available, IPv6."""
     if address.host:
         return await trio.open_tcp_listeners(address.port, host=address.host)
     listeners = await trio.open_tcp_listeners(address.port, host="0.0.0.0")  # noqa: S104 - as asked
@@ -171,7 +173,7 @@ async def _connect(address: Address, *, has_small_segments: bool = False) -> Tcp
     except trio.TooSlowError as failure:
         raise HostUnreachable(
             f"{address}: no connection within {CONNECT_S:.0f} s",
-            hint=f"see that the machine is on, and that its firewall lets port {address.port} in",
+            hint=f"check that the machine is on, and that its firewall lets port {address.port} in",
             is_private=address.is_private,
         ) from failure
     except OSError as failure:
@@ -182,7 +184,7 @@ async def _connect(address: Address, *, has_small_segments: bool = False) -> Tcp
 
 
 async def _open_with_small_segments(host: str, port: int) -> trio.SocketStream:
-    """Connect as `trio.open_tcp_stream`, which cannot set an option before the first packet."""
+    """Like `trio.open_tcp_stream`, but set a small TCP_MAXSEG before connecting."""
     places = await trio.socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
     failure: OSError | None = None
     for family, kind, protocol, _, place in places:
@@ -208,14 +210,14 @@ async def _open_with_small_segments(host: str, port: int) -> trio.SocketStream:
 
 
 def _failure(why: str, address: Address) -> NoAddressAnswers:
-    """Return the error of a connection that has failed for this reason, with its remedy."""
+    """Build the error and hint for a TCP connection that failed with the message `why`."""
     hint = _LOOK
     if why == os.strerror(errno.EHOSTUNREACH).lower():
         if sys.platform == "darwin" and address.is_private:
             hint = f"{LOCAL_NETWORK_PERMISSION}; {hint}"
         return HostUnreachable(f"{address}: {why}", hint=hint, is_private=address.is_private)
     if why == os.strerror(errno.ECONNREFUSED).lower():
-        # A machine that refuses is on. Its node is not, or listens elsewhere, such as on loopback.
+        # The machine is up, but its node is stopped or listens elsewhere, such as on loopback.
         listen = address if address.is_local else WildcardAddress("", address.port)
         again = f"if it runs, start it again with --listen {listen} --keep"
         wildcard = Address("::" if ":" in address.host else "0.0.0.0", address.port)  # noqa: S104

@@ -40,7 +40,7 @@ from akshi_mesh.transport.errors import HandshakeFailed, MalformedRecord
 from akshi_mesh.transport.pace import Pace
 
 # Messages of the transport itself.
-READY: Final = 0x00  # the dialler's first message, which makes the link live at the listener
+READY: Final = 0x00  # the initiator's first message, which confirms the handshake
 PING: Final = 0x01
 PONG: Final = 0x02
 CREDIT: Final = 0x03  # lane u8 ‖ bytes u32: the receiver has handled so many bytes
@@ -52,8 +52,8 @@ HELLO: Final = 0x10  # deterministic CBOR map
 ENVELOPE: Final = 0x20  # one sealed envelope
 SYNC: Final = 0x30  # deterministic CBOR
 RELAY: Final = 0x31  # a part of a relayed connection; internal to this package
-ADDRESS: Final = 0x32  # deterministic CBOR map: a signed address record, or a question for some
-BLOB: Final = 0x33  # deterministic CBOR map: a piece of a blob, or the request for one
+ADDRESS: Final = 0x32  # deterministic CBOR map: a signed address record, or a query
+BLOB: Final = 0x33  # deterministic CBOR map: a blob chunk, or a request for one
 
 KEY_BYTES: Final = 32
 TAG_BYTES: Final = 16
@@ -80,9 +80,9 @@ SYNC_LANE: Final = 1
 WINDOW_BYTES: Final = 65_536
 WIDE_WINDOW_BYTES: Final = 2 << 20  # 20 MB/s at a round trip of 100 ms
 QUEUE_BYTES_MAX: Final = 65_536  # per lane; about one full record
-# Credit leaves with any other message, and alone only for so many bytes: a packet for it costs a
-# tenth of a short task. The remaining window still has space for the largest message, so a sender
-# never waits forever.
+# Credit is piggybacked on other messages, and only sent alone once it reaches this size, because an
+# extra packet costs a tenth of a short task. The remaining window still fits the largest message,
+# so a sender cannot deadlock.
 CREDIT_THRESHOLD_BYTES: Final = 4_000
 SENT_BODY_BYTES_MAX: Final = 61_440  # of a message that a node sends; an envelope has no more
 TURN_MESSAGES_MAX: Final = 256  # messages in one delivery, even if they are small
@@ -124,7 +124,7 @@ class Cipher:
         try:
             opened: bytes = crypto_aead_chacha20poly1305_ietf_decrypt(sealed, aad, nonce, self._key)
         except CryptoError as failure:
-            raise HandshakeFailed("a sealed message did not open") from failure
+            raise HandshakeFailed("could not decrypt a sealed message") from failure
         self._count += 1
         return opened
 
@@ -136,7 +136,7 @@ class Cipher:
 
 
 def lane_of(message_type: int) -> int:
-    """Return the lane of a message of the node."""
+    """Return the flow control lane for an application message type."""
     assert LAST_TRANSPORT_TYPE < message_type <= _LAST_TYPE, "not a type the node sends"
     return SYNC_LANE if message_type >= SYNC else FIRST_LANE
 
@@ -164,22 +164,20 @@ def unpack(plaintext: bytes) -> list[tuple[int, bytes]]:
             raise MalformedRecord(f"more than {MESSAGES_MAX} messages")
         begin = end + HEADER_BYTES
         if begin > size_max:
-            raise MalformedRecord("a message header is cut")
+            raise MalformedRecord("a message header is truncated")
         message_type, length = _HEADER.unpack_from(plaintext, end)
         end = begin + length
         if end > size_max:
             raise MalformedRecord("a message is longer than its record")
         if message_type > _LAST_TYPE or length > BODY_BYTES_MAX:
-            raise MalformedRecord("no such class of messages, or too long")
+            raise MalformedRecord("a message has an unknown type or is too long")
         if message_type <= LAST_TRANSPORT_TYPE:
             _check_transport_message(message_type, length)
             own += 1
             if own > TRANSPORT_MESSAGES_MAX:
-                raise MalformedRecord(
-                    f"more than {TRANSPORT_MESSAGES_MAX} messages of the transport's own"
-                )
+                raise MalformedRecord(f"more than {TRANSPORT_MESSAGES_MAX} transport messages")
             if message_type == REKEY and end < size_max:
-                raise MalformedRecord("a message after the last one under its key")
+                raise MalformedRecord("a message follows REKEY in the same record")
         messages.append((message_type, plaintext[begin:end]))
     if not messages:
         raise MalformedRecord("a record without a message")
@@ -207,7 +205,7 @@ def _check_transport_message(message_type: int, length: int) -> None:
         if length > REASON_BYTES_MAX:
             raise MalformedRecord("a reason is too long")
     elif _TRANSPORT_SIZES.get(message_type) != length:
-        raise MalformedRecord("no such message of the transport's own")
+        raise MalformedRecord("invalid transport message")
 
 
 class RecordWriter:
@@ -233,7 +231,7 @@ class RecordWriter:
 
 
 class RecordReader:
-    """A decoder for records that arrive in pieces."""
+    """Incrementally decrypts and decodes a stream of records."""
 
     def __init__(self, cipher: Cipher) -> None:
         self._cipher = cipher
@@ -283,24 +281,24 @@ class RecordReader:
         try:
             messages = unpack(self._cipher.open(sealed))
         except HandshakeFailed as failure:
-            raise MalformedRecord("it does not open") from failure
+            raise MalformedRecord("decryption failed") from failure
         if messages[-1][0] == REKEY:
             self._cipher.rekey()
         return messages
 
 
 class SendQueue:
-    """The queue of messages to send: two lanes with credit, and transport messages before them.
+    """A link's outgoing messages: two credit-limited lanes, preceded by transport messages.
 
     Attributes:
-        pace: that of the sync lane, once it is wide.
-        wide_bytes_max: the most that it may then have in flight.
+        pace: the pacer for the sync lane, once its window is widened.
+        wide_bytes_max: the upper limit on that lane's bytes in flight.
     """
 
     def __init__(self) -> None:
         self.pace: Pace | None = None
         self.wide_bytes_max = WIDE_WINDOW_BYTES
-        self._is_draining = False  # no sync leaves until the way is empty
+        self._is_draining = False  # sync is paused until the path has drained
         self._transport: deque[bytes] = deque(maxlen=_PONGS_MAX)
         self._queues: tuple[deque[bytes], ...] = tuple(deque() for _ in range(LANES))
         self._queued = [0] * LANES  # bytes in each queue
@@ -319,11 +317,11 @@ class SendQueue:
 
     @property
     def is_unconfirmed(self) -> bool:
-        """Return True if the peer has not given credit for all messages of the node."""
+        """Whether any application message is still queued or unacknowledged."""
         return any(self._in_flight) or any(self._queued)
 
     def put(self, message_type: int, body: bytes) -> bool:
-        """Queue a message of the node; return False if its lane is full."""
+        """Queue an application message. Return False if its lane is full."""
         lane = lane_of(message_type)
         message = pack(message_type, body)
         queued = self._queued[lane] + len(message)
@@ -339,7 +337,7 @@ class SendQueue:
         self._transport.append(message)
 
     def handled(self, lane: int, size: int) -> bool:
-        """Count handled bytes of the peer; return True if it is time to send credit."""
+        """Count received bytes as handled. Return True if it is time to send credit."""
         self._handled[lane] += size
         return self._handled[lane] >= CREDIT_THRESHOLD_BYTES
 
@@ -348,9 +346,9 @@ class SendQueue:
         self.pace = self.pace or Pace(bytes_min=WINDOW_BYTES, round_trip_s=round_trip_s)
 
     def wants_ping(self, now: float, *, is_pinging: bool) -> bool:
-        """Return True if a ping must leave now, in a record of its own; ask before each `take`.
+        """Return whether to send a ping now, in its own record. Call this before each `take`.
 
-        If the pace holds sync back and is due, the lane first runs empty.
+        If pacing is limiting the sync lane and a measurement is due, the lane is drained first.
         """
         pace = self.pace
         queue = self._queues[SYNC_LANE]
