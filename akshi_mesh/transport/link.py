@@ -187,7 +187,8 @@ class Link:
 
     def _break(self, why: str, *, is_timeout: bool = True, send_bye: bool = False) -> None:
         if self.is_open:
-            self.is_broken, self.has_stalled = True, is_timeout and self._outbox.is_unconfirmed
+            self.is_broken = True
+            self.has_stalled = is_timeout and self._outbox.is_unconfirmed
             self.close(why, send_bye=send_bye)
 
     def probe(self, now: float) -> None:
@@ -200,7 +201,9 @@ class Link:
         self._send_transport(_PING_MESSAGE)
 
     def _note_ping(self, now: float) -> None:
-        self._pinged, self._bytes_at_ping, self._silence_s = True, self.bytes_received, 0.0
+        self._pinged = True
+        self._bytes_at_ping = self.bytes_received
+        self._silence_s = 0.0
         self._pinged_at = now
         self._measure_at = now + MEASURE_S
 

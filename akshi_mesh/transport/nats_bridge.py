@@ -271,7 +271,8 @@ class _Client(Client):
             raise ConnectionAbortedError("it sends a message that is too long")
 
     async def _connect_to_server(self, _server: Any) -> None:
-        self._transport, self._transport_encrypted = self._wire, self._wire.is_encrypted
+        self._transport = self._wire
+        self._transport_encrypted = self._wire.is_encrypted
 
     async def _process_info(self, info: dict[str, Any], *_args: Any, **_options: Any) -> None:
         """Record the server's version and payload limit, ignoring advertised cluster members."""

@@ -169,7 +169,8 @@ class NatsWire(Transport):
         return b"".join(parts)
 
     async def _pace(self) -> None:
-        (wall_s, used_s), now = self._paced_at, (time.monotonic(), time.thread_time())
+        wall_s, used_s = self._paced_at
+        now = (time.monotonic(), time.thread_time())
         self._paced_at = now
         self._debt_s = max(0.0, self._debt_s + now[1] - used_s - (now[0] - wall_s) * SHARE)
         if self._debt_s > BURST_S:
