@@ -234,7 +234,7 @@ class Authenticator:
         if message is None:  # a node that does not trust the caller closes without an answer
             command = f"akshi-node trust add {self._key.did}"
             raise Unanswered(
-                "no answer: it may not trust this node, or be in another network than"
+                "no answer: it may not trust this node, or be in a network other than"
                 f" {self._network!r}",
                 hint=f"on the other machine: {command}",
             )
@@ -317,7 +317,11 @@ class Authenticator:
         def is_granted(key: bytes, chain: bytes) -> bool:
             nonlocal why_not
             if card := Card.in_place_of(chain):
-                why = self.members().why_not(key, card.chain) if card.chain else "it is no member"
+                why = (
+                    self.members().why_not(key, card.chain)
+                    if card.chain
+                    else "it is not a fleet member"
+                )
             else:
                 why = self._grants.why_not(key, chain)
             why_not = why or ""

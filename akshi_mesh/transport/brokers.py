@@ -230,7 +230,7 @@ class Brokers:
                 hint = (
                     f'on the other machine: akshi-node run, with "{broker.url}" in [mesh] brokers'
                 )
-                why = f"it is not at the broker {broker.url}"
+                why = f"the peer is not at the broker {broker.url}"
                 raise NoAddressAnswers(why, hint=hint) from failure
             if error := _error(broker):
                 raise NoAddressAnswers(str(error), hint=error.hint) from failure

@@ -172,7 +172,7 @@ class MailRefused(AkshiError):
 def no_address(me: str) -> NoAddressAnswers:
     """Return the failure to reach a peer without a known address; `me` is the DID of this node."""
     command = f"akshi-node trust add {me} --address HOST:PORT"
-    why = "no address of it is known, so it must connect to this node"
+    why = "the peer has no known address, so it must connect to this node"
     return NoAddressAnswers(why, hint=f"{ELSEWHERE}; or on the other machine: {command}")
 
 
@@ -182,5 +182,5 @@ def key_shared(whose: str, *, is_claim: bool = False) -> DialFailed:
     hint = "stop one of them; on that machine: akshi-node init --home NEW, and trust its new key"
     hint += ", or let it join the fleet"
     if is_claim:
-        return DialFailed(f"it says: {why}", hint=f"if you have copied the home, {hint}")
+        return DialFailed(f"the peer says: {why}", hint=f"if you have copied the home, {hint}")
     return DialFailed(why, hint=hint)

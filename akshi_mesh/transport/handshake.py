@@ -315,20 +315,24 @@ class Refusal:
             case Reason.STALE, int(highest):
                 return StaleTimestamp(highest)
             case Reason.VERSION, (int(low), int(high)):
-                return DialFailed(f"it speaks versions {low} to {high}, this node {VERSIONS[1]}")
+                return DialFailed(
+                    f"the peer speaks versions {low} to {high}, this node {VERSIONS[1]}"
+                )
             case Reason.BUSY, _:
-                return DialFailed("it is busy")
+                return DialFailed("the peer is busy")
             case Reason.BANNED, int(until_ms):
                 ban_s = max(until_ms - now_ms, 0) / 1000
-                why = f"it has banned this node for {ban_s:.0f} s"
+                why = f"the peer has banned this node for {ban_s:.0f} s"
                 return DialFailed(why, pause_s=min(ban_s, BAN_PAUSE_S_MAX), topic="banned")
             case Reason.NO_GRANT, _:
-                return DialFailed("it asks for a grant that this node does not have")
+                return DialFailed("the peer asks for a grant that this node does not have")
             case Reason.SHARED, _:
                 return key_shared("this node", is_claim=True)
             case Reason.INVITATION, _:
-                return DialFailed("it knows this node, but refuses the invitation; see its log")
-        return DialFailed(f"it refused for reason {self.reason}")
+                return DialFailed(
+                    "the peer knows this node, but refuses the invitation; see its log"
+                )
+        return DialFailed(f"the peer refused for reason {self.reason}")
 
 
 @dataclass(frozen=True, slots=True)

@@ -178,7 +178,7 @@ class IrohRelay:
         if self.error is not None:
             raise NoAddressAnswers(str(self.error), hint=self.error.hint)
         raise NoAddressAnswers(
-            f"it is not at the relay {self.url}, or does not trust this node",
+            f"the peer is not at the relay {self.url}, or does not trust this node",
             hint=f'on the other machine: akshi-node run, with "{self.url}" in [mesh] brokers;'
             f" and: akshi-node trust add {self._access.key.did}",
         )

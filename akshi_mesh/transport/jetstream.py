@@ -175,7 +175,9 @@ async def ask(
     if answer.status == DENIED:
         raise MailRefused(f"this login may not use {subject}", hint=GIVE_SUBJECTS, code=DENIED)
     if answer.status:
-        raise MailRefused("its JetStream does not answer", hint="see the log of nats-server")
+        raise MailRefused(
+            "the broker's JetStream did not respond", hint="see the log of nats-server"
+        )
     return read_answer(answer.data, bytes_max=bytes_max)
 
 
@@ -207,4 +209,4 @@ def lacks_leader(info: Mapping[str, Any]) -> bool:
 
 def _no_jetstream() -> MailRefused:
     hint = "start it with: nats-server -js; for a leaf node, see docs/howto/anywhere.md"
-    return MailRefused("it has no JetStream", hint=hint, code=ABSENT)
+    return MailRefused("the broker has no JetStream", hint=hint, code=ABSENT)

@@ -175,7 +175,7 @@ class Link:
         """Send a ping if necessary, and close a dead or old link. Call it about once a second."""
         silent_s = now - self._received_at
         if self._write_began is not None and now - self._write_began >= WRITE_S:
-            self._break(f"took no bytes for {WRITE_S:.0f} s")
+            self._break(f"the peer read no data for {WRITE_S:.0f} s")
         elif self._partial_since is not None and now - self._partial_since >= RECORD_S:
             self._break(f"a record did not end within {RECORD_S:.0f} s", send_bye=True)
         elif silent_s >= SILENT_S:

@@ -90,7 +90,7 @@ async def _open_socket(access: BrokerAccess) -> socket.socket:
     except trio.TooSlowError as failure:
         raise BrokerLost(f"{who}no answer within {CONNECT_S} s", hint=_LOOK) from failure
     except (OSError, UnicodeError) as failure:
-        why = "no such host" if isinstance(failure, socket.gaierror) else "it takes no connection"
+        why = "no such host" if isinstance(failure, socket.gaierror) else "could not connect"
         raise BrokerLost(who + why, hint=_LOOK) from failure
     return socket.socket(fileno=stream.socket.detach())
 
@@ -171,7 +171,7 @@ class NatsBridge:
     # --- in the thread ----------------------------------------------------------------------------
 
     def _run(self, connected: socket.socket) -> None:
-        lost = BrokerLost("it has closed the connection", hint=_LOOK)
+        lost = BrokerLost("the broker closed the connection", hint=_LOOK)
         try:
             with connected, asyncio.Runner(loop_factory=lambda: self._loop) as runner:
                 runner.get_loop().run_until_complete(self._task)
@@ -268,7 +268,7 @@ class _Client(Client):
         is_line = self._ps.state == AWAITING_CONTROL_LINE
         size = len(self._ps.buf) if is_line else self._ps.needed
         if size > (LINE_BYTES_MAX if is_line else PAYLOAD_BYTES_MAX):
-            raise ConnectionAbortedError("it sends a message that is too long")
+            raise ConnectionAbortedError("the broker sent a message that is too long")
 
     async def _connect_to_server(self, _server: Any) -> None:
         self._transport = self._wire
@@ -323,7 +323,11 @@ def _explained(failure: BaseException, access: BrokerAccess) -> BrokerLost:
     why = _text(failure)
     if re.search("authorization|authentication(?! timeout)", why, re.IGNORECASE):
         hint = f"akshi-node secrets set broker --agent broker --endpoint {access.url.origin}"
-        why = "it refuses the login" if access.login else "it wants a login"
+        why = (
+            "the broker rejected the credentials"
+            if access.login
+            else "the broker requires credentials"
+        )
         return LoginRefused(why, hint=access.hint or hint)
     return BrokerLost(why, hint=_LOOK)
 

@@ -111,7 +111,7 @@ class NatsWire(Transport):
                 "check that this is the port in the `websocket` section of the nats-server "
                 "configuration"
             )
-            raise BrokerLost("it does not speak WebSocket", hint=hint)
+            raise BrokerLost("the server does not speak WebSocket", hint=hint)
         self._websocket = websocket
 
     async def connect(self, uri: Any, buffer_size: int, connect_timeout: int) -> None:
@@ -149,7 +149,7 @@ class NatsWire(Transport):
             await self._pace()
             data = await self._reader.read(CHUNK_BYTES)
             if not data:
-                raise ConnectionResetError("it has closed the connection")
+                raise ConnectionResetError("the broker closed the connection")
             if self._websocket is not None:
                 data = self._unwrap(self._websocket, data)
         return data
@@ -180,7 +180,7 @@ class NatsWire(Transport):
         data = b""
         while b"\n" not in data:
             if len(data) > LINE_BYTES_MAX:
-                raise ConnectionAbortedError("it sends a line that is too long")
+                raise ConnectionAbortedError("the broker sent a line that is too long")
             data += await self.read()
         line, end, self._unread = data.partition(b"\n")
         return line + end

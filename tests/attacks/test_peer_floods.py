@@ -88,7 +88,9 @@ def test_a_storm_of_new_links_is_told_to_wait(host: Node) -> None:
     key = fresh_key()
     host.must("trust", "add", str(key.did))
     busy: list[str] = []
-    _serve_during(host, lambda: busy.append(visit(host, key)), until=lambda: "it is busy" in busy)
+    _serve_during(
+        host, lambda: busy.append(visit(host, key)), until=lambda: "the peer is busy" in busy
+    )
 
 
 def _random_circuits() -> Iterator[Frame]:

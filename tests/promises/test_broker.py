@@ -82,7 +82,7 @@ def test_a_login_comes_from_the_vault_and_goes_only_to_its_own_broker() -> None:
             assert remedy[:2] == ["secrets", "set"]
             assert alice.type(*remedy, stdin=TOKEN.encode()).code == 0
             world.wait_until(lambda: not states()[one.url]["why"], "login")
-            assert "it wants a login" in states()[other.url]["why"]
+            assert "the broker requires credentials" in states()[other.url]["why"]
             line = alice.must("invite", "--direct").out
             assert Invitation.parse(line).to_value().keys() == {1, 2, 3, 4, 5}  # as in releases
 
@@ -108,7 +108,7 @@ def test_a_peer_is_found_by_its_did_and_each_command_shows_the_way_or_the_remedy
 
                 def says_both(command: tuple[str, ...] = command) -> bool:
                     done = bob.type(*command)
-                    parts = (f"it is not at the broker {nats.url}", "in [mesh] brokers")
+                    parts = (f"the peer is not at the broker {nats.url}", "in [mesh] brokers")
                     return all(part in done.out + done.err for part in parts)
 
                 world.wait_until(says_both, f"reason and remedy from {command[0]}")

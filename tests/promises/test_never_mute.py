@@ -167,7 +167,7 @@ def test_incompatible_versions_are_reported(bob: Node, monkeypatch: pytest.Monke
     key = fresh_key()
     bob.must("trust", "add", str(key.did))
     monkeypatch.setattr(handshake, "VERSIONS", (2, 9))
-    with pytest.raises(DialFailed, match="it speaks versions 1 to 1, this node 9"):
+    with pytest.raises(DialFailed, match="the peer speaks versions 1 to 1, this node 9"):
         with RawPeer.at(bob, key):
             pass
     assert bob.wait_event("link.refused", did=str(key.did))["why"] == "refused: version"

@@ -75,7 +75,7 @@ def test_a_member_that_has_called_keeps_its_name_while_the_registrar_is_away(fle
     ci.process.stop()
     world.wait_until(lambda: not g1.is_linked(ci.did), "the end of the link")
     listed = g1.type("agents", "list", "ci")
-    assert "it is not at the broker" in listed.out + listed.err
+    assert "the peer is not at the broker" in listed.out + listed.err
     g1.must("task", "send", f"{fresh_key().did}/echo", "x", "--no-wait")  # it may be a member
 
 

@@ -20,7 +20,7 @@ def answer(task):
     return f"got {task.text}"
 """
 AGENT = '[[agents]]\nname = "clerk"\nsource = "clerk.py"\n'
-NO_JS = "it has no JetStream"
+NO_JS = "the broker has no JetStream"
 WEEK_MS = 7 * 24 * 3600 * 1000
 SHIFTED = world.ROOT / "tests" / "faults" / "shifted_clock.py"
 SHORT_S = 200  # the life of a task that shall expire; nodes follow such a step of the clock at once

@@ -181,7 +181,7 @@ async def test_an_absent_peer_and_one_that_does_not_trust_are_told_apart(
     bob.trusted.clear()
     await start_virtual(nursery, nodes)
     alice.links.use_brokers([URL])
-    with pytest.raises(NoAddressAnswers, match="it is not at the broker"):
+    with pytest.raises(NoAddressAnswers, match="the peer is not at the broker"):
         await alice.links.reach(bob.pk)
     bob.links.use_brokers([URL])
     with pytest.raises(Unanswered, match="may not trust"):

@@ -90,7 +90,7 @@ async def test_closed_connection_without_answer_has_a_hint(
         alice.dial(bob)
         facts = await alice.sink.wait_note("link.unreached")
         assert facts["why"] == (
-            "no answer: it may not trust this node, or be in another network than 'akshi'"
+            "no answer: it may not trust this node, or be in a network other than 'akshi'"
         )
         assert facts["hint"] == f"on the other machine: akshi-node trust add {alice.did}"
         [info] = alice.links.links()
@@ -352,7 +352,9 @@ async def test_the_claim_of_a_peer_about_our_key_is_not_told_as_a_fact(
         (live,) = bob.links._live.values()
         live.link.close(REPLACED)
         claimed = await alice.sink.wait_note("node.key_shared")
-        assert str(claimed["why"]).startswith("it says: two running nodes use the key of this node")
+        assert str(claimed["why"]).startswith(
+            "the peer says: two running nodes use the key of this node"
+        )
         assert str(claimed["hint"]).startswith("if you have copied the home, ")
         nursery.cancel_scope.cancel()
 
@@ -419,7 +421,7 @@ async def test_a_banned_peer_is_told_until_when(autojump_clock: MockClock) -> No
         bob.links.ban(alice.pk, for_s=600, why="3 bad signatures")
         facts = await alice.sink.wait_note("link.unreached")
         assert alice.sink.downs == ["the peer closed it: 3 bad signatures"]
-        assert facts["why"] == "it has banned this node for 600 s"
+        assert facts["why"] == "the peer has banned this node for 600 s"
         assert (await bob.sink.wait_note("link.refused"))["why"] == "refused: banned"
         bob.dial(alice)
         assert (await bob.sink.wait_note("link.unreached"))["why"] == "this node has banned it"

@@ -296,7 +296,9 @@ async def test_without_jetstream_there_is_no_mail_and_no_task_waits_for_it(autoj
         await trio.sleep(0.5)
         assert me.service.is_read()
         (box,) = (await me.service.status()).boxes
-        assert box.words.startswith(f"no mail at {URL}: it has no JetStream; start it with: nats")
+        assert box.words.startswith(
+            f"no mail at {URL}: the broker has no JetStream; start it with: nats"
+        )
         assert "no JetStream" in me.service.error(ANN)[0]
     assert broker.pulls == 0
 
