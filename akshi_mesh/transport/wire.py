@@ -18,8 +18,8 @@ Each lane has a window of 64 KiB. Sending uses up the window, and the receiver r
 it has handled the messages. So slow handling of sync never delays tasks. A full send queue refuses
 messages, and reports when it has room again.
 
-A receiver may widen the window of sync to 2 MiB. The sender uses only as much of that as the network
-path can hold (`pace.py`).
+A receiver may widen the window of sync to 2 MiB. The sender uses only as much of that as the
+network path can hold (`pace.py`).
 
 Cost of a record of n bytes: 3 µs + n / 1.5 GB/s in each direction (measured).
 Spec: docs/spec/handshake.md §6.

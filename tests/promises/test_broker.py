@@ -43,7 +43,9 @@ def test_an_invitation_brings_its_broker_and_links_outlive_a_restart_of_it() -> 
             assert b"marzipan" not in seen
 
             nats.process.kill()
-            world.wait_until(lambda: "see that nats-server runs" in bob.must("peers").out, "hint")
+            world.wait_until(
+                lambda: "check that nats-server is running" in bob.must("peers").out, "hint"
+            )
             assert "no connection to the broker" in bob.type("doctor").out
             with running_broker(directory / "again", listen=nats.url.removeprefix("nats://")):
                 assert bob.must("task", "send", "alice/echo", "again").out == "again\n"

@@ -71,7 +71,7 @@ def is_well(node) -> bool:
 
 
 def is_refused_at_broker(node) -> bool:
-    return any("refuses the login" in one.why for one in node.client.call(peers.brokers))
+    return any("rejected the credentials" in one.why for one in node.client.call(peers.brokers))
 
 
 @pytest.mark.parametrize("broker", ["accounts", "cluster", "stock", "none"])

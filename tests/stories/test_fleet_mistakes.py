@@ -65,7 +65,9 @@ def test_a_sender_without_its_broker_does_not_blame_the_members(fleet):
     ci.must("task", "send", "g1/echo", "x", "--no-wait")
     world.wait_until(lambda: "not posted yet" in ci.must("mail", "status").out, "word of it")
     waiting = ci.must("task", "send", "@gpu/echo", "x", "--no-wait").out.strip()
-    world.wait_until(lambda: "see that nats-server runs" in ci.must("why", waiting).err, "remedy")
+    world.wait_until(
+        lambda: "check that nats-server is running" in ci.must("why", waiting).err, "remedy"
+    )
 
 
 def test_a_member_that_has_called_keeps_its_name_while_the_registrar_is_away(fleet):

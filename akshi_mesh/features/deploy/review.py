@@ -202,7 +202,9 @@ def request_text(seen: PackagePreview, found: Review, *, sender: str) -> str:
         "you are asked since": [*found.beyond, *found.private],
         "says of itself": [seen.description] if seen.description else [],
         "package": [seen.digest],
-        "to allow such packages": [allow_line(sender, seen.name, found.after)] * bool(found.beyond),
+        "to allow such packages": [allow_line(sender, seen.name, found.after)]
+        if found.beyond
+        else [],
     }
     return "\n".join(f"{what}: {item}" for what, items in rows.items() for item in items)
 

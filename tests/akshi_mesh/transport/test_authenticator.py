@@ -200,7 +200,7 @@ async def test_message_1_must_be_complete_within_a_second(autojump_clock: MockCl
             await dribble()
         assert trio.current_time() - began == pytest.approx(1.2)
     assert INITIATION_S == 1.0
-    assert [facts["why"] for name, facts in bob.sink.notes] == ["too slow"]
+    assert [facts["why"] for name, facts in bob.sink.notes] == ["the handshake was too slow"]
 
 
 async def test_a_replayed_message_1_changes_no_state(autojump_clock: MockClock) -> None:

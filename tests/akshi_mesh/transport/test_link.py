@@ -333,10 +333,10 @@ async def test_a_peer_that_takes_no_bytes_is_given_up(autojump_clock: MockClock)
 @pytest.mark.parametrize(
     ("messages", "why"),
     [
-        (wire.pack(wire.READY, b""), "malformed record: ready comes once"),
+        (wire.pack(wire.READY, b""), "malformed record: unexpected second READY message"),
         (wire.pack_credit(7, 1), "malformed record: credit for a lane that does not exist"),
         (wire.pack_credit(0, 1), "malformed record: credit for what was never sent"),
-        (b"\x77\x00\x00", "malformed record: no such class of messages, or too long"),
+        (b"\x77\x00\x00", "malformed record: a message has an unknown type or is too long"),
     ],
 )
 async def test_invalid_message_ends_the_link(
@@ -358,7 +358,7 @@ async def test_more_than_the_window_ends_the_link(autojump_clock: MockClock) -> 
 async def test_undecryptable_bytes_end_the_link(autojump_clock: MockClock) -> None:
     link, other, _, _ = raw()
     await other.send_all(b"\x00\x20" + bytes(32))
-    assert await ended(link) == "malformed record: it does not open"
+    assert await ended(link) == "malformed record: decryption failed"
 
 
 async def test_data_right_after_the_handshake_is_read(autojump_clock: MockClock) -> None:

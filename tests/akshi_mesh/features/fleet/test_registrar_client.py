@@ -25,7 +25,7 @@ async def test_timeout_is_short_where_nothing_listens(
         monkeypatch.setattr(RegistrarClient, "_logged_in", find_no_registrar)
     began = trio.current_time()
     with pytest.raises(
-        PeerSilent, match="is not connected to" if broker_runs else "takes no connection"
+        PeerSilent, match="is not connected to" if broker_runs else "could not connect"
     ):
         await RegistrarClient(NODE, CONTACT, lambda: 1).ask(REQUEST, timeout_s=20)
     assert least_s <= trio.current_time() - began <= most_s
