@@ -1,16 +1,19 @@
-"""The Python SDK for agents, on top of the `wit_world` that componentize-py generates.
+"""The Python SDK for writing agents.
 
-import akshi
+An agent is a module with an `answer` function, which takes a `Task` and returns the result:
 
-def answer(task: akshi.Task) -> str:
-    akshi.journal.append("seen", task.text)
-    return "hello"
+    import akshi
 
-WitWorld = akshi.agent(answer)
+    def answer(task: akshi.Task) -> str:
+        akshi.journal.append("seen", task.text)
+        return "hello"
 
-This module has every host function, with Python types; docs/spec/agent-abi.md describes them. If
-the node refuses a call, the function raises `Fault`: catch it, or let it end the task. Each
-function of a capability has a sibling `NAME_async`, for `asyncio.gather`.
+To build a standalone component with componentize-py, also add `WitWorld = akshi.agent(answer)`.
+
+This module wraps every host function in docs/spec/agent-abi.md with Python types. If the node
+refuses a call or the call fails, the function raises `Fault`; catch it, or let it fail the task.
+Most functions that need a capability also have a `NAME_async` variant, for use with
+`asyncio.gather`.
 """
 
 import base64
@@ -100,13 +103,13 @@ __all__ = [
 ]
 _PARTS_BYTES_MAX = 48 << 10  # as JSON; longer parts become blobs
 _PIECE_BYTES = 240 << 10
-_BLOCK_BYTES = 128 << 10  # that an open file reads at once
+_BLOCK_BYTES = 128 << 10  # the read size for an open file
 _BLOCKS_MAX = 16
-_WRITTEN_CHARS_MAX = 8 << 10  # of one call, in any script
+_WRITTEN_CHARS_MAX = 8 << 10  # per call; within the byte limit for any characters
 _TIMEOUT_MS_MAX = (1 << 32) - 1
 _BLOBS = "http://blobs.akshi.internal"
 _READER = "http://reader.akshi.internal"
-_THREADS_MAX = 64  # as many calls as a node keeps open for one task
+_THREADS_MAX = 64  # matches the node's limit on concurrent calls per task
 _Parameters = ParamSpec("_Parameters")
 _ResultT = TypeVar("_ResultT")
 
@@ -114,7 +117,7 @@ _ResultT = TypeVar("_ResultT")
 def _async(
     function: Callable[_Parameters, _ResultT],
 ) -> Callable[_Parameters, Coroutine[Any, Any, _ResultT]]:
-    """Return the sibling of a function, during which the loop goes on."""
+    """Return an async variant of `function` that does not block the event loop."""
 
     @functools.wraps(function)
     async def sibling(*arguments: _Parameters.args, **named: _Parameters.kwargs) -> _ResultT:
@@ -125,8 +128,8 @@ def _async(
 
 
 async def _awaited(call: Callable[[], _ResultT]) -> _ResultT:
-    """Make a call in a thread, as in a test. The node's Python runtime replaces this function."""
-    if sys.platform == "wasi":  # a component of its own has none
+    """Run `call` in a thread, for tests. The node's Python runtime replaces this function."""
+    if sys.platform == "wasi":  # a standalone component has no threads
         return call()
     import asyncio
 
@@ -141,15 +144,15 @@ def _threads() -> Any:
 
 
 def _together(jobs: Sequence[Callable[[], _ResultT]]) -> list[_ResultT]:
-    """Return the results of `jobs`. The node's Python runtime lets them overlap instead."""
+    """Run `jobs` in order. The node's Python runtime replaces this with a concurrent version."""
     return [job() for job in jobs]
 
 
 def agent(answer: Callable[[Task], str | Parts | Message]) -> type:
-    """Return the class that componentize-py needs, for a function from task to text or parts.
+    """Wrap an `answer` function in the `WitWorld` class that componentize-py requires.
 
-    A fault that `answer` does not catch fails the task with its code and reason. Any other
-    exception is a bug and traps.
+    `answer` may return a string, bytes, a dict, a list of parts or a `Message`. An uncaught `Fault`
+    or `GiveUp` fails the task with its message. Any other exception is treated as a bug, and traps.
     """
 
     class WitWorld:
@@ -170,7 +173,7 @@ def agent(answer: Callable[[Task], str | Parts | Message]) -> type:
 
 
 def _answered(value: object) -> Parts:
-    """Return the parts of an answer: a text, bytes, a dict as data, or a list of parts."""
+    """Convert the return value of `answer` to a list of A2A parts."""
     match value:
         case str():
             return [{"text": value}]
@@ -188,7 +191,7 @@ def _named(value: object) -> str:
 
 
 def _loaded(parts: Parts) -> Parts:
-    """Put long texts and data back into their parts. Files are read on demand."""
+    """Inline any text and data parts that were stored as blobs. Files are read on demand."""
     for part in parts:
         kind = part.get("url", "").partition("/")[0]
         if kind in ("akshi-blob:text", "akshi-blob:data"):
@@ -199,14 +202,14 @@ def _loaded(parts: Parts) -> Parts:
 
 
 def _written(parts: Parts) -> str:
-    """Return `parts` as JSON, with the longest contents as blobs until the rest fits."""
+    """Serialize `parts` as JSON, moving the largest into blobs until the rest fits."""
     if len(text := json.dumps(parts)) <= _PARTS_BYTES_MAX:
         return text
-    del text  # the memory of an agent is small
+    del text  # agents have little memory
     encoders: Json = {"text": str.encode, "raw": base64.b64decode, "data": _compact}
     parts = [dict(part) for part in parts]
     sizes = [len(_compact(part)) + 1 for part in parts]
-    for at, part in sorted(enumerate(parts), key=lambda one: -sizes[one[0]]):
+    for at, part in sorted(enumerate(parts), key=lambda pair: -sizes[pair[0]]):
         kind = next((kind for kind in encoders if part.get(kind)), None)
         if sum(sizes) >= _PARTS_BYTES_MAX and kind is not None:
             part["url"] = _stored(encoders[kind](part.pop(kind))).replace("raw", kind, 1)
@@ -227,34 +230,40 @@ def _stored(data: bytes) -> str:
 
 
 class files:
-    """The files of a task and of its answer, of up to 32 MiB each. Always allowed."""
+    """Read a task's attachments and create files for its result, up to 32 MiB each.
+
+    This needs no capability.
+    """
 
     @staticmethod
     def read(part: Json) -> bytes:
-        """Return the content of one of `task.files`."""
+        """Return the contents of an attachment from `task.files`."""
         whole = io.BytesIO()
         whole.writelines(files.pieces(part))
         return whole.getvalue()
 
     @staticmethod
     def pieces(part: Json) -> Iterator[bytes]:
-        """Return the same in pieces, for a file that does not fit into memory."""
+        """Yield the contents of an attachment in chunks, for files too large to fit in memory."""
         if "raw" in part:
             yield base64.b64decode(part["raw"])
             return
         if not part.get("url", "").startswith("akshi-blob:"):
-            raise ValueError("this part is no file: take one of task.files")
+            raise ValueError("this part is not a file; pass an item from task.files")
         _, cid, size = part["url"].split("/")
         for offset in range(0, int(size), _PIECE_BYTES):
             yield http.fetch(f"{_BLOBS}/{cid}/{offset}").body
 
     @staticmethod
     def text(file: str | Json, *, after: str = "") -> Document:
-        """Return the text of a PDF, an office file, a mail, a web page, a table or a text.
+        """Extract the text of a PDF, office document, email, web page, spreadsheet or text file.
 
-        `file` is one of `task.files`, or a path below an allowed directory, which needs
-        `filesystem`. A long text comes in turns: pass `next` of the answer as `after`.
-        A file that cannot be read raises nothing; `notes` say what is missing, and why.
+        Unreadable content does not raise an error. The result's `notes` explain what is missing.
+
+        Args:
+            file: An item from `task.files`, or a path in an allowed directory. A path needs the
+                `filesystem` capability.
+            after: To continue reading a long document, the `next` value of the previous result.
         """
         if isinstance(file, str):
             url, asked = f"{_READER}/file", {"path": file}
@@ -262,14 +271,14 @@ class files:
             keys = ("raw", "url", "filename", "mediaType")
             url, asked = f"{_READER}/part", {key: file[key] for key in keys if file.get(key)}
         else:
-            raise ValueError("this part is no file: take one of task.files")
+            raise ValueError("this part is not a file; pass an item from task.files")
         request = {"url": url, "method": "POST", "body": json.dumps(asked | {"after": after})}
         answer = json.loads(_call(_http_fetch.fetch, json.dumps(request)))
         return Document.read(json.loads(answer["body"]))
 
     @staticmethod
     def part(data: bytes, filename: str = "", media_type: str = "") -> Json:
-        """Return a file as a part, for the list that `answer` returns or for `a2a.send`."""
+        """Create a file part, to return in a list from `answer` or to pass to `a2a.send`."""
         named = {"filename": filename, "mediaType": media_type}
         part = {key: text for key, text in named.items() if text}
         if len(data) <= _PARTS_BYTES_MAX:
@@ -278,15 +287,15 @@ class files:
 
     @staticmethod
     def image(part: Json) -> Json:
-        """Return one of `task.files` with its content, as an image of a prompt."""
+        """Load an attachment from `task.files` in the format that prompts use for images."""
         if "raw" in part or not part.get("url", "").startswith("akshi-blob:"):
             return {key: part[key] for key in ("raw", "url", "mediaType") if key in part}
-        raw = _joined(map(_base64, files.pieces(part)))  # whole pieces need no padding
+        raw = _joined(map(_base64, files.pieces(part)))  # full chunks need no base64 padding
         return {"raw": raw, "mediaType": part.get("mediaType")}
 
 
 class inference:
-    """Ask a language model."""
+    """Call language models. This needs the `inference` capability."""
 
     @staticmethod
     def prompt(
@@ -306,13 +315,26 @@ class inference:
         json_object: bool = False,
         stream: bool = False,
     ) -> Reply:
-        """Ask a model.
+        """Send a prompt to a model, and return its reply.
 
-        `prompt` is a text, or messages: (role, content) pairs of system, user or assistant, or
-        objects as in docs/spec/agent-abi.md. `tools` are definitions of MCP, and `schema` is the
-        JSON schema of the answer. `Assistant` calls the tools that the model asks for. `images`
-        belong to the last message; they may be `task.files`, as may those in a message. With
-        `stream`, the sender of the task sees the text while the model writes it.
+        Args:
+            prompt: A string, or a list of messages. Each message is a `(role, content)` tuple with
+                the role "system", "user" or "assistant", or a dict as in docs/spec/agent-abi.md.
+            model: The name of a route configured on the node. By default, the node chooses.
+            max_tokens: The maximum number of output tokens.
+            temperature: The sampling temperature, from 0 to 2.
+            stop: Up to four stop sequences.
+            tools: Tool definitions, each with `name`, `description` and `inputSchema`. Requested
+                calls are returned in `Reply.tool_calls`; use `Assistant` to run them automatically.
+            schema: A JSON schema for the reply.
+            images: Images to attach to the last message. These, and the images inside messages,
+                may be items from `task.files`.
+            tool_choice: "auto", "none", "required", or `{"name": ...}` to force one tool.
+            parallel_tool_calls: Pass False to allow at most one tool call per reply.
+            reasoning_effort: How much the model should reason, such as "low" or "high".
+            strict: Ask the provider to guarantee that the reply matches `schema`.
+            json_object: Require a JSON object of any shape. Cannot be combined with `schema`.
+            stream: Stream the reply's text to the task's sender as it is generated.
         """
         if isinstance(prompt, str) and not images:
             request: Json = {"prompt": prompt}
@@ -350,7 +372,7 @@ class inference:
 
     @staticmethod
     def embed(texts: Sequence[str], *, model: str | None = None) -> list[tuple[float, ...]]:
-        """Return a vector for each of up to 16 texts: those of similar texts are close together."""
+        """Return an embedding vector for each of up to 16 strings."""
         request = {"embed": list(texts)} | ({} if model is None else {"model": model})
         answer = json.loads(_call(_inference.prompt, json.dumps(request)))
         found = map(base64.b64decode, answer["embeddings"])
@@ -363,8 +385,8 @@ class inference:
 def _messages(prompt: str | Sequence[tuple[str, str] | Json], images: Sequence[Json]) -> list[Json]:
     given: Sequence[Any] = [("user", prompt)] if isinstance(prompt, str) else prompt
     messages: list[Json] = [
-        {"role": one[0], "content": one[1]} if isinstance(one, tuple) else dict(one)
-        for one in given
+        {"role": item[0], "content": item[1]} if isinstance(item, tuple) else dict(item)
+        for item in given
     ]
     for message in messages:
         if shown := [*message.get("images", ()), *(images if message is messages[-1] else ())]:
@@ -373,56 +395,56 @@ def _messages(prompt: str | Sequence[tuple[str, str] | Json], images: Sequence[J
 
 
 def _pieces(table: Json) -> Iterator[str]:
-    """Yield a prompt as JSON, with its images as they are: `json` makes three copies of each."""
+    """Yield a prompt as JSON fragments, avoiding the three copies of each image `json` makes."""
     key = next((key for key in ("messages", "images", "raw") if key in table), None)
     value = table.get(key or "")
     is_plain = isinstance(value, str) and '"' not in value and "\\" not in value
-    if not is_plain and not (isinstance(value, list) and all(type(one) is dict for one in value)):
+    if not is_plain and not (isinstance(value, list) and all(type(item) is dict for item in value)):
         yield json.dumps(table)
         return
-    rest = {name: one for name, one in table.items() if name != key}
+    rest = {name: field for name, field in table.items() if name != key}
     yield json.dumps({**rest, key: "" if is_plain else []})[:-2]
     if isinstance(value, str):
         yield from (value, '"}')
         return
-    for number, one in enumerate(value or ()):
-        yield from ("," if number else "", *_pieces(one))
+    for number, member in enumerate(value or ()):
+        yield from ("," if number else "", *_pieces(member))
     yield "]}"
 
 
 def _joined(pieces: Iterable[str]) -> str:
-    """Return a text that may be long, or raise Fault if a host call has no room for its copy."""
+    """Join `pieces`, raising `Fault` if there is not enough memory to pass it to the host."""
     try:
         text = "".join(pieces)
-        bytes(len(text))  # without this room, the call would trap
+        bytes(len(text))  # test the allocation here, because failing inside the call would trap
     except MemoryError:
         raise Fault("invalid", "the prompt does not fit into memory: use smaller images") from None
     return text
 
 
 class journal:
-    """The agent's own append-only journal."""
+    """The agent's append-only journal. This needs the `journal` capability."""
 
     @staticmethod
     def append(tag: str, text: str) -> str:
-        """Append an entry, and return its id. Others see it after the task has succeeded."""
+        """Append an entry, and return its ID. It is only committed if the task succeeds."""
         return str(json.loads(_call(_journal.append, tag, text))["id"])
 
     @staticmethod
     def read(after: str = "", limit: int = 100) -> tuple[list[Entry], str | None]:
-        """Return entries in order, and the next value for `after`, or None at the end."""
+        """Return a page of entries, and the `after` cursor for the next page (None at the end)."""
         answer = json.loads(_call(_journal.read, after, limit))
         return [Entry.read(entry) for entry in answer["entries"]], answer["next"]
 
     @staticmethod
     def search(query: str, limit: int = 10) -> list[Entry]:
-        """Return the entries that best match the words of `query`, best first."""
+        """Search the journal by keyword, and return the best matches first."""
         answer = json.loads(_call(_journal.search, query, limit))
         return [Entry.read(entry) for entry in answer["entries"]]
 
     @staticmethod
     def find(query: str, *, mode: str = "hybrid", limit: int = 10) -> list[Entry]:
-        """Return the best entries for `query`; `mode` is keyword, vector or hybrid."""
+        """Search the journal. `mode` is "keyword", "vector" (semantic) or "hybrid" (both)."""
         request = json.dumps({"query": query, "mode": mode, "limit": limit})
         answer = json.loads(_call(_journal.find, request))
         return [Entry.read(entry) for entry in answer["entries"]]
@@ -434,14 +456,19 @@ class journal:
 
 
 class database:
-    """The agent's own SQLite database; changes are committed when the task succeeds."""
+    """The agent's private SQLite database. This needs the `database` capability.
+
+    Changes are committed when the task succeeds, and rolled back if it fails.
+    """
 
     @staticmethod
     def query(sql: str, *parameters: Value) -> Rows:
+        """Run one read-only SQL statement, binding `parameters` to its `?` placeholders."""
         return _rows(_call(_database.query, sql, _values(parameters)))
 
     @staticmethod
     def execute(sql: str, *parameters: Value) -> Rows:
+        """Run one SQL statement that changes data, binding `parameters` to its `?` placeholders."""
         return _rows(_call(_database.execute, sql, _values(parameters)))
 
     query_async = staticmethod(_async(query))
@@ -449,7 +476,7 @@ class database:
 
 
 class http:
-    """HTTP requests."""
+    """Make HTTP requests to allowed endpoints. This needs the `http_fetch` capability."""
 
     @staticmethod
     def fetch(
@@ -461,6 +488,17 @@ class http:
         timeout_ms: int | None = None,
         payment: str | None = None,
     ) -> Response:
+        """Send an HTTP request, and return the response. An error status does not raise.
+
+        Args:
+            url: A URL that is allowed by `[agents.endpoints]`.
+            method: The HTTP method.
+            headers: Request headers. Those that the node controls, such as `Authorization`,
+                `Cookie` and `Host`, are refused.
+            body: The request body, up to 512 KiB.
+            timeout_ms: The timeout for the whole request: 30,000 by default, and at most 300,000.
+            payment: The payment ID from `spend.charge`, when retrying after HTTP 402.
+        """
         request: Json = {"url": url, "method": method}
         if headers:
             request["headers"] = headers
@@ -484,37 +522,43 @@ class http:
 
 
 class a2a:
-    """Tasks for other agents, on this node or another."""
+    """Delegate tasks to agents on this node or others. This needs the `a2a` capability."""
 
     @staticmethod
     def send(target: str, message: str | Parts) -> str:
-        """Send a task to did:key:…/agent, petname/agent or self/agent, and return its id."""
+        """Send a task to another agent, and return the task's ID without waiting for it.
+
+        `target` is `self/agent`, `petname/agent`, `did:key:…/agent`, or `@tag/agent` for a pool.
+        """
         return _call(_a2a.send, target, _written(_parts(message)))
 
     @staticmethod
     def is_at_work(task_id: str) -> bool:
-        """Return True if the agent has begun this task, and its node can be reached."""
+        """Return whether the other agent has started the task, and its node is reachable."""
         return _call(_a2a.wait, json.dumps({"at_work": [task_id]}), 0) == "true"
 
     @staticmethod
     def wait(ids: Sequence[str], timeout_ms: int) -> Ended | None:
-        """Return the first of these tasks that has ended or asks, or None after the timeout."""
+        """Wait until one of the tasks finishes or asks a question. Return None on timeout."""
         task = json.loads(_call(_a2a.wait, json.dumps(list(ids)), timeout_ms))
         if task is None:
             return None
         status = task["status"]
-        parts = [part for one in task.get("artifacts") or () for part in one.get("parts", ())]
-        said = (status.get("message") or {}).get("parts", [])
-        parts = said if status["state"] == "TASK_STATE_INPUT_REQUIRED" else parts
-        return Ended(task["id"], status["state"], _loaded(parts), joined(said))
+        parts = [
+            part for artifact in task.get("artifacts") or () for part in artifact.get("parts", ())
+        ]
+        status_parts = (status.get("message") or {}).get("parts", [])
+        parts = status_parts if status["state"] == "TASK_STATE_INPUT_REQUIRED" else parts
+        return Ended(task["id"], status["state"], _loaded(parts), joined(status_parts))
 
     @staticmethod
     def reply(task_id: str, message: str | Parts) -> None:
-        """Reply to the `question` that `wait` has returned; then wait again."""
+        """Reply to a task's question (`Ended.question`). Call `wait` again for its result."""
         _call(_a2a.send, task_id, _written(_parts(message)))
 
     @staticmethod
     def cancel(task_id: str) -> None:
+        """Request cancellation of a task created by `send`. `wait` returns its final state."""
         _call(_a2a.cancel, task_id)
 
     send_async = staticmethod(_async(send))
@@ -524,16 +568,17 @@ class a2a:
 
 
 class mcp:
-    """Tools of MCP servers."""
+    """Call tools on the agent's MCP servers. This needs the `mcp` capability."""
 
     @staticmethod
     def list_tools(server: str) -> tuple[list[Json], list[Json]]:
-        """Return the tools that may be called, and those that may not (`name`, `why`)."""
+        """Return a server's allowed tool definitions, and its refused tools (`name`, `why`)."""
         answer = json.loads(_call(_mcp.list_tools, server))
         return answer["tools"], answer["refused"]
 
     @staticmethod
     def call_tool(server: str, tool: str, arguments: Json) -> ToolAnswer:
+        """Call a tool on an MCP server. Check `is_error` for errors reported by the tool."""
         text = _call(_mcp.call_tool, server, tool, json.dumps(arguments))
         answer = json.loads(text)
         structured = answer.get("structuredContent")
@@ -551,33 +596,37 @@ class mcp:
 
 
 class filesystem:
-    """Read files below the allowed directories."""
+    """Read files in the allowed directories. This needs the `filesystem` capability.
+
+    Each directory appears under its base name: `/home/ada/notes` is `/notes`.
+    """
 
     @staticmethod
     def list_files(
         path: str = "", *, after: str = "", limit: int = 1000, unreadable: bool = False
     ) -> tuple[list[File], str | None]:
-        """Return the files in a directory, and the next `after`, or None at the end.
+        """Return a page of directory entries, and the next `after` cursor (None at the end).
 
-        With `unreadable`, it also has names of the kinds link, misnamed and special.
+        An empty `path` lists the allowed directories. With `unreadable`, the result also includes
+        entries that cannot be read, with the kind "link", "misnamed" or "special".
         """
         after = "//" * unreadable + after
         answer = json.loads(_call(_filesystem.list_files, path, after, limit))
         files = [
-            File(one["name"], one["kind"], one["bytes"], one.get("modified_ms", 0))
-            for one in answer["files"]
+            File(entry["name"], entry["kind"], entry["bytes"], entry.get("modified_ms", 0))
+            for entry in answer["files"]
         ]
         return files, answer["next"]
 
     @staticmethod
     def read_file(path: str) -> bytes:
-        """Return a file of up to 1 MiB; `open` reads any."""
+        """Return the contents of a file of up to 1 MiB. Use `open` for larger files."""
         answer = json.loads(_call(_filesystem.read_file, path))
         return _bytes(answer, "text", "base64")
 
     @staticmethod
     def read_piece(path: str, offset: int, length: int) -> Piece:
-        """Return up to 512 KiB from `offset` on; fewer than `length` only at the file's end."""
+        """Read `length` bytes (at most 512 KiB) at `offset`, or fewer at the end of the file."""
         answer = json.loads(_call(_filesystem.read_piece, path, str(offset), length))
         return Piece(base64.b64decode(answer["base64"]), answer["bytes"], answer["modified_ms"])
 
@@ -590,13 +639,13 @@ class filesystem:
         errors: str | None = None,
         newline: str | None = None,
     ) -> Any:
-        """Return a file of any size, as Python's `open` does for the modes r and rb.
+        """Open a file of any size for reading, like the built-in `open` in mode "r" or "rb".
 
-        It can seek, and reads only the pieces that are needed. If the file changes meanwhile,
-        reading raises Fault.
+        The file is seekable, and is read on demand. Reading raises `Fault` if the file has changed
+        since it was opened.
         """
         if mode not in ("r", "rt", "rb"):
-            raise ValueError(f"mode {mode!r}: an agent can only read, with r or rb")
+            raise ValueError(f"unsupported mode {mode!r}: an agent can only read, with r or rb")
         file = io.BufferedReader(_Pieces(path))
         return file if mode == "rb" else io.TextIOWrapper(file, encoding, errors, newline)
 
@@ -606,7 +655,7 @@ class filesystem:
 
 
 class _Pieces(io.RawIOBase):
-    """A file below an allowed directory. It keeps its last blocks: parsers go back and forth."""
+    """A raw file that reads through host calls. It caches recent blocks, since parsers seek."""
 
     def __init__(self, path: str) -> None:
         self.name, self.mode = path, "rb"
@@ -645,7 +694,7 @@ class _Pieces(io.RawIOBase):
         return len(data)
 
     def _read(self, number: int) -> bytes:
-        bytes(4 * _BLOCK_BYTES)  # raises MemoryError where the answer would trap for lack of room
+        bytes(4 * _BLOCK_BYTES)  # raise MemoryError here, rather than trap inside the host call
         piece = filesystem.read_piece(self.name, number * _BLOCK_BYTES, _BLOCK_BYTES)
         if (piece.bytes, piece.modified_ms) != (self._size, self._modified_ms):
             raise Fault("unavailable", f"{self.name} has changed since it was opened")
@@ -653,18 +702,25 @@ class _Pieces(io.RawIOBase):
 
 
 class spend:
-    """Money, in integer micro-units. docs/spec/agent-abi.md describes the returned objects."""
+    """Make payments within the agent's budget. This needs the `spend` capability.
+
+    Amounts are integers, in millionths of the currency unit. The returned dicts are specified in
+    docs/spec/agent-abi.md.
+    """
 
     @staticmethod
     def balance() -> Json:
+        """Return today's budget, including `daily_micros`, `spent_micros` and `left_micros`."""
         return dict(json.loads(_call(_spend.balance)))
 
     @staticmethod
     def quote(charge: Charge) -> Json:
+        """Check a payment without making it. The result includes `allowed` and `why`."""
         return dict(json.loads(_call(_spend.quote, str(charge))))
 
     @staticmethod
     def charge(charge: Charge) -> Json:
+        """Make a payment, and return its receipt. The `payment` key contains its ID."""
         return dict(json.loads(_call(_spend.charge, str(charge))))
 
     balance_async = staticmethod(_async(balance))
@@ -673,47 +729,55 @@ class spend:
 
 
 class task:
-    """The current task: functions that are always allowed."""
+    """Interact with the current task and its sender. This needs no capability."""
 
     @staticmethod
     def progress(text: str) -> None:
+        """Send a progress message to the task's sender."""
         _call(_task.progress, text)
 
     @staticmethod
     def is_cancelled() -> bool:
+        """Return whether the task has been cancelled."""
         return _call(_task.is_cancelled) == "true"
 
     @staticmethod
     def log(level: str, text: str) -> None:
-        """Write a log line; `level` is debug, info, warning or error."""
+        """Write to the node's log. `level` is "debug", "info", "warning" or "error"."""
         _call(_task.log, level, text)
 
     @staticmethod
     def now() -> int:
-        """Return milliseconds since 1970; the same in every attempt of a task."""
+        """Return the Unix time in milliseconds. A replayed call returns its recorded value."""
         return int(_call(_task.now))
 
     @staticmethod
     def random(count: int) -> bytes:
+        """Return `count` random bytes, up to 4,096. A replayed call returns the same bytes."""
         return bytes.fromhex(_call(_task.random, count))
 
     @staticmethod
     def wait(milliseconds: int) -> None:
+        """Sleep. Sleeps shorter than five seconds count against the task's time limit."""
         _call(_task.wait, milliseconds)
 
     @staticmethod
     def get() -> Json:
-        """Return the task as the node has passed it, with the whole A2A Message."""
+        """Return the raw task as a dict, including the complete A2A Message."""
         return dict(json.loads(_call(_task.get)))
 
     @staticmethod
     def history(limit: int = 100) -> list[Message]:
-        """Return the last messages of the conversation before this task, oldest first."""
+        """Return the last `limit` messages that precede this task, oldest first."""
         return list(map(Message.read, json.loads(_call(_task.history, limit))))
 
     @staticmethod
     def ask(question: str | Parts, *, timeout: float | None = None) -> Message:
-        """Ask the sender, and return its reply; raise TimeoutError after `timeout` seconds."""
+        """Ask the task's sender a question, and return the reply.
+
+        Raises:
+            TimeoutError: There was no reply within `timeout` seconds.
+        """
         asked = _written(_parts(question))
         if timeout is not None:
             timeout_ms = round(min(max(timeout, 0) * 1_000, _TIMEOUT_MS_MAX))
@@ -729,36 +793,39 @@ class task:
 
     @staticmethod
     def write(text: str) -> None:
-        """Show the sender the next piece of the answer."""
+        """Stream `text` to the task's sender, as a preview of the result."""
         for at in range(0, len(text), _WRITTEN_CHARS_MAX):
             _call(_task.write, text[at : at + _WRITTEN_CHARS_MAX])
 
     @staticmethod
     def start(function: str, *arguments: str | int) -> int:
-        """Begin a host call, and return its number. The functions `NAME_async` are easier."""
+        """Start a host call in the background, and return its number for `next` and `take`.
+
+        This is a low-level function. Prefer the `NAME_async` variants.
+        """
         return int(_call(_task.start, function, json.dumps(arguments)))
 
     @staticmethod
     def next(timeout_ms: int) -> int | None:
-        """Return the number of a started call that has ended, or None after the timeout."""
+        """Wait for a call from `start` to finish. Return its number, or None on timeout."""
         number = _call(_task.next, timeout_ms)
         return int(number) if number else None
 
     @staticmethod
     def take(number: int) -> str:
-        """Return the answer to the call that `next` has named, or raise its fault."""
+        """Return the raw result of a call that `next` reported, or raise its `Fault`."""
         return _call(_task.take, number)
 
 
 def agents(target: str, about: str = "") -> "Tool":
-    """Return another agent as a tool for an `Assistant`; `about` tells the model what it can do."""
+    """Wrap the agent at `target` as an `Assistant` tool. `about` describes it to the model."""
     import akshi_assistant
 
     return akshi_assistant.agent_tool(target, about)
 
 
 def __getattr__(name: str) -> Any:
-    """Load the assistant when an agent first uses it: it would take a seventh of a short task."""
+    """Import the assistant lazily, because that takes about a seventh of a short task's time."""
     if name not in {"Assistant", "Tool", "Unfinished"}:
         raise AttributeError(f"module 'akshi' has no attribute {name!r}")
     import akshi_assistant

@@ -1,4 +1,4 @@
-"""JSON schemas of Python types, and values that fit them."""
+"""Derive JSON schemas from Python types, and validate and convert values against them."""
 
 import types
 from collections.abc import Callable
@@ -18,7 +18,7 @@ _PLAIN: dict[object, str] = {
     None: "null",
     type(None): "null",
 }
-# The check of each type of JSON, and its name for a model. A bool is an int in Python.
+# For each JSON type: a check, and its name in feedback to a model. Note that bool subclasses int.
 _TYPES: dict[str, tuple[Callable[[Any], bool], str]] = {
     "string": (lambda value: isinstance(value, str), "text"),
     "integer": (lambda value: type(value) is int, "a whole number"),
@@ -31,12 +31,12 @@ _TYPES: dict[str, tuple[Callable[[Any], bool], str]] = {
 
 
 def schema_of(kind: Any) -> Json:
-    """Return the JSON schema of a type: plain, list, dict, Literal, union or dataclass.
+    """Return the JSON schema for a primitive, list, dict, Literal, union or dataclass type.
 
     `Annotated[int, "in euros"]` adds a description.
 
     Raises:
-        TypeError: JSON has no such type.
+        TypeError: The type cannot be represented in JSON.
     """
     origin, parts = get_origin(kind), get_args(kind)
     if kind is Any:
@@ -60,7 +60,7 @@ def schema_of(kind: Any) -> Json:
         ]
         return object_schema({field.name: hints[field.name] for field in fields(kind)}, needed)
     if not isinstance(kind, type | None) or kind not in _PLAIN:
-        raise TypeError(f"{kind!r} has no JSON schema: want str, int, list[str], a dataclass, …")
+        raise TypeError(f"{kind!r} has no JSON schema: use str, int, list[str], a dataclass, …")
     return {"type": _PLAIN[kind]}
 
 
@@ -75,12 +75,12 @@ def object_schema(kinds: dict[str, Any], needed: list[str]) -> Json:
 
 
 def problem_in(value: Any, schema: Json, name: str) -> str | None:
-    """Return why `value`, called `name`, does not fit the schema, in words for a model, or None.
+    """Validate `value` against `schema`. Return an error message for the model, or None.
 
-    Keywords that `schema_of` does not write are ignored.
+    The message refers to the value as `name`. Keywords that `schema_of` never emits are ignored.
     """
     if "anyOf" in schema:
-        problems = [problem_in(value, one, name) for one in schema["anyOf"]]
+        problems = [problem_in(value, option, name) for option in schema["anyOf"]]
         return None if None in problems else " or ".join(filter(None, problems))
     if "enum" in schema and value not in schema["enum"]:
         return f"{name} is one of {', '.join(map(repr, schema['enum']))}, not {_short(value)}"
@@ -90,20 +90,20 @@ def problem_in(value: Any, schema: Json, name: str) -> str | None:
     inside: list[str | None] = []
     if isinstance(value, list):
         items = schema.get("items", {})
-        inside = [problem_in(one, items, f"{name}[{at}]") for at, one in enumerate(value)]
+        inside = [problem_in(item, items, f"{name}[{at}]") for at, item in enumerate(value)]
     elif isinstance(value, dict):
         known, others = schema.get("properties", {}), schema.get("additionalProperties", {})
         inside = [f"{name} needs {key}" for key in schema.get("required", ()) if key not in value]
-        for key, one in value.items():
+        for key, member in value.items():
             if key not in known and others is False:
                 inside.append(f"{name} has no {key}, only {', '.join(known) or 'nothing'}")
             elif key in known or isinstance(others, dict):
-                inside.append(problem_in(one, known.get(key, others), f"{name}.{key}"))
+                inside.append(problem_in(member, known.get(key, others), f"{name}.{key}"))
     return next(filter(None, inside), None)
 
 
 def value_of(kind: Any, value: Any) -> Any:
-    """Return `value`, which fits the schema of `kind`, with dataclasses in place of objects."""
+    """Convert a validated JSON value to the type `kind`, constructing any dataclasses."""
     origin, parts = get_origin(kind), get_args(kind)
     if origin is Annotated:
         return value_of(parts[0], value)
@@ -111,12 +111,12 @@ def value_of(kind: Any, value: Any) -> Any:
         fitting = (part for part in parts if problem_in(value, schema_of(part), "") is None)
         return value_of(next(fitting), value)
     if origin is list:
-        return [value_of(parts[0], one) for one in value]
+        return [value_of(parts[0], item) for item in value]
     if origin is dict:
-        return {key: value_of(parts[1], one) for key, one in value.items()}
+        return {key: value_of(parts[1], item) for key, item in value.items()}
     if is_dataclass(kind) and isinstance(kind, type):
         hints = get_type_hints(kind, include_extras=True)
-        return kind(**{key: value_of(hints[key], one) for key, one in value.items()})
+        return kind(**{key: value_of(hints[key], item) for key, item in value.items()})
     return value
 
 

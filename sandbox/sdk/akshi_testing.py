@@ -1,17 +1,19 @@
-"""Test an agent without a node: `host` answers its calls and records them.
+"""Test an agent without a node, using a mock host that handles and records its calls.
 
-import akshi_testing
+    import akshi_testing
 
-def test_it_answers():
-    host = akshi_testing.host({"journal.append": lambda tag, text: '{"id": "1"}'})
-    assert akshi_testing.ask("clerk.py", "hello") == "…"
-    assert host.calls == [("journal.append", ("seen", "hello"))]
+    def test_it_answers():
+        host = akshi_testing.host({"journal.append": lambda tag, text: '{"id": "1"}'})
+        assert akshi_testing.ask("clerk.py", "hello") == "…"
+        assert host.calls == [("journal.append", ("seen", "hello"))]
 
-`akshi-node agents test FOLDER` runs such tests, with the agent in its real runtime. To test a class
-instead, call `akshi_testing.install()` before the agent is imported, and `ask(agent.WitWorld, …)`.
+`akshi-node agents test FOLDER` runs such tests with the agent in its real runtime. To test a
+`WitWorld` class instead, call `akshi_testing.install()` before importing the agent, then
+`ask(agent.WitWorld, …)`.
 
-Calls of functions without a handler raise the fault `capability-denied`. The conversation needs
-none: `ask` takes its history and the replies, and the host has `questions` and `written`.
+A host function without a handler raises the fault `capability-denied`. The conversation functions
+need no handlers: pass the history and replies to `ask`, then inspect the host's `questions` and
+`written`.
 """
 
 import asyncio
@@ -39,7 +41,7 @@ CODES = (
     "cancelled",
 )
 Code = Enum("Code", [code.upper().replace("-", "_") for code in CODES])  # type: ignore[misc]
-# Every host function, with `_` in place of `-`.
+# Every host function, by interface. The generated Python names use `_` in place of `-`.
 FUNCTIONS = {
     "inference": ("prompt",),
     "journal": ("append", "read", "search", "find"),
@@ -58,7 +60,7 @@ _CONVERSATION = ("task.ask", "task.write", "task.history")
 
 
 class Err(Exception):
-    """The exception of componentize-py for the error case of a result, in `value`."""
+    """A replacement for componentize-py's `Err` exception. `value` is the error payload."""
 
     def __init__(self, value: Any) -> None:
         super().__init__(value)
@@ -79,7 +81,14 @@ class Failed(Exception):
 
 
 class Host:
-    """The simulated host, with its recorded calls."""
+    """The mock host.
+
+    Attributes:
+        handlers: The handler for each host function, by name.
+        calls: The recorded calls, as `(name, arguments)` tuples.
+        questions: The questions that the agent asked during the last task.
+        written: The text that the agent streamed during the last task.
+    """
 
     def __init__(self) -> None:
         self.handlers: Mapping[str, Callable[..., str]] = {}
@@ -87,13 +96,14 @@ class Host:
         self.begin()
 
     def begin(self, history: Sequence[str] = (), replies: Sequence[str | None] = ()) -> None:
-        """Begin a task. `questions` and `written` are what its agent asks and shows."""
+        """Reset the conversation state for a new task."""
         self.questions: list[str] = []
         self.written = ""
         self._history = [_message(text, is_user=not at % 2) for at, text in enumerate(history)]
         self._replies = list(replies)
 
     def call(self, name: str, arguments: tuple[object, ...]) -> str:
+        """Dispatch a host call to its handler, or to the built-in conversation."""
         try:
             if name in _CONVERSATION and name not in self.handlers:
                 return self._converse(name, arguments[0])
@@ -115,7 +125,7 @@ class Host:
             return ""
         asked = json.loads(argument)
         asked = asked if isinstance(asked, dict) else {"parts": asked}
-        if "parts" not in asked:  # it withdraws a question
+        if "parts" not in asked:  # the agent is withdrawing a question
             return "null"
         self.questions.append(_text(asked["parts"]))
         reply = self._replies.pop(0) if self._replies else None
@@ -137,7 +147,11 @@ _HOST = Host()
 
 
 def host(handlers: Mapping[str, Callable[..., str]] | None = None) -> Host:
-    """Set the handlers of the host, and delete the recorded calls."""
+    """Reset the mock host with new `handlers`, and return it.
+
+    Each key is a host function name, such as "journal.append". A handler takes the function's raw
+    arguments, and returns its result as a string or raises `Refusal`.
+    """
     _HOST.handlers = handlers or {}
     _HOST.calls.clear()
     _HOST.begin()
@@ -145,7 +159,7 @@ def host(handlers: Mapping[str, Callable[..., str]] | None = None) -> Host:
 
 
 def use(host: Any) -> None:
-    """Let `host.call(name, arguments)` answer all further host calls."""
+    """Replace the mock host with any object that has a `call(name, arguments)` method."""
     global _HOST
     _HOST = host
 
@@ -156,12 +170,12 @@ def host_handlers() -> Mapping[str, Callable[..., str]]:
 
 
 def call_host(name: str, arguments: tuple[object, ...]) -> str:
-    """Answer and record a host call of the agent."""
+    """Forward a host call to the current mock host."""
     return _HOST.call(name, arguments)
 
 
 def run_here(path: str, task: str) -> str:
-    """Run the agent in the file `path` in this Python, where a debugger can stop it."""
+    """Run the agent file `path` in the current process, where a debugger can step through it."""
     import akshi
 
     spec = importlib.util.spec_from_file_location(Path(path).stem, path)
@@ -192,18 +206,28 @@ def ask(
     context_id: str | None = None,
     metadata: Mapping[str, Any] | None = None,
 ) -> str:
-    """Send a message to the agent, and return the text of its answer.
+    """Send a message to an agent, and return the text of its answer.
 
-    `agent` is the path of its file, from the folder of the test, or its class. `replies` answer its
-    questions in order; one with a `timeout` runs out at once if its reply is None or missing.
-    `history` has the earlier texts of the user and the agent in turn.
+    Args:
+        agent: The path of the agent's file, relative to the test file, or its `WitWorld` class.
+        text: The message.
+        sender: The sender's DID.
+        world: An older name for `agent`.
+        replies: The replies to the agent's questions, in order. A question with a `timeout` times
+            out immediately if its reply is None or missing.
+        history: Earlier messages, alternating between the user (first) and the agent.
+        context_id: The conversation's ID.
+        metadata: The message's metadata.
+
+    Raises:
+        Failed: The agent failed the task.
     """
-    agent = world or agent  # its name in the first release
+    agent = world or agent
     if not agent:
         raise TypeError("ask() needs an agent")
     if isinstance(agent, str):
-        place = Path(sys._getframe(1).f_code.co_filename).parent / agent
-        run = partial(run_agent, str(place.absolute()))
+        path = Path(sys._getframe(1).f_code.co_filename).parent / agent
+        run = partial(run_agent, str(path.absolute()))
     else:
         run = agent().run
     if isinstance(_HOST, Host):

@@ -10,19 +10,24 @@ from typing import Any
 Json = dict[str, Any]
 Parts = list[Json]  # A2A 1.0 parts, such as [{"text": "hello"}]
 Value = None | bool | int | float | str | bytes  # a value in a database
-IMAGE_TYPES = ("image/png", "image/jpeg", "image/gif", "image/webp")  # that a prompt takes
+IMAGE_TYPES = ("image/png", "image/jpeg", "image/gif", "image/webp")  # accepted in prompts
 
 
 @cache
 def default_of(name: str, *, today: bool) -> bool:
-    """Return a default of the release that the key `defaults` of this agent names."""
+    """Return the default `name` of the release in the agent's `defaults` setting, else `today`."""
     if importlib.util.find_spec("akshi_kept_defaults") is None:  # the node adds this module
         return today
     return bool(getattr(importlib.import_module("akshi_kept_defaults"), name))
 
 
 class Fault(Exception):
-    """The node refused a call. `code` is listed in docs/spec/agent-abi.md; `why` is for people."""
+    """A host call was refused or failed.
+
+    Attributes:
+        code: A machine-readable code, such as "not-allowed". See docs/spec/agent-abi.md.
+        why: A human-readable explanation.
+    """
 
     def __init__(self, code: str, why: str) -> None:
         super().__init__(f"{code}: {why}")
@@ -31,7 +36,7 @@ class Fault(Exception):
 
 
 class GiveUp(Exception):
-    """Raise this to fail the task; its sender gets the message."""
+    """Raise this to fail the task. The sender receives the exception's message."""
 
 
 class _WithParts:
@@ -39,30 +44,36 @@ class _WithParts:
 
     @property
     def text(self) -> str:
-        """The text parts, joined by line feeds."""
+        """The text parts, joined with newlines."""
         return joined(self.parts)
 
     @property
     def files(self) -> Parts:
-        """The parts that `akshi.files.read` reads."""
-        return [one for one in self.parts if is_file(one) and not is_earlier(one)]
+        """The attached files, as parts to pass to `akshi.files.read` or `akshi.files.text`."""
+        return [part for part in self.parts if is_file(part) and not is_earlier(part)]
 
 
 def is_file(part: Json) -> bool:
-    """Return whether a part has the content of a file, or names a blob."""
+    """Return whether a part is a file, either inline or stored as a blob."""
     return "raw" in part or str(part.get("url", "")).startswith("akshi-blob:")
 
 
 def is_earlier(part: Json) -> bool:
-    """Return whether a chat program has repeated this file from an earlier message."""
+    """Return whether a chat client re-sent this file from an earlier message."""
     return part.get("metadata") == {"akshi": {"earlier": True}}
 
 
 @dataclass(frozen=True, init=False)
 class Message(_WithParts):
-    """A reply of the sender, or an earlier turn; `role` is user or agent.
+    """A message in a conversation, such as a reply to a question or an earlier turn.
 
-    Return `Message("hello")` to answer with a plain Message of A2A.
+    Return `Message("hello")` from `answer` to respond with a plain A2A Message.
+
+    Attributes:
+        parts: The content, as A2A parts. The constructor also accepts a string.
+        role: "user" or "agent".
+        message_id: The A2A message ID.
+        metadata: The A2A message metadata.
     """
 
     parts: Parts
@@ -82,17 +93,24 @@ class Message(_WithParts):
 
     @classmethod
     def read(cls, message: Json) -> "Message":
+        """Create an instance from an A2A Message in JSON form."""
         role = "agent" if message.get("role") == "ROLE_AGENT" else "user"
         return cls(message["parts"], role, message.get("messageId", ""), message.get("metadata"))
 
 
 @dataclass(frozen=True)
 class Task(_WithParts):
-    """The task that the agent was given.
+    """The task that is passed to an agent's `answer` function.
 
-    `sender` may be an agent that passes on the tasks of many. Keep what one caller has told you
-    under `principal`, which tells them apart. The tasks of one principal with the same `context_id`
-    are a conversation.
+    Attributes:
+        id: The task's ID.
+        sender: The immediate sender, which may be an agent that forwards tasks for many callers.
+        parts: The message's content, as A2A parts. See also `text` and `files`.
+        principal: Identifies the caller. Key any per-caller state on this, not on `sender`.
+        context_id: Tasks from one principal with the same context ID form a conversation.
+        message_id: The A2A message ID.
+        metadata: The A2A message metadata.
+        reference_task_ids: The IDs of other tasks that the message refers to.
     """
 
     id: str
@@ -106,6 +124,7 @@ class Task(_WithParts):
 
     @classmethod
     def parse(cls, text: str) -> "Task":
+        """Parse the JSON task that the node passes to an agent."""
         task = json.loads(text)
         principal = task.get("principal", task["from"])
         message = Message.read(task["message"])
@@ -116,13 +135,14 @@ class Task(_WithParts):
 
     @cached_property
     def history(self) -> list[Message]:
-        """The messages of the conversation before this task, oldest first."""
+        """The earlier messages in this task's conversation, oldest first."""
         return list(_current().history())
 
     def ask(self, question: str | Parts, *, timeout: float | None = None) -> Message:
-        """Ask the sender, and return its reply. The task may sleep for days meanwhile.
+        """Ask the sender a question, and return the reply. The task can wait for days.
 
-        After `timeout` seconds, take the question back and raise TimeoutError.
+        Raises:
+            TimeoutError: There was no reply within `timeout` seconds. The question is withdrawn.
         """
         reply: Message = _current().ask(question, timeout=timeout)
         return reply
@@ -133,17 +153,17 @@ class Task(_WithParts):
         *,
         timeout: float | None = None,  # noqa: ASYNC109 - as `ask`; the node keeps the time
     ) -> Message:
-        """Do as `ask`, while other coroutines go on."""
+        """Like `ask`, but lets other coroutines run while waiting for the reply."""
         reply: Message = await _current().ask_async(question, timeout=timeout)
         return reply
 
     def write(self, text: str) -> None:
-        """Show the sender the next piece of the answer. Only what `answer` returns counts."""
+        """Stream `text` to the sender as a preview. The result is still what `answer` returns."""
         _current().write(text)
 
 
 def _current() -> Any:
-    """Return the host functions of the current task; only they need a host."""
+    """Return `akshi.task`, imported lazily so that this module works without a host."""
     import akshi
 
     return akshi.task
@@ -151,10 +171,13 @@ def _current() -> Any:
 
 @dataclass(frozen=True)
 class Section:
-    """A page of a document, the text below one heading, or rows of a table.
+    """Part of a document: a page, the text under one heading, or some table rows.
 
-    `page` counts from 1; 0 in a document without pages. `heading` has all levels, as in
-    "Insurance > House". With a `header`, each line of `text` is a row, with " | " between cells.
+    Attributes:
+        text: The content. In a table, each line is a row, with " | " between cells.
+        page: The page number, starting at 1. It is 0 if the document has no pages.
+        heading: The full heading path, such as "Insurance > House".
+        header: The header row, if the section is part of a table.
     """
 
     text: str
@@ -165,7 +188,14 @@ class Section:
 
 @dataclass(frozen=True)
 class Note:
-    """Something of a document that is left out or doubtful; without a page, of the whole file."""
+    """A warning that part of a document was skipped or may be inaccurate.
+
+    Attributes:
+        why: The problem.
+        remedy: A suggested fix.
+        page: The first affected page, or 0 if the note applies to the whole file.
+        last_page: The last affected page.
+    """
 
     why: str
     remedy: str
@@ -180,9 +210,14 @@ class Note:
 
 @dataclass(frozen=True)
 class Document:
-    """The text of a file, or the next part of it. docs/spec/reader.md lists the kinds.
+    """Text extracted by `akshi.files.text`. A long file is returned in several batches.
 
-    `next` is the `after` for the rest, or None at the end. `pages` counts those of a whole PDF.
+    Attributes:
+        sections: The extracted content.
+        notes: Warnings about content that was skipped or may be inaccurate.
+        next: The `after` cursor for the next batch, or None at the end.
+        kind: The detected file type. See docs/spec/reader.md.
+        pages: The total number of pages, for a PDF.
     """
 
     sections: list[Section]
@@ -193,13 +228,14 @@ class Document:
 
     @classmethod
     def read(cls, answer: Json) -> "Document":
-        sections = [Section(**one) for one in answer["sections"]]
-        notes = [Note(**one) for one in answer["notes"]]
+        """Create an instance from the document reader's JSON result."""
+        sections = [Section(**section) for section in answer["sections"]]
+        notes = [Note(**note) for note in answer["notes"]]
         return cls(sections, notes, answer["next"], answer["kind"], answer["pages"])
 
     @property
     def text(self) -> str:
-        """The sections as one text, with their pages, headings and headers."""
+        """All sections as one string, with page markers, headings and table headers."""
         lines, before = [], Section("")
         for one in self.sections:
             is_same_table = (one.heading, one.header) == (before.heading, before.header)
@@ -215,9 +251,13 @@ class Document:
 
 @dataclass(frozen=True)
 class ToolCall:
-    """A call that a model asks for; `arguments` is text if it is not a JSON object.
+    """A tool call requested by a model.
 
-    `extra` belongs to the provider, and goes back to it with the call.
+    Attributes:
+        id: The ID to use as `tool_call_id` in the result message.
+        name: The tool's name.
+        arguments: The parsed arguments, or the raw string if they are not a JSON object.
+        extra: Opaque provider state, which must be sent back with the call.
     """
 
     id: str
@@ -227,6 +267,7 @@ class ToolCall:
 
     @classmethod
     def read(cls, call: Json) -> "ToolCall":
+        """Create an instance from a tool call in a model's JSON response."""
         try:
             arguments = json.loads(call["arguments"])
         except (ValueError, RecursionError):
@@ -237,7 +278,7 @@ class ToolCall:
 
     @property
     def request(self) -> Json:
-        """The call as a message of the next prompt repeats it."""
+        """The call in the format for an assistant message in the next prompt."""
         arguments = self.arguments
         if isinstance(arguments, str):  # providers accept only objects
             arguments = {"not_json": arguments[:1_000]}
@@ -247,10 +288,19 @@ class ToolCall:
 
 @dataclass(frozen=True)
 class Reply:
-    """The answer of a model. `cost` is None if it was free, and counts are None if unknown.
+    """A model's reply to a prompt.
 
-    `reasoning` and `extra` go back to the provider with `message`. `refusal` has the words with
-    which the model declined to answer.
+    Attributes:
+        text: The generated text.
+        model: The name of the route that handled the prompt.
+        finish: Why generation stopped, such as "stop" or "length".
+        tokens_in: The number of input tokens, or None if unknown.
+        tokens_out: The number of output tokens, or None if unknown.
+        cost: The cost, such as "0.0002USD", or None if the call was free.
+        tool_calls: The tool calls that the model requested.
+        reasoning: Reasoning text that `message` sends back to the provider.
+        extra: Opaque state that `message` sends back to the provider.
+        refusal: The model's explanation, if it declined to answer.
     """
 
     text: str
@@ -266,7 +316,7 @@ class Reply:
 
     @property
     def message(self) -> Json:
-        """The answer as a message of the next prompt; a result for each tool call follows it."""
+        """The reply as a message for the next prompt. Follow it with one result per tool call."""
         message: Json = {"role": "assistant", "content": self.text or self.refusal or ""}
         if self.tool_calls:
             message["tool_calls"] = [call.request for call in self.tool_calls]
@@ -276,7 +326,11 @@ class Reply:
 
 @dataclass(frozen=True)
 class Entry:
-    """One entry of a journal; `author` and `at_ms` are None while it is staged."""
+    """A journal entry.
+
+    `author` and `at_ms` are None until the entry is committed. `score` is the relevance of a search
+    result.
+    """
 
     id: str
     tag: str
@@ -288,13 +342,14 @@ class Entry:
 
     @classmethod
     def read(cls, entry: Json) -> "Entry":
+        """Create an instance from a journal entry in JSON form."""
         given = (entry.get(key) for key in ("author", "at_ms", "score"))
         return cls(entry["id"], entry["tag"], entry["text"], entry.get("originator", ""), *given)
 
 
 @dataclass(frozen=True)
 class Rows:
-    """The result of a statement; `changes` and `last_row_id` are 0 after a query."""
+    """The result of an SQL statement. `changes` and `last_row_id` are 0 for a query."""
 
     columns: list[str]
     rows: list[list[Value]]
@@ -304,7 +359,16 @@ class Rows:
 
 @dataclass(frozen=True)
 class Response:
-    """An HTTP answer; header names are in lower case."""
+    """An HTTP response.
+
+    Attributes:
+        status: The status code.
+        headers: The headers, with lowercase names.
+        body: The body.
+        url: The final URL, after any redirects.
+        payment_required: For an HTTP 402 that the node can pay, the fields for a `Charge`.
+        payment_offers: All available ways to pay, each with a `network` and a `charge`.
+    """
 
     status: int
     headers: dict[str, str]
@@ -315,15 +379,24 @@ class Response:
 
     @property
     def text(self) -> str:
+        """The body decoded as UTF-8, with invalid bytes replaced."""
         return self.body.decode(errors="replace")
 
     def json(self) -> Any:
+        """Parse the body as JSON."""
         return json.loads(self.body)
 
 
 @dataclass(frozen=True)
 class Ended:
-    """A task of another agent that has ended or asks back; `why` is the text of its status."""
+    """A delegated task that has finished or is asking a question; see `akshi.a2a.wait`.
+
+    Attributes:
+        id: The task's ID.
+        state: The A2A state, such as "TASK_STATE_COMPLETED".
+        parts: The result or the question, as A2A parts.
+        why: The text of the status message, such as the reason for a failure.
+    """
 
     id: str
     state: str
@@ -332,34 +405,35 @@ class Ended:
 
     @property
     def question(self) -> Message | None:
-        """The question with which the task waits for `akshi.a2a.reply`, or None."""
+        """The task's pending question, or None. Reply to it with `akshi.a2a.reply`."""
         return Message(self.parts) if self.state == "TASK_STATE_INPUT_REQUIRED" else None
 
     @property
     def completed(self) -> bool:
+        """Whether the task finished successfully."""
         return self.state == "TASK_STATE_COMPLETED"
 
     @property
     def text(self) -> str:
-        """The texts of the answer, one in each line; `all_text` if it has none.
+        """The result's text parts joined with newlines, or `all_text` if there are none.
 
-        In an agent with `defaults = "0.2"`, it is always `all_text`.
+        In an agent with `defaults = "0.2"`, this is always `all_text`.
         """
         has_all = default_of("text_has_all", today=False)
         return self.all_text if has_all else joined(self.parts) or self.all_text
 
     @property
     def all_text(self) -> str:
-        """The texts of the answer, its data as JSON, and its links; one in each line.
+        """The result's text, data (as JSON) and links, joined with newlines.
 
-        Without a text in its parts, a completed task has answered in its status.
+        If a completed task has no text parts, its status message comes first.
         """
-        said = joined(self.parts)
-        lines = [self.why] if self.completed and self.why and not said else []
+        text = joined(self.parts)
+        lines = [self.why] if self.completed and self.why and not text else []
         for part in self.parts:
             if "text" in part:
                 lines.append(part["text"])
-            elif "data" in part and not _is_told(part["data"], [said]):
+            elif "data" in part and not _is_told(part["data"], [text]):
                 lines.append(_json(part["data"]))
             elif not part.get("url", "akshi-blob:").startswith("akshi-blob:"):
                 lines.append(_line(part.get("filename"), part["url"]))
@@ -368,7 +442,13 @@ class Ended:
 
 @dataclass(frozen=True)
 class ToolAnswer:
-    """The result of a tool; `is_error` tells that the tool itself reported an error."""
+    """The result of an MCP tool call.
+
+    Attributes:
+        content: The MCP content blocks.
+        is_error: Whether the tool reported an error.
+        structured: The structured content, if any.
+    """
 
     content: list[Json]
     is_error: bool
@@ -376,16 +456,16 @@ class ToolAnswer:
 
     @property
     def text(self) -> str:
-        """The texts of the result, one in each line; `all_text` if it has none.
+        """The text blocks joined with newlines, or `all_text` if there are none.
 
-        In an agent with `defaults = "0.2"`, it is always `all_text`.
+        In an agent with `defaults = "0.2"`, this is always `all_text`.
         """
         has_all = default_of("text_has_all", today=False)
         return self.all_text if has_all else joined(self.content) or self.all_text
 
     @property
     def all_text(self) -> str:
-        """The texts, embedded texts and links; then `structured` as JSON, if it says more."""
+        """All text, embedded resources and links, plus `structured` as JSON unless redundant."""
         lines = [text for text in map(text_in, self.content) if text is not None]
         if self.structured and not _is_told(self.structured, lines, self.content):
             lines.append(_json(self.structured))
@@ -393,13 +473,20 @@ class ToolAnswer:
 
     @property
     def images(self) -> Parts:
-        """The images that a prompt can take, also embedded ones."""
+        """The result's images, including embedded resources, in the format that prompts use."""
         return [image for image in map(image_in, self.content) if image is not None]
 
 
 @dataclass(frozen=True)
 class File:
-    """An entry of a directory; `kind` is file or directory. Only a file has a time of change."""
+    """A directory entry.
+
+    Attributes:
+        name: The entry's name.
+        kind: "file" or "directory". See `akshi.filesystem.list_files` for other kinds.
+        bytes: The file's size.
+        modified_ms: A file's modification time, in Unix milliseconds. It is 0 for other kinds.
+    """
 
     name: str
     kind: str
@@ -409,7 +496,7 @@ class File:
 
 @dataclass(frozen=True)
 class Piece:
-    """A part of a file; `bytes` and `modified_ms` are those of the whole file."""
+    """A chunk of a file. `bytes` and `modified_ms` are the whole file's size and mtime."""
 
     data: bytes
     bytes: int
@@ -418,7 +505,16 @@ class Piece:
 
 @dataclass(frozen=True)
 class Charge:
-    """An amount in millionths of the currency unit, and its payee."""
+    """A payment to quote or make with `akshi.spend`.
+
+    Attributes:
+        amount_micros: The amount, in millionths of the currency unit.
+        currency: The currency code, such as "EUR".
+        rail: The name of a payment rail configured on the node.
+        payee: The recipient.
+        memo: An optional note.
+        challenge: The challenge ID from `Response.payment_required`, when paying for a request.
+    """
 
     amount_micros: int
     currency: str
@@ -450,7 +546,7 @@ def text_in(block: Json) -> str | None:
 
 
 def image_in(block: Json) -> Json | None:
-    """Return a block of MCP content as an image of a prompt, or None if it is none."""
+    """Convert an MCP content block to a prompt image. Return None if it is not an image."""
     resource = _resource_in(block)
     raw, kind = resource.get("data") or resource.get("blob"), resource.get("mimeType")
     return {"raw": raw, "mediaType": kind} if raw and kind in IMAGE_TYPES else None
@@ -462,13 +558,13 @@ def _resource_in(block: Json) -> Json:
 
 
 def _is_told(data: Any, texts: list[str], *others: object) -> bool:
-    """Return whether `texts` say the same as `data`, which servers often wrap in one property."""
+    """Return whether `data` duplicates `texts`, even if wrapped in a single-property object."""
     if not any(texts) and not any(others):
         return False
     values = list(map(_value_in, texts))
-    told = [texts, values, *texts, *values, *others]
+    candidates = [texts, values, *texts, *values, *others]
     is_wrapped = isinstance(data, dict) and len(data) == 1
-    return data in told or (is_wrapped and next(iter(data.values())) in told)
+    return data in candidates or (is_wrapped and next(iter(data.values())) in candidates)
 
 
 def _value_in(text: str) -> Any:

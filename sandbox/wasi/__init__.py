@@ -1,5 +1,6 @@
-"""WASI for components. `build.py` makes the adapters, and `worker/compose.py` joins them.
+"""WASI support for components. Start with `build.py`, which builds the adapters.
 
-The node offers no WASI. A program that imports it is joined with an adapter that is made of
-nothing but the host functions of every agent, so it gains no right and can be replayed.
+The node itself provides no WASI. Instead, `worker/compose.py` links a program that imports WASI
+with an adapter built purely on the normal host functions. The program thus gains no permissions,
+and can still be replayed.
 """

@@ -1,11 +1,11 @@
-"""Build the parts that `compose.py` puts around a component or a program that wants WASI 0.2.
+"""Build the adapters that `compose.py` wraps around components and programs that use WASI.
 
-    adapter.wasm   exports WASI, and imports `akshi:agent/task`
-    web.wasm       the same with `wasi:http`, which needs `akshi:agent/http-fetch`
+    adapter.wasm   exports WASI 0.2, and imports `akshi:agent/task`
+    web.wasm       the same plus `wasi:http`, which needs `akshi:agent/http-fetch`
     program.wasm   exports `run`, and imports `wasi:cli/run`
-    module.wasm    a component around a core module, which wants WASI 0.1; the module is left out
-    caller.wasm    the same for a module that also calls our host functions
-    library.wasm   the same for a module that exports `run`, and has no `main`
+    module.wasm    a component wrapper with a placeholder for a WASI 0.1 core module
+    caller.wasm    the same, for a module that also calls our host functions
+    library.wasm   the same, for a module that exports `run` and has no `main`
 
 `examples/build.py` calls this. The tools come from tests/locks/agents.lock.
 """
@@ -75,11 +75,11 @@ world library {{
 
 
 class PartNotBuilt(Exception):
-    """A tool refused."""
+    """A build tool failed."""
 
 
 def build(part: str, work: Path) -> bytes:
-    """Return a part of `SOURCES`, made in `work`, which has copies of its sources."""
+    """Build the adapter `part` in the directory `work`, which contains copies of its sources."""
     version = _write_worlds(work)
     if SOURCES[part][0].endswith(".wasm"):
         return _around_module(part, work)
@@ -104,7 +104,7 @@ def build(part: str, work: Path) -> bytes:
 
 
 def _write_worlds(work: Path) -> str:
-    """Write parts.wit with all packages, and return the version of WASI."""
+    """Write parts.wit with all packages, and return the WASI version suffix."""
     wasi, program, akshi = (
         (work / "sandbox" / file).read_text()
         for file in ("wasi/wasi.wit", "wasi/program.wit", "wit/akshi.wit")
@@ -130,7 +130,7 @@ def _write_worlds(work: Path) -> str:
 
 
 def never(dummy: str, adapter: str) -> str:
-    """Return C for the functions of things that nobody can get, such as open files: they trap."""
+    """Generate trapping C stubs for methods of unobtainable WASI resources, such as files."""
     have = set(re.findall(r'EXPORT\("([^"]+)" V "([^"]+)"\)', adapter))
     have |= {("http/types", name) for name in re.findall(r'^TYPES\("([^"]+)"\)', adapter, re.M)}
     types = dict(re.findall(r"\(func \(;(\d+);\) (\(type \d+\)[^\n]*)", dummy))
@@ -152,9 +152,9 @@ def never(dummy: str, adapter: str) -> str:
 
 
 def _around_module(world: str, work: Path) -> bytes:
-    """Return a component around an empty module that imports all it can, without the module.
+    """Build a component wrapper with a placeholder where the core module goes.
 
-    Any program that imports less can take its place.
+    It is built around a dummy module that imports everything, so any real module can replace it.
     """
     adapter = SOURCES[world][0]
     preview1 = _wasm_tools(work, "print", adapter)
@@ -206,10 +206,10 @@ def _around_module(world: str, work: Path) -> bytes:
 
 
 def _types(wat: str) -> dict[str, str]:
-    """Return the types of functions in a module, by their numbers."""
+    """Return the function types in a WAT module, keyed by index."""
     start = "  (type (;"
     types = (line[len(start) : -1] for line in wat.splitlines() if line.startswith(start))
-    return dict(one.split(";) ", 1) for one in types)
+    return dict(entry.split(";) ", 1) for entry in types)
 
 
 def _stripped(work: Path) -> bytes:

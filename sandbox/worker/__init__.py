@@ -1,6 +1,6 @@
-"""The code of the jailed processes. Begin with `zygote.py`.
+"""The code that runs inside jailed worker processes. Start with `zygote.py`.
 
-The zygote has wasmtime loaded, and forks a child for each job: to compile, to run guests
-(`guest.py`), or to hold an agent's database (`database.py`). A child confines itself (`confine.py`)
-before it sees anything of a guest. Nothing here loads the node, its keys or trio.
+The zygote preloads wasmtime, and forks a child for each job: compiling, running guests
+(`guest.py`), or serving an agent's database (`database.py`). A child confines itself (`confine.py`)
+before it processes any guest data. Nothing here loads the node, its keys or trio.
 """

@@ -1,8 +1,8 @@
-"""Pass texts and numbers between wasmtime's C interface and Python.
+"""Fast marshalling of strings and integers between wasmtime's C API and Python.
 
-wasmtime-py looks up the type of each value anew, and makes a ctypes class for each length of a
-text. That is most of a host call, and in a fork it copies 150 pages. Our contract has few types,
-which `contract.check` has proven for each import and for `run`. Only faults take the long way.
+wasmtime-py looks up each value's type every time, and creates a ctypes class for each string
+length. That dominates the cost of a host call, and dirties 150 pages in a fork. Our interface has
+few types, which `contract.check` has already verified, so only faults use the generic path.
 """
 
 import ctypes
@@ -25,7 +25,7 @@ Answerer = Callable[[str, tuple[str | int, ...]], str | Fault]
 
 
 def link(instance: component.LinkerInstance, name: str, answer: Answerer) -> object:
-    """Let `answer` serve the import `name`, such as "task.log"; keep the result while it may."""
+    """Bind the import `name` to `answer`. Keep the returned callback alive while it is in use."""
 
     def called(
         _data: object, context: Any, kind: Any, values: Any, count: int, results: Any, _one: int
@@ -35,7 +35,7 @@ def link(instance: component.LinkerInstance, name: str, answer: Answerer) -> obj
             if isinstance(result, str):
                 _write_ok(results[0], result)
                 return 0
-        except Exception as failure:  # such as a text too long for the memory
+        except Exception as failure:  # such as a string too large for memory
             return _enter.catch_exceptions(context, _raiser(failure))
         return _enter.catch_exceptions(context, _fault_writer(kind, results, result))
 
@@ -50,11 +50,11 @@ def link(instance: component.LinkerInstance, name: str, answer: Answerer) -> obj
 
 
 def call_run(function: component.Func, store: wasmtime.Store, text: str) -> tuple[bool, str]:
-    """Call a guest's `run`; return whether it has succeeded, and its text.
+    """Call a guest's `run` export, and return (whether it succeeded, its text).
 
     Raises:
-        WasmtimeError: the guest has trapped.
-        MemoryError: a text is too long.
+        WasmtimeError: The guest trapped.
+        MemoryError: A string is too large.
     """
     argument = _string(text)
     returned = ffi.wasmtime_component_val_t()
@@ -74,7 +74,7 @@ def call_run(function: component.Func, store: wasmtime.Store, text: str) -> tupl
 
 
 def _taken(value: Any) -> str | int:
-    """Return a text or a number, and free the copy of the text that wasmtime has made."""
+    """Convert a wasmtime value to a string or integer, freeing wasmtime's copy of a string."""
     if value.kind != _STRING:
         return int(value.of.u32)
     string = value.of.string

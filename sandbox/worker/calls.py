@@ -1,4 +1,4 @@
-"""The host calls of one attempt, as frames: those that the guest waits for, and started ones."""
+"""The worker's side of host calls, both blocking and background, for one attempt."""
 
 import json
 from dataclasses import replace
@@ -19,23 +19,23 @@ _U32_MAX = (1 << 32) - 1
 
 
 def is_import_note(function: str, arguments: tuple[Argument, ...]) -> bool:
-    """Return whether the Python runtime names the module that it imports, for its template."""
+    """Return whether the call is the Python runtime announcing which module it is importing."""
     return function == "task.log" and arguments[0] == "akshi:import"
 
 
 class GuestCalls:
-    """Numbers the calls of a guest, and keeps the answers to started ones until it takes them."""
+    """Numbers a guest's host calls, and holds background results until the guest takes them."""
 
     def __init__(self, channel: Channel, task: str) -> None:
         self._channel = channel
         self._task = task
         self._count = 0
         self._started: set[int] = set()  # until they are taken
-        self._arrived: dict[int, str | Fault] = {}  # also those that a replay gets ahead
-        self._named: set[int] = set()  # by `task.next`
+        self._arrived: dict[int, str | Fault] = {}  # includes results sent ahead during replay
+        self._named: set[int] = set()  # reported by `task.next`
 
     def answer(self, function: str, arguments: tuple[Argument, ...]) -> str | Fault:
-        """Return the answer to one call of the guest. Raises NodeGone, ProtocolBroken."""
+        """Perform one host call for the guest. Raises `NodeGone` or `ProtocolBroken`."""
         if is_import_note(function, arguments):
             return ""
         match function, arguments:
@@ -52,7 +52,7 @@ class GuestCalls:
         if function == "task.next" and isinstance(answer, str) and answer:
             named = int(answer) if answer.isdecimal() else -1
             if named not in self._started or named not in self._arrived:
-                raise ProtocolBroken("node", why=f"no answer to call {answer[:20]}")
+                raise ProtocolBroken("node", why=f"no result for call {answer[:20]}")
             self._named.add(named)
         return answer
 
@@ -65,7 +65,10 @@ class GuestCalls:
                 FaultCode.INVALID, f"expected a JSON array with the arguments of {function}"
             )
         if len(self._started) >= STARTED_MAX:
-            return Fault(FaultCode.RATE_LIMITED, f"{STARTED_MAX} started calls are not taken yet")
+            return Fault(
+                FaultCode.RATE_LIMITED,
+                f"too many background calls: {STARTED_MAX} have not been collected with task.take",
+            )
         sent = self._send(function, arguments, is_started=True)
         if isinstance(sent, Fault):
             return sent
@@ -73,9 +76,9 @@ class GuestCalls:
         return str(sent)
 
     def _take(self, number: int) -> str | Fault:
-        # Only `task.next` is remembered, so the guest must not learn of an end in another way.
+        # Only `task.next` is recorded. Seeing a completion any other way would break replay.
         if number not in self._named:
-            return Fault(FaultCode.INVALID, f"task.next has not named call {number}")
+            return Fault(FaultCode.INVALID, f"task.next has not reported call {number}")
         self._named.remove(number)
         self._started.remove(number)
         return self._arrived.pop(number)
@@ -85,7 +88,7 @@ class GuestCalls:
     ) -> int | Fault:
         call = Call.of_guest(self._count, function, arguments)
         if call.size > (bytes_max := arguments_bytes_max(function)):
-            return Fault(FaultCode.INVALID, f"arguments over {bytes_max >> 20} MiB")
+            return Fault(FaultCode.INVALID, f"the arguments exceed {bytes_max >> 20} MiB")
         self._count += 1
         self._channel.send(replace(call, is_started=True) if is_started else call)
         return call.number
@@ -102,7 +105,7 @@ class GuestCalls:
 
 
 def _read_arguments(listed: str, kinds: str) -> tuple[Argument, ...] | None:
-    """Return the texts and numbers in a JSON array, or None if they are not of these kinds."""
+    """Parse a JSON array of arguments. Return None if they do not match the types in `kinds`."""
     try:
         values = json.loads(listed)
         if not isinstance(values, list) or len(values) != len(kinds):
@@ -114,7 +117,7 @@ def _read_arguments(listed: str, kinds: str) -> tuple[Argument, ...] | None:
             elif not isinstance(value, str):
                 return None
             elif not value.isascii():
-                value.encode()  # an escape can stand for half a character
+                value.encode()  # rejects lone surrogates from JSON escapes
     except (ValueError, RecursionError):
         return None
     return tuple(values)

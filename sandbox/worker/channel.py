@@ -16,7 +16,7 @@ class Channel:
         self._parser = Parser(FROM_NODE)
 
     def move_to(self, descriptor: int) -> None:
-        """Use another socket from now on, as a fork does."""
+        """Switch to another socket, after a fork."""
         self._descriptor = descriptor
 
     def send(self, frame: Frame) -> None:

@@ -26,12 +26,12 @@ class WorkerGuest(Protocol):
 
 Load = Callable[[bytes, Channel], WorkerGuest]
 Compile = Callable[[bytes], bytes]
-ChooseJail = Callable[[bytes], confine.Jail]  # gets the payload, just before the jail closes
+ChooseJail = Callable[[bytes], confine.Jail]  # called with the payload, just before confinement
 
 
 @dataclass(frozen=True, slots=True)
 class ChildParameters:
-    """The parameters of a new child."""
+    """The descriptors and limits that a new child of the zygote starts with."""
 
     channel: int
     payloads: tuple[int, ...]  # a component, or the two files of a database
@@ -50,7 +50,7 @@ def work(parameters: ChildParameters, load: Load) -> NoReturn:
         channel.send(Ready(jailed=parameters.lock is not None))
         while True:
             request = channel.receive()
-            assert isinstance(request, Run), "the node speaks out of turn"
+            assert isinstance(request, Run), "expected a Run frame"
             channel.send(guest.run(request))
 
     run_jailed(parameters, serve)
@@ -59,11 +59,11 @@ def work(parameters: ChildParameters, load: Load) -> NoReturn:
 def compile_component(
     parameters: ChildParameters, compile_: Compile, jail: ChooseJail | None = None
 ) -> NoReturn:
-    """Run a compile process: send the machine code in chunks, then end."""
+    """Run a compiler process: send the machine code in chunks, then exit."""
 
     def choose_jail(wasm: bytes) -> confine.Jail:
         chosen = jail(wasm) if jail else confine.Jail.WORKER
-        if chosen is not confine.Jail.THREADS:  # our own runtime may take what a slow core needs
+        if chosen is not confine.Jail.THREADS:  # our own runtime is trusted, so it has no CPU limit
             confine.processor_time(settings.COMPILE_CPU_S_MAX)
         return chosen
 
@@ -103,7 +103,7 @@ def run_jailed(
     except ContractBroken as refused:
         code = EXIT_REFUSED
         _send_fault(channel, Faulted(FaultKind.REFUSED, str(refused)))
-    except BaseException as bug:  # reported in one frame, then the process ends
+    except BaseException as bug:  # report it in one frame, then exit
         _send_fault(channel, Faulted(FaultKind.WORKER, _described(bug)))
     finally:
         os._exit(code)
@@ -128,7 +128,7 @@ def _read_whole(descriptor: int) -> bytes:
     parts: list[bytes] = []
     at = 0
     while at < size:
-        part = os.pread(descriptor, size - at, at)  # Python allocates all that it asks for
+        part = os.pread(descriptor, size - at, at)  # Python allocates the full requested size
         assert part, "a sealed file does not shrink"
         parts.append(part)
         at += len(part)

@@ -1,13 +1,14 @@
-"""Make an agent of what an ordinary compiler writes: a component or a program that wants WASI.
+"""Turn a WASI component or program into an agent, by composing it with our adapters.
 
     akshi:agent/task ──▶ adapter ── wasi:* ──▶ component ──▶ run
     akshi:agent/...  ────────────────────────▶
 
-A program has no function `run`, only a `main`: then program.wasm calls that. A core module, which
-wants WASI 0.1, first gets into module.wasm, or into one of the two others of `wasi/build.py`.
+If a program has `main` instead of `run`, program.wasm calls it. A WASI 0.1 core module is first
+wrapped in module.wasm or one of its variants (see `wasi/build.py`).
 
-The result imports only our interfaces, as any agent, and runs in the same jail. So an agent gets no
-right from WASI, and the worker links none of it. See the binary format of the component model.
+The result imports only our interfaces and runs in the usual jail. WASI therefore grants no
+permissions, and the worker links none of it. The byte constants follow the component model's binary
+format.
 """
 
 from collections.abc import Iterable, Mapping
@@ -21,7 +22,7 @@ from sandbox.formats.component import CORE_MAGIC, MAGIC, read_declarations, read
 from sandbox.worker.contract import ContractBroken, check_import
 from sandbox.worker.settings import WASI_MODULE_MARK, WASI_PARTS
 
-# Read when the zygote starts: its jailed children can open no file.
+# Read when the zygote starts, because its jailed children cannot open files.
 ADAPTER, WEB, PROGRAM, MODULE, CALLER, LIBRARY = (
     (WASI_PARTS / f"{part}.wasm").read_bytes()
     for part in ("adapter", "web", "program", "module", "caller", "library")
@@ -36,20 +37,20 @@ _TYPES = 7
 _IMPORTS = 10
 _EXPORTS = 11
 _FUNCTION, _INSTANCE = b"\x01", b"\x05"  # sorts of items
-_MODULE_IMPORTS: Final = 2  # a section of a module
-_MODULE_FUNCTION = b"\0"  # the sort of an import or export of a module, behind its name
+_MODULE_IMPORTS: Final = 2  # the ID of a core module's import section
+_MODULE_FUNCTION = b"\0"  # the kind byte that follows an import's or export's name
 _STRING = b"\x73"
 _U32 = b"\x79"
-_CODE, _FAULT = 1, 3  # numbers of the named types in each of our interfaces
+_CODE, _FAULT = 1, 3  # type indices within each of our interfaces
 
 Members = dict[str, component.FuncType]
 
 
 def complete(wasm: bytes, engine: Engine) -> bytes:
-    """Return a component that imports no WASI: `wasm`, with the adapter if it needs that.
+    """Return `wasm` as a component without WASI imports, adding adapters if necessary.
 
     Raises:
-        ContractBroken: it imports something else, or an interface that the adapter lacks.
+        ContractBroken: It has an import that neither the host nor an adapter provides.
     """
     try:
         if wasm.startswith(CORE_MAGIC):
@@ -85,23 +86,25 @@ def complete(wasm: bytes, engine: Engine) -> bytes:
         },
     )
     if main != "run":
-        leave = _provided()["wasi:cli/exit"]
+        exit_interface = _provided()["wasi:cli/exit"]
         used = {
             _START: whole.instance_of(adapter, _START),
-            _MAIN + leave[leave.index("@") :]: whole.instance_of(agent, main),
-            leave: whole.instance_of(adapter, leave),
+            _MAIN + exit_interface[exit_interface.index("@") :]: whole.instance_of(agent, main),
+            exit_interface: whole.instance_of(adapter, exit_interface),
         }
         agent = whole.instantiate(PROGRAM, used)
     return whole.with_run_of(agent)
 
 
 def _around(module: bytes) -> bytes:
-    """Return a component that has this core module in it."""
+    """Wrap a core module in a component."""
     around = CALLER if b"akshi:agent/" in module else MODULE
     if _name("_start") + _MODULE_FUNCTION not in module and _name("run") in module:
         around = LIBRARY
         if _name("_initialize") + _MODULE_FUNCTION in module:
-            raise MalformedInput("a library that begins with _initialize; make it a component")
+            raise MalformedInput(
+                "a library module that exports _initialize is not supported; make it a component"
+            )
     kinds = {kind: (began, end) for kind, began, end, _ in read_sections(module)}
     began, end = kinds.get(_MODULE_IMPORTS, (0, 0))
     first, write, rest = module[began:end].partition(_WRITE)
@@ -111,13 +114,13 @@ def _around(module: bytes) -> bytes:
 
 
 def calls(module: bytes, interface: str, function: str) -> bool:
-    """Return whether a core module imports this host function, or the adapter for it."""
+    """Return whether a core module or the WASI adapter imports this host function."""
     imported = _name(interface) + _name(function) + _MODULE_FUNCTION
     return imported in module or imported in ADAPTER
 
 
 def provider(name: str) -> str | None:
-    """Return the adapter's interface for an import, or None: any version 0.2.x fits."""
+    """Return the adapter export that satisfies the import `name` (any 0.2.x), or None."""
     interface, _, version = name.partition("@")
     return _provided().get(interface) if version.startswith("0.2.") else None
 
@@ -132,11 +135,13 @@ def _provided() -> dict[str, str]:
 def _functions(item: object, engine: Engine) -> Members:
     assert isinstance(item, component.ComponentInstanceType), "it was checked"
     exports = item.exports(engine).items()
-    return {name: one.ty for name, one in exports if isinstance(one.ty, component.FuncType)}
+    return {
+        name: export.ty for name, export in exports if isinstance(export.ty, component.FuncType)
+    }
 
 
 class _Composition:
-    """A component that is written section by section; its instances are numbered as they come."""
+    """Builds a component section by section, numbering instances in order of creation."""
 
     def __init__(self, imports: Mapping[str, Members]) -> None:
         self.imports = {name: number for number, name in enumerate(imports)}
@@ -147,7 +152,7 @@ class _Composition:
         self._wasm += _list(_IMPORTS, named)
 
     def instantiate(self, wasm: bytes, arguments: Mapping[str, int]) -> int:
-        """Add a component, and return the number of its instance that gets these instances."""
+        """Add and instantiate a component with `arguments`. Return the new instance's index."""
         passed = (_name(name) + _INSTANCE + _number(at) for name, at in arguments.items())
         self._wasm += _section(_COMPONENTS, wasm)
         self._wasm += _list(_INSTANCES, [b"\0" + _number(self._components) + _vector(passed)])
@@ -155,12 +160,12 @@ class _Composition:
         return self._next()
 
     def instance_of(self, instance: int, name: str) -> int:
-        """Return the number of an instance that `instance` exports."""
+        """Alias the instance that `instance` exports as `name`, and return its index."""
         self._wasm += _list(_ALIASES, [_INSTANCE + b"\0" + _number(instance) + _name(name)])
         return self._next()
 
     def with_run_of(self, instance: int) -> bytes:
-        """Return the component, which exports the `run` of `instance`."""
+        """Finish the component by exporting the `run` function of `instance`."""
         run = _name("run")
         self._wasm += _list(_ALIASES, [_FUNCTION + b"\0" + _number(instance) + run])
         return self._wasm + _list(_EXPORTS, [b"\0" + run + _FUNCTION + b"\0\0"])
@@ -171,7 +176,7 @@ class _Composition:
 
 
 def _interface(members: Members) -> bytes:
-    """Return the type of one of our interfaces, with these functions."""
+    """Encode the instance type of a host interface that has the functions `members`."""
     codes = b"\x6d" + _vector(_name(str(code)) for code in FaultCode)
     fault = b"\x72" + _vector([_name("code") + _number(_CODE), _name("why") + _STRING])
     result = b"\x6a\x01" + _STRING + b"\x01" + _number(_FAULT)

@@ -1,8 +1,8 @@
 """Confine a process that runs guest code, so that it can only use its channel.
 
-The order matters: first privileges, because a change of user clears the parent-death signal and the
-dumpable flag; then everything that needs files; system calls last. The seccomp allowlist is the
-main barrier; landlock, if the kernel has it, is the second, and rlimits are the third.
+The order matters. Drop privileges first, because changing user clears the parent-death signal and
+the dumpable flag. Then do everything that needs files, and filter system calls last. The seccomp
+allowlist is the main barrier, Landlock (if available) the second, and rlimits the third.
 """
 
 import contextlib
@@ -24,8 +24,8 @@ _SYS_SCHED_SETATTR = {"x86_64": 314, "aarch64": 274}
 _SCHED_ATTR = struct.Struct("=IIQiIQQQ")  # sched_setattr(2)
 _SLICE_NS = 5_000_000  # longer than the default, which is at most 3 ms
 _SYS_CAPSET = {"x86_64": 126, "aarch64": 91}
-BEHIND: Final = 3  # gives a process about half of the node's share of a busy CPU
-_ENDED_FIRST: Final = "1000"  # the maximum of Linux; no permission is needed to set it
+BEHIND: Final = 3  # a nice value that gives about half of the node's share of a busy CPU
+_ENDED_FIRST: Final = "1000"  # the maximum oom_score_adj; raising it needs no privileges
 
 
 class Jail(Enum):
@@ -33,27 +33,27 @@ class Jail(Enum):
 
     WORKER = auto()  # nothing
     TEMPLATE = auto()  # fork when the zygote requests it
-    THREADS = auto()  # start threads: it has no seccomp filter, so it reads only our own files
+    THREADS = auto()  # start threads; there is no seccomp filter, so only for trusted input
 
 
 class OpenFileLimits(NamedTuple):
     """Limits for a process that continues to use its open files."""
 
-    bytes_max: int  # of one file
+    bytes_max: int  # per file
     descriptors_max: int  # copies of the open descriptors
 
 
 class NodeGone(Exception):
-    """The node has closed the channel, or the zygote has ended, so this process must end."""
+    """The node closed the channel or the zygote exited, so this process must exit."""
 
 
 def find() -> seccomp.Table | None:
-    """Return the seccomp table of this host, or None: then `shut` only sets limits."""
+    """Return this host's system call table, or None if seccomp is unavailable."""
     return seccomp.table() if seccomp.available() else None
 
 
 def leave_privileges(uid: int = UNPRIVILEGED_ID) -> None:
-    """Give up root, if this process has it: uid 0 ignores RLIMIT_NPROC and owns the machine."""
+    """Drop root, if running as root. Among other things, UID 0 is exempt from RLIMIT_NPROC."""
     if os.geteuid() == 0 or os.getuid() == 0:
         os.setgroups([])
         os.setgid(UNPRIVILEGED_ID)
@@ -67,6 +67,7 @@ def die_with(parent_pid: int) -> None:
         NodeGone: the zygote had already ended.
     """
     processes.die_with(parent_pid)
+    # The parent may have died before the death signal was set.
     if os.getppid() != parent_pid:
         raise NodeGone
 
@@ -78,16 +79,16 @@ def shut(
     files: OpenFileLimits | None = None,
     jail: Jail = Jail.WORKER,
 ) -> None:
-    """Close the jail, except that the process can still make its component executable.
+    """Confine this process. It can still map executable code until `shut_off_new_code`.
 
     Args:
-        lock: the result of `find`, called before.
-        memory_bytes: the memory that it may still map.
-        files: limits if the process continues to use its open files.
-        jail: what else it may do.
+        lock: The result of an earlier `find`. If None, only rlimits are applied.
+        memory_bytes: How much more memory it may map.
+        files: The limits to apply if it keeps using its open files.
+        jail: What else it may do.
 
     Raises:
-        OSError: a part of the jail failed. The process must end.
+        OSError: A confinement step failed. The process must exit.
     """
     limit(memory_bytes=memory_bytes, file_bytes=files.bytes_max if files else 0)
     if jail is Jail.WORKER:
@@ -121,16 +122,16 @@ def shut_off_new_code(lock: seccomp.Table | None) -> None:
 
 
 def drop_capabilities() -> None:
-    """Give up all capabilities in this user namespace. Raises OSError."""
+    """Drop all Linux capabilities in this user namespace. Raises `OSError`."""
     head = struct.pack("=Ii", _CAPABILITY_VERSION_3, 0)
     nothing = ctypes.create_string_buffer(_CAPABILITY_BYTES)
     libc.syscall(_SYS_CAPSET[os.uname().machine], head, nothing)
 
 
 def limit(*, memory_bytes: int, file_bytes: int = 0) -> None:
-    """Set permanent limits; `memory_bytes` may be mapped in addition to the current memory.
+    """Set hard rlimits. `memory_bytes` is in addition to what is currently mapped.
 
-    `settings.ENGINE` keeps small what wasmtime reserves without using it.
+    Reserved address space counts too, so `settings.ENGINE` keeps wasmtime's reservations small.
     """
     processes.limit_memory(memory_bytes)
     no_core()
@@ -138,12 +139,12 @@ def limit(*, memory_bytes: int, file_bytes: int = 0) -> None:
 
 
 def no_processes() -> None:
-    """Refuse new processes and threads."""
+    """Forbid creating processes and threads."""
     resource.setrlimit(resource.RLIMIT_NPROC, (0, 0))
 
 
 def processor_time(seconds: int) -> None:
-    """Let the kernel end this process with SIGXCPU after this CPU time."""
+    """Limit this process's CPU time. The kernel sends SIGXCPU at the limit."""
     resource.setrlimit(resource.RLIMIT_CPU, (seconds, seconds + 1))
 
 
@@ -153,7 +154,7 @@ def no_core() -> None:
 
 
 def open_files(most: int) -> None:
-    """Refuse new descriptors with a number of `most` or above; open ones stay usable."""
+    """Forbid new descriptors numbered `most` or higher. Open ones stay usable."""
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
 
 
@@ -171,17 +172,16 @@ def go_behind(nice: int = BEHIND) -> None:
     with contextlib.suppress(OSError):  # not Linux, or no /proc
         Path("/proc/self/oom_score_adj").write_text(_ENDED_FIRST)
     if os.getsid(0) == os.getpid():
-        # The file is missing if there are no such groups. The kernel may also refuse too many
-        # requests at the same time.
+        # The file is missing without autogroup support, and the kernel rate-limits writes.
         with contextlib.suppress(OSError):
             Path("/proc/self/autogroup").write_text(str(nice))
 
 
 def _become_batch() -> None:
-    """Let other processes run at once when they wake, instead of after a time slice of this one.
+    """Switch to SCHED_BATCH with a long time slice, to keep the node responsive.
 
-    A batch process does not take the processor from the process that wakes it, as a guest would
-    when it gets an answer. And since Linux 6.12, a process with a shorter slice preempts it.
+    A batch process does not preempt its waker, as a guest otherwise would on receiving a result.
+    Since Linux 6.12, processes with a shorter slice also preempt it.
     """
     number = _SYS_SCHED_SETATTR.get(os.uname().machine)
     wanted = _SCHED_ATTR.pack(_SCHED_ATTR.size, os.SCHED_BATCH, 0, os.nice(0), 0, _SLICE_NS, 0, 0)

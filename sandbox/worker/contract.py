@@ -14,7 +14,7 @@ from sandbox.worker.settings import INTERFACE_VERSION
 _PREFIX = "akshi:agent/"
 _SUFFIX = f"@{INTERFACE_VERSION}"
 _CODES = [str(code) for code in FaultCode]
-# What only the WASI adapter imports, see sandbox/wasi/program.wit. The worker answers it itself.
+# Only the WASI adapter imports this (sandbox/wasi/program.wit). The worker handles it locally.
 PROGRAM_END = "akshi:program/end@0.1.0"
 END_FUNCTIONS = ("end.answer", "end.fail")
 SIGNATURES = FUNCTIONS | WORKER_FUNCTIONS | dict.fromkeys(END_FUNCTIONS, "s")
@@ -22,7 +22,7 @@ INTERFACES = tuple(dict.fromkeys(name.partition(".")[0] for name in FUNCTIONS))
 
 
 class ContractBroken(Exception):
-    """The component may not be loaded, for the reason in the message."""
+    """The component is invalid or does not match the agent interface, so it cannot be loaded."""
 
 
 def import_name(interface: str) -> str:
@@ -33,10 +33,10 @@ def import_name(interface: str) -> str:
 
 
 def check(loaded: component.Component, engine: Engine) -> None:
-    """Refuse a component with any other import, or without the required export.
+    """Check that a component only imports host functions and exports `run`.
 
     Raises:
-        ContractBroken: it names the import, or the missing export.
+        ContractBroken: An import is unknown or has the wrong type, or `run` is missing or wrong.
     """
     for name, item in loaded.type.imports(engine).items():
         check_import(name, item.ty, engine)
@@ -51,7 +51,7 @@ def check_import(name: str, item: object, engine: Engine) -> None:
     interface = "end" if name == PROGRAM_END else name.removeprefix(_PREFIX).removesuffix(_SUFFIX)
     known = interface in {"types", "end"} or interface in INTERFACES
     if not known or name != import_name(interface):
-        raise ContractBroken(f"import {name[:200]!r} is not part of the contract")
+        raise ContractBroken(f"import {name[:200]!r} is not part of the agent interface")
     if not isinstance(item, component.ComponentInstanceType):
         raise ContractBroken(f"import {name!r} is not an interface")
     for member, extern in item.exports(engine).items():
@@ -62,11 +62,15 @@ def _check_member(name: str, item: object) -> None:
     if isinstance(item, component.FuncType):
         wanted = SIGNATURES.get(name)
         if wanted is None:
-            raise ContractBroken(f"import {name} is not part of the contract")
+            raise ContractBroken(f"import {name} is not part of the agent interface")
         if not _is_call(item, wanted):
-            raise ContractBroken(f"import {name} has another signature than the contract")
+            raise ContractBroken(
+                f"import {name} does not match its signature in the agent interface"
+            )
     elif not isinstance(item, component.EnumType | component.RecordType):
-        raise ContractBroken(f"import {name} is neither a function nor the contract's fault")
+        raise ContractBroken(
+            f"import {name} is neither a function nor the agent interface's fault type"
+        )
 
 
 def _is_call(function: component.FuncType, wanted: str) -> bool:

@@ -1,4 +1,4 @@
-"""The messages between the node and its zygote, of fixed size, over a stream socket."""
+"""The fixed-size control messages between the node and its zygote."""
 
 import os
 import struct
@@ -22,28 +22,28 @@ def compiler_threads() -> int:
 
 
 class Purpose(IntEnum):
-    """The job of a child."""
+    """What a child of the zygote is forked to do."""
 
     WORK = 1
     COMPILE = 2
     DATABASE = 3
-    # The first file of these is the machine code of the Python runtime.
+    # For these two, the first descriptor is the Python runtime's machine code.
     PYTHON_WORK = 4
     PYTHON_COMPILE = 5
     # Compile the Python runtime itself.
     PYTHON_RUNTIME = 6
     PYTHON_TEMPLATE = 7  # with the files of PYTHON_WORK
-    FORK = 8  # of a template, without files
+    FORK = 8  # fork a template; takes no descriptors
 
 
 @dataclass(frozen=True, slots=True)
 class SpawnRequest:
-    """A request of the node to fork a child. Its files are passed along as descriptors."""
+    """The node's request to fork a child. Its files are passed along as descriptors."""
 
     purpose: Purpose
     number: int  # the node's number for the child
     memory_bytes: int
-    template: int = 0  # for FORK: its number
+    template: int = 0  # for FORK: the template's number
     features: int = 0  # for WORK and COMPILE: see `settings.bits_of`
 
     def pack(self) -> bytes:
@@ -58,7 +58,7 @@ class SpawnRequest:
 
 
 class ChildEvent(IntEnum):
-    """The kinds of reports of the zygote."""
+    """The events that the zygote reports to the node."""
 
     STARTED = 1  # value: JAILS, HAS_TEMPLATES
     SPAWNED = 2  # value: the pid; with descriptors for its channel and its `ChildWatch`

@@ -26,13 +26,13 @@ from sandbox.worker.child import EXIT_BUG, EXIT_NODE_GONE, ChildParameters
 from sandbox.worker.confine import NodeGone
 from sandbox.worker.guest_sql import GuestSql, too_much
 
-DESCRIPTORS_MAX: Final = 256  # two for each current task
-FILE_FACTOR: Final = 4  # the maximum length of the log, as a multiple of the database's
+DESCRIPTORS_MAX: Final = 256  # two per running task
+FILE_FACTOR: Final = 4  # the WAL's maximum size, as a multiple of the database's
 _READ_BYTES: Final = 1 << 18
 
 
 def serve(parameters: ChildParameters) -> NoReturn:
-    """Serve one database until the node closes the channel, or nothing is asked."""
+    """Serve one database until the node closes the channel or the idle timeout expires."""
     code = EXIT_BUG
     try:
         libc.close_all_but({parameters.channel, *parameters.payloads, *parameters.inherited})
@@ -69,14 +69,14 @@ _STOPPED: Final = ActFailed(FaultCode.CANCELLED, "the statement was stopped")
 
 
 class _RequestReader:
-    """Reads the requests of the node."""
+    """Reads length-prefixed CBOR requests from the node."""
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
         self._buffer = bytearray()
 
     def next(self) -> list[Any]:
-        """Return the next request. Raises NodeGone; BlockingIOError after a long silence."""
+        """Return the next request. Raises `NodeGone`, or `BlockingIOError` on idle timeout."""
         length: int = LENGTH.unpack(self._take(LENGTH.size))[0]
         request: list[Any] = cbor2.loads(self._take(length))
         return request
@@ -124,7 +124,7 @@ class _TaskConnection:
 
     def __init__(self, sql: GuestSql) -> None:
         self.sql = sql
-        # The version of the file that the task has read before its first write.
+        # The data version at the task's first read, used to detect a conflict on its first write.
         self.seen: int | None = None
 
 
@@ -140,16 +140,16 @@ class Sessions:
         path: str = passed_files.DATABASE,
         log: int = -1,
     ) -> None:
-        """Create the object. `forgets`: hidden rows can be deleted; `log`: a descriptor."""
+        """`log` is the WAL's descriptor. With `forgets`, leftover commit records are deleted."""
         self._log = log
         self._limits = limits
         self._durability = durability
         self._path = path
         self._sessions: dict[bytes, _TaskConnection] = {}
-        # Kept connections, because opening one takes longer than most tasks.
+        # A connection pool, because opening a connection takes longer than most tasks.
         self._idle: list[GuestSql] = []
         self._running: GuestSql | None = None
-        self._settled: set[bytes] = set()  # tasks whose hidden rows can be deleted
+        self._settled: set[bytes] = set()  # tasks whose commit records can be deleted
         self._forgets = forgets
 
     @property
@@ -162,7 +162,7 @@ class Sessions:
             self._running.stop(why)
 
     def answer(self, verb: Verb, arguments: list[Any]) -> list[object] | None:
-        """Return the answer to a request, or None if it has none."""
+        """Handle a request, and return its response, or None if it takes no response."""
         reply = self._reply(verb, arguments)
         return None if verb is Verb.LET_GO else reply
 
@@ -211,7 +211,7 @@ class Sessions:
         return None
 
     def _flush(self) -> None:
-        """Wait until all commits are on the disk. An error ends the process: the file decides."""
+        """Fsync the WAL. A failure ends the process, leaving recovery to what is on disk."""
         if self._log >= 0:
             os.fsync(self._log)
 
@@ -275,8 +275,8 @@ class Sessions:
         if is_settled:
             self._settled.add(task_id)
         if any(session.sql.in_transaction for session in self._sessions.values()):
-            return  # it has locked the file, and calls this function when it ends
-        # After an error of the disk, this is tried again next time.
+            return  # that task holds the write lock, and will get here when it ends
+        # After a disk error, the remaining records are retried next time.
         for settled in list(self._settled):
             self._outside().forget(settled)
             self._settled.discard(settled)

@@ -1,11 +1,11 @@
-"""A template forks only as often as the zygote has ordered: the kernel asks the zygote each time.
+"""Limit a template to the forks that the zygote requested, using seccomp user notifications.
 
-    zygote ─ request: number, channel ─▶ template ── clone? ─▶ zygote: yes, once for each request
+    zygote ─ request: number, channel ─▶ template ── clone? ─▶ zygote: yes, once per request
                                         fork ────── prctl(PDEATHSIG, number)? ─▶ zygote: yes
 
-The second question gives the zygote the fork's pid from the kernel, and proves that the fork dies
-with the zygote. A fork that never asks it stays in the template's process group, and ends with it.
-Source: seccomp_unotify(2).
+The second notification gives the zygote the fork's PID, straight from the kernel, and proves that
+the fork will die with the zygote. A fork that skips it stays in the template's process group, and
+is killed with that group. Source: seccomp_unotify(2).
 """
 
 import contextlib
@@ -28,7 +28,7 @@ _CONTINUE: Final = 1
 
 
 def are_possible(lock: seccomp.Table) -> bool:
-    """Return whether the kernel can ask; it cannot if another listener watches this process."""
+    """Return whether seccomp notifications work. They fail if a listener is already installed."""
     try:
         pid = os.fork()
     except OSError:
@@ -43,7 +43,7 @@ def are_possible(lock: seccomp.Table) -> bool:
 
 
 def hand_over(lock: seccomp.Table, requests: socket.socket) -> None:
-    """In a new template, before any guest code: let the zygote decide about each fork."""
+    """Send the zygote a seccomp listener for this template's forks. Call before any guest code."""
     listener = _listen(lock)
     socket.send_fds(requests, [b"."], [listener])
     os.close(listener)
@@ -55,10 +55,10 @@ def _listen(lock: seccomp.Table) -> int:
 
 
 class ForkPermits:
-    """The zygote's side of one template.
+    """Approves the forks of one template, on the zygote's side.
 
     Attributes:
-        coming: the node's ends of the channels of requested forks, by the numbers of the requests.
+        coming: The node's end of each pending fork's channel, by request number.
     """
 
     def __init__(
@@ -86,18 +86,18 @@ class ForkPermits:
         return theirs
 
     def decide(self, known: Container[int]) -> tuple[int, int] | None:
-        """Answer one question of the kernel; return the number and the pid of a new fork, if any.
+        """Handle one seccomp notification. Return (request number, PID) if it announces a fork.
 
-        `known` are the pids of the template and of its earlier forks.
+        `known` contains the PIDs of the template and its earlier forks.
         """
-        asked = bytearray(_QUESTION.size)
+        notification = bytearray(_QUESTION.size)
         waiting = select.poll()
         waiting.register(self.listener, select.POLLIN)
         if (self.listener, select.POLLIN) not in waiting.poll(0):  # else the next call would block
             return None
         with contextlib.suppress(OSError):  # the process has ended
-            fcntl.ioctl(self.listener, _RECEIVE, asked)
-            question, pid, _, call, _, _, _, _, number, *_ = _QUESTION.unpack(asked)
+            fcntl.ioctl(self.listener, _RECEIVE, notification)
+            notification_id, pid, _, call, _, _, _, _, number, *_ = _QUESTION.unpack(notification)
             is_clone = call == self._clone
             if is_clone:
                 may = pid == self.pid and self._permits > 0
@@ -105,12 +105,12 @@ class ForkPermits:
             else:
                 may = pid not in known and number in self.coming
             verdict = (0, _CONTINUE) if may else (-errno.EPERM, 0)
-            fcntl.ioctl(self.listener, _SEND, _ANSWER.pack(question, 0, *verdict))
+            fcntl.ioctl(self.listener, _SEND, _ANSWER.pack(notification_id, 0, *verdict))
             if may and not is_clone:
                 return number, pid
         return None
 
     def close(self) -> None:
-        """Let all further questions fail."""
+        """Close the listener, which makes all further fork attempts fail."""
         self._requests.close()
         os.close(self.listener)

@@ -22,7 +22,7 @@ from sandbox.worker.channel import Channel
 from sandbox.worker.compose import complete
 
 WARNING_CHARS_MAX: Final = 300
-FUNCTIONS_MAX: Final = 5  # of a trap, with the innermost first
+FUNCTIONS_MAX: Final = 5  # stack frames to show for a trap, innermost first
 PAGES_A_MIB: Final = 16
 _SHARED_GROWTH_BYTES: Final = 64 << 20  # the most that `memory_mb` allows
 _MEMORY: Final = re.compile(r"memory minimum size of (\d+) pages exceeds")
@@ -31,11 +31,12 @@ _FRAME: Final = re.compile(r"^ +\d+: +0x[0-9a-f]+ - (?:<unknown>!)?(.{1,200})", 
 
 
 class WasmEngine:
-    """The engine and the linked imports; created once in the zygote, inherited by every worker.
+    """The wasmtime engine and linker, created once in the zygote and inherited by every worker.
 
-    `shares_memory`: new instances map the first state of their memory from the file that the
-    component was loaded from. `has_threads`: it compiles on all cores, which a jail forbids.
-    `features`: those of `settings.FEATURES` that are switched on.
+    Args:
+        shares_memory: Map each instance's initial memory copy-on-write from the component's file.
+        has_threads: Compile on all cores, which the normal jail forbids.
+        features: The names from `settings.FEATURES` to enable.
     """
 
     def __init__(
@@ -51,14 +52,14 @@ class WasmEngine:
             setattr(configuration, name, value)
         configuration.memory_init_cow = shares_memory
         configuration.parallel_compilation = has_threads
-        if libc.MACOS:  # traps by signals: a fork inherits neither Mach ports nor their thread
+        if libc.MACOS:  # use signals for traps, since a fork does not inherit Mach ports
             configuration.macos_use_mach_ports = False
         if shares_memory:  # a memory that outgrows its reservation is copied, and shares no page
             configuration.memory_reservation_for_growth = _SHARED_GROWTH_BYTES
         self.engine = wasmtime.Engine(configuration)
         self._linker = component.Linker(self.engine)
         self._attempt: _GuestRun | None = None
-        self._imports: list[object] = []  # wasmtime has only their addresses
+        self._imports: list[object] = []  # keeps the callbacks alive for wasmtime
         with self._linker.root() as root:
             # This interface has only types; guests import it but call nothing.
             with root.add_instance(contract.import_name("types")):
@@ -87,13 +88,13 @@ class WasmEngine:
         try:
             compiled = component.Component(self.engine, complete(wasm, self.engine))
         except WasmtimeError as error:
-            what = "no program for WASI: " if wasm.startswith(CORE_MAGIC) else ""
+            what = "not a valid WASI program: " if wasm.startswith(CORE_MAGIC) else ""
             why = _last_line(error)
             raise contract.ContractBroken(
                 settings.unsupported_feature(why, self._features) or what + why
             ) from error
         contract.check(compiled, self.engine)
-        libc.trim_heap()  # the compiler has freed hundreds of MiB, and the copies need new ones
+        libc.trim_heap()  # return the compiler's freed memory before copying the code
         return bytes(compiled.serialize())
 
     def run(self, attempt: "_GuestRun", loaded: component.Component, task: str) -> tuple[bool, str]:
@@ -126,14 +127,14 @@ class _GuestRun:
             memories=limits.memories,
         )
         self.failure: BaseException | None = None
-        self.ended: GuestReturned | None = None  # by the guest, from within a call
+        self.ended: GuestReturned | None = None  # set if the guest ends the task through a call
         self.warned = ""  # the last warning in its log, which often explains a trap
         self._calls = calls
 
     def call(self, name: str, arguments: tuple[Argument, ...]) -> str | Fault:
-        """Send one host call and return its answer. Never raises, because wasm is the caller."""
+        """Perform one host call. Never raises, because the caller is wasm."""
         try:
-            if self.ended is not None:  # a guest without fuel runs on to its next branch
+            if self.ended is not None:  # fuel is only checked at the next branch
                 return Fault(FaultCode.CANCELLED, "the task has ended")
             if name in contract.END_FUNCTIONS:
                 (text,) = arguments
@@ -154,7 +155,7 @@ class _GuestRun:
         except BaseException as failure:  # raised by Guest.run
             self.failure = failure
             self.store.set_fuel(0)
-            return Fault(FaultCode.UNAVAILABLE, "the worker is ending")
+            return Fault(FaultCode.UNAVAILABLE, "the worker is shutting down")
 
     @property
     def fuel_used(self) -> int:
@@ -162,9 +163,10 @@ class _GuestRun:
 
 
 class Guest:
-    """A loaded component that runs one task after another.
+    """A loaded component that runs tasks one at a time.
 
-    With `modules`, the guest's `run` gets these in place of the task, and calls `task.get` for it.
+    If `modules` is set, it is passed to `run` instead, and the guest fetches its task with
+    `task.get`.
     """
 
     def __init__(
@@ -183,13 +185,10 @@ class Guest:
         self._channel = channel
 
     def run(self, request: Run) -> GuestReturned | Faulted:
-        """Run one task in a new store.
-
-        Returns:
-            The guest's answer or its failure. No state remains for the next task.
+        """Run one task in a fresh store, so that no state carries over to the next.
 
         Raises:
-            NodeGone, ProtocolBroken, ...: a failure in a host call; the worker must end.
+            NodeGone, ProtocolBroken, ...: A host call failed. The worker must exit.
         """
         calls = GuestCalls(self._channel, request.task)
         return self.run_with(calls, request.limits, request.task)
@@ -197,7 +196,7 @@ class Guest:
     def run_with(
         self, calls: GuestCalls, limits: AttemptLimits, task: str = ""
     ) -> GuestReturned | Faulted:
-        """Do as `run`; `calls` answers the host calls of the guest."""
+        """Like `run`, but with `calls` handling the guest's host calls."""
         attempt = _GuestRun(self._engine, calls, limits)
         try:
             result = self._engine.run(attempt, self._loaded, self._modules or task)
@@ -214,17 +213,17 @@ class Guest:
         if attempt.ended is None:
             attempt.ended = GuestReturned(*result, attempt.fuel_used)
         text = attempt.ended.text
-        most = self._text_bytes_max
-        if most is not None and (len(text) > most or len(text.encode()) > most):
-            return Faulted(FaultKind.TOO_LONG, "the answer is over 1 MiB")
+        bytes_max = self._text_bytes_max
+        if bytes_max is not None and (len(text) > bytes_max or len(text.encode()) > bytes_max):
+            return Faulted(FaultKind.TOO_LONG, "the agent's result exceeds 1 MiB")
         return attempt.ended
 
 
 def _fault(error: WasmtimeError | MemoryError, *, fuel_left: int) -> Faulted:
     if isinstance(error, MemoryError):
-        return Faulted(FaultKind.TRAP, "a text too long for the worker's memory")
+        return Faulted(FaultKind.TRAP, "a string is too large for the worker's memory")
     why = _last_line(error)
-    # A trap in a component has no code, only a text, so check the remaining fuel, too.
+    # Component traps have no code, only a message, so also check the remaining fuel.
     if "all fuel consumed" in why:
         assert fuel_left == 0
         return Faulted(FaultKind.OUT_OF_FUEL, "the fuel for one task is used up")
@@ -232,13 +231,15 @@ def _fault(error: WasmtimeError | MemoryError, *, fuel_left: int) -> Faulted:
         return Faulted(FaultKind.STACK_OVERFLOW, "call stack exhausted")
     if begins := _MEMORY.search(why):
         needed = int(begins[1]) // PAGES_A_MIB + 1
-        return Faulted(FaultKind.TRAP, f"it begins with {needed} MiB of memory: raise memory_mb")
+        return Faulted(
+            FaultKind.TRAP, f"the agent needs {needed} MiB of memory to start: raise memory_mb"
+        )
     if "realloc" in why:
         return Faulted(FaultKind.TRAP, "the task, the source and its libraries exceed memory_mb")
     if "utf-8" in why.lower():
         return Faulted(FaultKind.MALFORMED_TEXT, why)
     named = [name for name in _FRAME.findall(str(error)) if "<wasm function" not in name]
-    if named:  # not in a component without debug information
+    if named:  # empty without debug information
         why += f" in {', called by '.join(named[:FUNCTIONS_MAX])}"
     return Faulted(FaultKind.TRAP, why)
 

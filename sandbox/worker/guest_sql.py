@@ -30,24 +30,24 @@ from sandbox.rules.sql import (
 from sandbox.worker.sql_fence import PAGE_BYTES, READS, WRITES, Fence
 from sandbox.worker.sql_vectors import with_small_chunks
 
-STEPS_ASKED = 100  # steps of SQLite between two checks for the signal
+STEPS_ASKED = 100  # SQLite VM steps between checks for the signal
 _DISK_FULL = {errno.ENOSPC, errno.EDQUOT}
-FINDINGS_MAX = 5  # of a check; they may contain names that a guest has chosen
+FINDINGS_MAX = 5  # per integrity check; they may contain guest-chosen names
 FINDING_CHARACTERS_MAX = 200
 _LOG_HEADER_BYTES = 32
 _FRAME_BYTES = 24 + PAGE_BYTES
-OVERHEAD_BYTES = 128  # of an answer, besides names and rows
+OVERHEAD_BYTES = 128  # per result, besides column names and rows
 
 _MAY_PASS = (apsw.FullError, apsw.BusyError, apsw.LockedError, apsw.IOError, apsw.CantOpenError,
              apsw.ReadOnlyError, apsw.NoMemError)  # fmt: skip
-# The name is a constant of ours.
+# The table name is our own constant, so there is no injection risk.
 _PUT = f"INSERT OR REPLACE INTO {HIDDEN_TABLE} VALUES (?, ?)"  # noqa: S608
 _GET = f"SELECT task, result FROM {HIDDEN_TABLE}"  # noqa: S608
 _DROP = f"DELETE FROM {HIDDEN_TABLE} WHERE task = ?"  # noqa: S608
 
 
 class GuestSql:
-    """A connection for the statements of guests."""
+    """A restricted SQLite connection that runs untrusted statements."""
 
     def __init__(self, path: str, *, limits: SqlLimits, durability: str = "normal") -> None:
         """Open the database, or create one in an empty file.
@@ -61,8 +61,8 @@ class GuestSql:
         self.is_lost = False
         flags = apsw.SQLITE_OPEN_READWRITE | apsw.SQLITE_OPEN_CREATE
         try:
-            # "unix-excl": no other process may open the file, so the index of the log is kept in
-            # memory and needs no file.
+            # With "unix-excl", no other process may open the file, so the WAL index stays in memory
+            # and needs no file.
             self._db = apsw.Connection(path, flags=flags, vfs="unix-excl", statementcachesize=0)
         except apsw.Error as failure:
             raise _unavailable(str(failure)) from failure
@@ -126,7 +126,7 @@ class GuestSql:
         except (apsw.Error, MemoryError) as failure:
             raise self._explained(failure) from failure
         except UnicodeDecodeError as failure:
-            why = "the answer holds text that is not UTF-8"
+            why = "the query result contains text that is not UTF-8"
             raise ActFailed(FaultCode.INVALID, why) from failure
         finally:
             self._stopped = None
@@ -148,7 +148,7 @@ class GuestSql:
                 rows.append(json_row(row))
                 left -= len(rows[-1].encode()) + 1
                 if left < 0:
-                    why = "the answer is over 1 MiB; ask for fewer rows"
+                    why = "the query result is over 1 MiB; select fewer rows"
                     raise ActFailed(FaultCode.INVALID, why)
         finally:
             cursor.close(True)  # an open cursor would keep its snapshot
@@ -169,12 +169,12 @@ class GuestSql:
     def _explained(self, failure: apsw.Error | MemoryError) -> ActFailed:
         if self._stopped is not None:
             return self._stopped
-        words = str(failure)
+        message = str(failure)
         match failure:
             case _ if self._fence.denied:
                 return ActFailed(FaultCode.NOT_ALLOWED, self._fence.denied)
             case apsw.AuthError():
-                return ActFailed(FaultCode.NOT_ALLOWED, words)
+                return ActFailed(FaultCode.NOT_ALLOWED, message)
             case apsw.NoMemError() | MemoryError():
                 return too_much("takes too much memory")
             case apsw.FullError() if self._db.system_errno in _DISK_FULL:
@@ -191,9 +191,9 @@ class GuestSql:
                 | apsw.RangeError()
                 | apsw.BindingsError()
             ):
-                return ActFailed(FaultCode.INVALID, words)
+                return ActFailed(FaultCode.INVALID, message)
             case _:
-                return _unavailable(words)
+                return _unavailable(message)
 
     # --- for the node ---------------------------------------------------------------------------
 
@@ -219,7 +219,7 @@ class GuestSql:
                 self._db.wal_checkpoint("main", apsw.SQLITE_CHECKPOINT_TRUNCATE)
 
     def ended(self) -> dict[bytes, bytes]:
-        """Return the tasks that ended here, with their results; node.db may not know them yet."""
+        """Return the results of tasks committed here, which node.db may not have recorded yet."""
         return dict(self._execute_own(_GET))
 
     def has_ended(self, task_id: bytes) -> bool:
@@ -227,11 +227,11 @@ class GuestSql:
         return bool(self._execute_own(f"{_GET} WHERE task = ?", (task_id,)))
 
     def forget(self, task_id: bytes) -> None:
-        """Delete the hidden row of a task, because node.db knows its end."""
+        """Delete a task's commit record, once node.db has recorded the result."""
         self._execute_own(_DROP, (task_id,))
 
     def check(self) -> list[str]:
-        """Check every page, and return the damages in SQLite's words."""
+        """Run SQLite's integrity check, and return its findings."""
         try:
             found = self._execute_own(f"PRAGMA integrity_check({FINDINGS_MAX})")
         except ChangesLost as damage:
@@ -239,13 +239,12 @@ class GuestSql:
         return [text[:FINDING_CHARACTERS_MAX] for (text,) in found if text != "ok"]
 
     def misses_changes(self, log: int) -> bool:
-        """Return whether the log contains commits that SQLite ignores because of damage.
+        """Return whether the WAL contains commits that SQLite ignores because of corruption.
 
-        Call this before the first write. Afterwards the log starts over, so the damage is reported
-        once.
+        Call this before the first write. A corrupt WAL is then reset, so it is reported only once.
         """
         read, _ = self._db.wal_checkpoint("main", apsw.SQLITE_CHECKPOINT_NOOP)
-        if commits_behind(log, read) <= 1:  # one commit may be that of a process that was killed
+        if commits_behind(log, read) <= 1:  # one torn commit is normal if the process was killed
             return False
         self._db.wal_checkpoint("main", apsw.SQLITE_CHECKPOINT_TRUNCATE)
         return True
@@ -268,17 +267,17 @@ class GuestSql:
             raise self._error(failure) from failure
 
     def _error(self, failure: apsw.Error) -> ActFailed:
-        """Return the error for `failure`; it tells whether a later attempt may succeed."""
+        """Convert a SQLite error to `ChangesLost`, or to `unavailable` if it may be transient."""
         if self.is_lost or not isinstance(failure, _MAY_PASS):
             return ChangesLost(str(failure))
         return _unavailable(str(failure))
 
 
 def commits_behind(log: int, read: int) -> int:
-    """Return the number of commits in a log after frame `read`.
+    """Return the number of commits in the WAL after frame `read`.
 
-    SQLite stops at the first frame with a wrong checksum, and treats the rest as remains of an
-    older log. https://www.sqlite.org/fileformat.html, section 4.1.
+    SQLite stops at the first frame with a bad checksum, and treats the rest as leftovers from an
+    older WAL. See https://www.sqlite.org/fileformat.html, section 4.1.
     """
     size = os.lseek(log, 0, os.SEEK_END)
     header = os.pread(log, _LOG_HEADER_BYTES, 0)
@@ -287,17 +286,18 @@ def commits_behind(log: int, read: int) -> int:
     first = _LOG_HEADER_BYTES + read * _FRAME_BYTES
     starts = range(first, size - _FRAME_BYTES + 1, _FRAME_BYTES)
     frames = (os.pread(log, 16, at) for at in starts)
+    # A current frame repeats the header's salt, and a commit frame has a nonzero database size.
     return sum(1 for frame in frames if frame[8:] == header[16:24] and any(frame[4:8]))
 
 
 def _is_sound(header: bytes) -> bool:
-    """Return whether the checksum in the header of a log is correct."""
+    """Return whether a WAL header's checksum is correct."""
     order = ">" if header[3] & 1 else "<"
-    one = two = 0
+    sum1 = sum2 = 0
     for first, second in struct.iter_unpack(f"{order}2I", header[:24]):
-        one = (one + first + two) & 0xFFFFFFFF
-        two = (two + second + one) & 0xFFFFFFFF
-    return struct.pack(">2I", one, two) == header[24:]
+        sum1 = (sum1 + first + sum2) & 0xFFFFFFFF
+        sum2 = (sum2 + second + sum1) & 0xFFFFFFFF
+    return struct.pack(">2I", sum1, sum2) == header[24:]
 
 
 def too_much(what: str) -> ActFailed:

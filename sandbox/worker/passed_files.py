@@ -1,8 +1,8 @@
-"""Let SQLite use a database whose two files were passed as open descriptors.
+"""Let SQLite use a database and WAL that were passed as open descriptors.
 
-SQLite opens its log by name on first use, but a jailed process cannot open files. So the few system
-calls of SQLite that take a name are replaced by functions that know only two names. All other calls
-go to the kernel at their normal cost.
+SQLite opens its WAL by name on first use, but a jailed process cannot open files. We therefore
+override the few SQLite system calls that take a path with versions that know only those two files.
+All other calls go directly to the kernel.
 """
 
 import ctypes
@@ -16,7 +16,7 @@ import apsw
 
 from sandbox.kernel import libc
 
-# And "/database-wal"; absolute, so that SQLite does not ask for the working directory.
+# The WAL is "/database-wal". The path is absolute, so that SQLite does not call getcwd.
 DATABASE: Final = "/database"
 _DESCRIPTOR_MIN: Final = 3  # SQLite refuses descriptors that could be standard streams
 _STAT_BYTES: Final = {"x86_64": 144, "aarch64": 128}  # of struct stat
@@ -30,7 +30,7 @@ _kept: list[object] = []  # keeps the callbacks alive, because SQLite holds only
 
 
 def use(database: int, log: int) -> None:
-    """Limit SQLite to DATABASE and its log. Call this before entering the jail."""
+    """Redirect SQLite's file access to these descriptors. Call before entering the jail."""
     files = {DATABASE.encode(): database, f"{DATABASE}-wal".encode(): log}
     machine = os.uname().machine if libc.LINUX else ""
     fstat = _FSTAT.get(machine)
@@ -47,12 +47,12 @@ def use(database: int, log: int) -> None:
     def stat(path: bytes, buffer: int) -> int:
         if path not in files:
             return _fail(errno.ENOENT)
-        # SQLite gives an empty log this mode, unless it is 0.
+        # Report mode 0, or SQLite would try to apply the mode to an empty WAL.
         ctypes.memset(buffer, 0, _STAT_BYTES.get(machine, _STAT_BYTES_MIN))
         return 0
 
     def fstat_(descriptor: int, buffer: int) -> int:
-        # The fstat of libc uses an empty name, and the jail forbids calls with names.
+        # libc implements fstat with a path-based call, which the jail forbids.
         assert fstat is not None
         return libc.syscall(fstat, descriptor, buffer)
 

@@ -1,7 +1,7 @@
-"""The Python runtime, which the zygote loads once for the workers of all Python agents.
+"""The Python runtime, which the zygote loads once for all Python agents.
 
-Its machine code and the first state of its memory are one sealed file. Workers inherit the loaded
-component and the file; each task gets its own private copy of the pages that it changes.
+Its machine code and initial memory are in one sealed file. Workers inherit the loaded component and
+the file, and each task gets copy-on-write pages.
 """
 
 import importlib
@@ -18,20 +18,20 @@ from sandbox.worker import confine, contract, settings
 from sandbox.worker.channel import Channel
 from sandbox.worker.guest import Guest, WasmEngine
 
-# Of the component that comes with the node, as in examples/agents.lock.
+# The hash of the bundled runtime component, as in examples/agents.lock.
 RUNTIME_SHA256: Final = "00ced0e8ac2014ae7df861289319f090e7e23a047b165a6304b057225825c07e"
 
 
 def jail_for_compiling(wasm: bytes) -> confine.Jail:
-    """Allow threads for our own runtime, and for no other bytes."""
-    import hashlib  # not in the zygote: each fork would have the 15 mappings of OpenSSL
+    """Choose the compiler's jail. Threads are only allowed for the bundled Python runtime."""
+    import hashlib  # not in the zygote, where OpenSSL would add 15 mappings to every fork
 
     is_ours = hashlib.sha256(wasm).hexdigest() == RUNTIME_SHA256
     return confine.Jail.THREADS if is_ours else confine.Jail.WORKER
 
 
 class PythonRuntime:
-    """The runtime's component, and the open files that its memory is made of."""
+    """The loaded CPython component, and the descriptors that back its memory."""
 
     def __init__(self) -> None:
         self.descriptors: frozenset[int] = frozenset()
@@ -40,19 +40,19 @@ class PythonRuntime:
 
     @cached_property
     def engine(self) -> WasmEngine:
-        """The engine for the runtime. Making one needs calls that the jail forbids."""
+        """The runtime's engine. It must be created before entering the jail."""
         return WasmEngine(shares_memory=True)
 
     def compiler(self, threads: int) -> Callable[[bytes], bytes]:
-        """Return the function that compiles a runtime; call this in the child, before its jail."""
+        """Return a function that compiles a runtime. Call in the child, before confinement."""
         importlib.import_module("hashlib")  # for `jail_for_compiling`, while files can be read
         os.environ["RAYON_NUM_THREADS"] = str(threads)
-        alone = self.engine
-        together = WasmEngine(shares_memory=True, has_threads=True)
+        serial = self.engine
+        parallel = WasmEngine(shares_memory=True, has_threads=True)
 
         def compile_(wasm: bytes) -> bytes:
             has_threads = jail_for_compiling(wasm) is confine.Jail.THREADS
-            return (together if has_threads else alone).compile(wasm)  # the code is the same
+            return (parallel if has_threads else serial).compile(wasm)  # identical output
 
         return compile_
 
@@ -62,8 +62,8 @@ class PythonRuntime:
         Raises:
             WasmtimeError, ContractBroken: not made by this engine.
         """
-        facts = os.fstat(code)
-        if self._file == (facts.st_dev, facts.st_ino):
+        info = os.fstat(code)
+        if self._file == (info.st_dev, info.st_ino):
             return
         if (calls := seccomp.table()) is not None:
             huge_pages.gather_file(calls, code)
@@ -75,10 +75,10 @@ class PythonRuntime:
             huge_pages.gather_heap(calls)
         self._loaded = loaded
         self.descriptors = frozenset(libc.open_descriptors() - before)
-        self._file = facts.st_dev, facts.st_ino
+        self._file = info.st_dev, info.st_ino
 
     def load(self, bundle: bytes, channel: Channel) -> Guest:
-        """Return the guest of a Python agent."""
+        """Create the guest for a Python agent from its compiled module bundle."""
         return self._guest(channel, f"run {bundle.decode()}\n")
 
     def compile(self, request: bytes) -> bytes:
@@ -99,7 +99,7 @@ class PythonRuntime:
 
 
 class _Zeros(Channel):
-    """Answers the only host call of a starting Python, which draws a seed for its tables."""
+    """A fake channel that returns zeros for Python's hash seed, its only host call at startup."""
 
     def __init__(self) -> None:
         self._number = 0

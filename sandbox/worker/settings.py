@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 INTERFACE_VERSION: Final = "0.1.0"  # of package akshi:agent, sandbox/wit/akshi.wit
-# The folder with what becomes a part of each component that imports WASI, see sandbox/wasi/.
+# The adapters that are composed with components that import WASI.
 WASI_PARTS: Final = Path(__file__).parents[1] / "wasi"
 WASI_MODULE_MARK: Final = b"a program takes this place"  # in module.wasm
 
@@ -35,7 +35,7 @@ ENGINE: Final[tuple[tuple[str, bool | int], ...]] = (
     ("max_wasm_stack", 512 << 10),
 )
 
-# For compiling the modules of a Python agent; the processor's time is limited, too.
+# Limits for compiling a Python agent's modules. CPU time is limited separately.
 BUNDLE_FUEL = 1 << 62
 BUNDLE_MEMORY_BYTES = 512 << 20
 
@@ -45,12 +45,12 @@ COMPILE_CPU_S_MAX = 600
 
 
 class OptionalFeature(NamedTuple):
-    """A feature of WebAssembly that `ENGINE` switches off, and that an owner may allow."""
+    """A WebAssembly feature that is disabled by default, and that an owner may enable."""
 
-    name: str  # in `wasm_features` of an agent
+    name: str  # as listed in an agent's `wasm_features`
     title: str
-    words: re.Pattern[str]  # in wasmtime's refusal
-    settings: tuple[str, ...]  # those of `ENGINE` that it needs
+    words: re.Pattern[str]  # matches wasmtime's error message
+    settings: tuple[str, ...]  # the `ENGINE` settings that it needs
 
 
 FEATURES: Final = (
@@ -77,22 +77,22 @@ FEATURES: Final = (
 
 def engine_with(features: Collection[str]) -> dict[str, bool | int]:
     """Return the settings of `ENGINE`, with these features switched on."""
-    needed = (name for one in FEATURES if one.name in features for name in one.settings)
+    needed = (name for feature in FEATURES if feature.name in features for name in feature.settings)
     return dict(ENGINE) | dict.fromkeys(needed, True)
 
 
 def bits_of(features: Collection[str]) -> int:
-    """Return features as one number, for a request to the zygote."""
-    return sum(1 << at for at, one in enumerate(FEATURES) if one.name in features)
+    """Encode feature names as a bitmask, for a request to the zygote."""
+    return sum(1 << at for at, feature in enumerate(FEATURES) if feature.name in features)
 
 
 def features_of(bits: int) -> frozenset[str]:
-    """Return the features in a result of `bits_of`."""
-    return frozenset(one.name for at, one in enumerate(FEATURES) if bits >> at & 1)
+    """Decode a bitmask from `bits_of` into feature names."""
+    return frozenset(feature.name for at, feature in enumerate(FEATURES) if bits >> at & 1)
 
 
 def unsupported_feature(refusal: str, features: Collection[str] = ()) -> str | None:
-    """Return a message for people if wasmtime's `refusal` is about a feature beyond `features`."""
+    """Explain wasmtime's error `refusal` if a disabled feature caused it, else return None."""
     if "`" in refusal.replace("`gc` proposal", ""):  # it quotes a name that the author chose
         return None
     for one in FEATURES:
@@ -103,5 +103,5 @@ def unsupported_feature(refusal: str, features: Collection[str] = ()) -> str | N
 
 
 def feature_named_in(message: str) -> frozenset[str]:
-    """Return the feature that a message of `unsupported_feature` names; none for another text."""
+    """Return the feature that an `unsupported_feature` message is about, or an empty set."""
     return frozenset(one.name for one in FEATURES if f'"{one.name}" to wasm_features' in message)

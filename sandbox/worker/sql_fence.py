@@ -34,11 +34,11 @@ from sandbox.worker import sql_vectors
 
 PAGE_BYTES = 4_096
 TRIMMED_MAX = 64  # different characters in the second argument of trim()
-BUSY_MS = 1_000  # to wait for the end of an earlier process
-WAL_BYTES_KEPT = 1 << 20  # size of the log after a checkpoint
+BUSY_MS = 1_000  # how long to wait for a previous process to exit
+WAL_BYTES_KEPT = 1 << 20  # the WAL's size after a checkpoint
 CACHE_KIB = 4_096
 _WORD = re.compile(r"[a-z0-9_]+")
-_OF_FTS5 = "data_version"  # the pragma by which it notices the changes of other connections
+_OF_FTS5 = "data_version"  # the pragma that FTS5 uses to detect other connections' changes
 _OURS = "that table belongs to the node"
 
 _LIMITS = (
@@ -108,7 +108,7 @@ WRITES = READS | {
 
 
 class Fence:
-    """The permissions of a connection. `denied` is the last thing that was refused."""
+    """Enforces the SQL allowlist on a connection. `denied` explains the last refusal."""
 
     def __init__(self, db: apsw.Connection, *, pages: int, durability: str) -> None:
         """Set up the connection. Raises ActFailed for a newer file, or apsw.Error."""
@@ -140,7 +140,7 @@ class Fence:
         db.authorizer = self._authorize
 
     def check_joins(self, sql: str) -> None:
-        """Raise ActFailed if `sql` may join a table of the node without the authorizer."""
+        """Raise `ActFailed` if `sql` could join an internal table, bypassing the authorizer."""
         low = sql.lower()
         self._names_pragma = _OF_FTS5 in low
         if ("natural" in low or "using" in low) and any(map(self._is_ours, _WORD.findall(low))):
@@ -174,28 +174,28 @@ class Fence:
     def _authorize(
         self,
         action: int,
-        one: str | None,
-        two: str | None,
+        first: str | None,
+        second: str | None,
         database: str | None,
         _trigger: str | None,
     ) -> int:
         if self._allowed is None:
             return apsw.SQLITE_OK
-        if action == apsw.SQLITE_PRAGMA and one == _OF_FTS5 and not self._names_pragma:
+        if action == apsw.SQLITE_PRAGMA and first == _OF_FTS5 and not self._names_pragma:
             return apsw.SQLITE_OK
         if action not in self._allowed:
             word = str(apsw.mapping_authorizer_function[action]).removeprefix("SQLITE_")
             self.denied = f"{word.lower().replace('_', ' ')} is not allowed"
-        elif database not in {None, "main"} and not _is_altering(action, one):
+        elif database not in {None, "main"} and not _is_altering(action, first):
             # `CREATE TABLE temp.x` is not reported as CREATE TEMP TABLE, and no page limit applies
             # to it.
             self.denied = "temporary tables are not allowed"
-        elif action == apsw.SQLITE_CREATE_VTABLE and str(two).lower() not in MODULES:
-            self.denied = f"a virtual table of {two} is not allowed"
+        elif action == apsw.SQLITE_CREATE_VTABLE and str(second).lower() not in MODULES:
+            self.denied = f"a virtual table of {second} is not allowed"
         elif action == apsw.SQLITE_FUNCTION:
-            if two not in FUNCTIONS:
-                self.denied = f"function {two} is not allowed"
-        elif self._is_ours(one) or self._is_ours(two):
+            if second not in FUNCTIONS:
+                self.denied = f"function {second} is not allowed"
+        elif self._is_ours(first) or self._is_ours(second):
             self.denied = _OURS
         return apsw.SQLITE_DENY if self.denied else apsw.SQLITE_OK
 
@@ -274,7 +274,7 @@ def _stripped(strip: Callable[[str, str], str], text: object, characters: object
     if text is None or characters is None:
         return None
     if not isinstance(text, str | int) or not isinstance(characters, str):
-        raise apsw.SQLError("expected texts to trim")
+        raise apsw.SQLError("trim expects string arguments")
     if len(characters) > TRIMMED_MAX:
         raise apsw.SQLError(f"expected at most {TRIMMED_MAX} characters to trim")
     return strip(str(text), characters) if characters else str(text)

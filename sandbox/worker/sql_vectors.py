@@ -1,7 +1,7 @@
-"""Give the connections to an agent's database the vectors of sqlite-vec.
+"""Load the sqlite-vec extension into an agent's database connections.
 
-A jailed process cannot open the library. So `preload` maps it before, and SQLite's `dlopen` finds
-it by its name, without a system call.
+A jailed process cannot open the library, so `preload` maps it in advance. SQLite's `dlopen` then
+finds it by name without a system call.
 """
 
 import ctypes
@@ -14,7 +14,7 @@ from typing import Final
 
 import apsw
 
-# A chunk of vec0 is one value. Its default of 1,024 vectors is above the limit of a value.
+# vec0 stores each chunk as one value, and its default of 1,024 vectors exceeds our value limit.
 CHUNK_VECTORS: Final = 8
 _CREATE: Final = re.compile(r"\s*create\s+virtual\s+table\b", re.IGNORECASE)
 _MODULE: Final = re.compile(r"\bvec0\s{0,16}\(", re.IGNORECASE)
@@ -45,7 +45,7 @@ def load(db: apsw.Connection) -> None:
 
 
 def with_small_chunks(sql: str) -> str:
-    """Return `sql`, with a size of chunks if it creates a table of vec0 and names none.
+    """Add a small `chunk_size` to `sql` if it creates a vec0 table without one.
 
     >>> with_small_chunks("CREATE VIRTUAL TABLE v USING vec0(a float[384])")
     'CREATE VIRTUAL TABLE v USING vec0(chunk_size=8, a float[384])'

@@ -1,10 +1,11 @@
-"""The template of a Python agent: it runs up to its first host call, then forks for each task.
+"""The template process of a Python agent: runs until its first host call, then forks per task.
 
     RUN (limits) ─▶ SDK ─▶ the agent's imports ─▶ first host call ─▶ READY ─▶ waits for requests
-                                                   fork: RUN ─▶ that call ─▶ … ─▶ DONE ─▶ ends
+                                                   fork: RUN ─▶ that call ─▶ … ─▶ DONE ─▶ exits
 
-The first call is `task.get`, unless an import reads the clock, draws a random number, prints or
-calls the node. No task and no answer ever reaches the template, and no fork serves two tasks.
+The first call is `task.get`, unless an import reads the clock, uses randomness, prints or calls the
+node. The template never sees a task or a call result, and each fork serves only one task, so no
+data can leak between tasks.
 """
 
 import gc
@@ -49,12 +50,12 @@ def serve(
     load: Callable[[bytes, Channel], TemplateGuest],
     requests: socket.socket,
 ) -> NoReturn:
-    """Run a template. `requests` leads to the zygote, and must be among the inherited files."""
+    """Run a template process. `requests` is an inherited socket connected to the zygote."""
     lock = parameters.lock
     assert lock is not None, "without a jail, there are no templates"
 
     def jail(_modules: bytes) -> confine.Jail:
-        os.setpgid(0, 0)  # no fork can leave this group, so the zygote can end all of them
+        os.setpgid(0, 0)  # no fork can leave this group, so the zygote can kill them all
         fork_permits.hand_over(lock, requests)
         return confine.Jail.TEMPLATE
 
@@ -62,17 +63,17 @@ def serve(
         guest = load(modules, channel)
         seccomp.install(lock, seccomp.no_new_code(lock, is_last=False))
         request = channel.receive()
-        assert isinstance(request, Run), "the node speaks out of turn"
+        assert isinstance(request, Run), "expected a Run frame"
         calls = _ForkingCalls(channel, Forking(lock, requests, (parameters.channel,)))
         end = guest.run_with(calls, request.limits)
-        calls.become_fork("")  # if the imports have trapped, each task says so
+        calls.become_fork("")  # if the imports trapped, every task reports that
         channel.send(end)
 
     child.run_jailed(parameters, run, jail)
 
 
 class _ForkingCalls(GuestCalls):
-    """Host calls whose first one returns only in forks, each with its own channel and task."""
+    """A host call handler that forks at the first call, and resumes the guest in each child."""
 
     def __init__(self, channel: Channel, forking: Forking) -> None:
         super().__init__(channel, "")
@@ -89,7 +90,7 @@ class _ForkingCalls(GuestCalls):
         return super().answer(function, arguments)
 
     def become_fork(self, early_call: str) -> None:
-        """Return only in a fork that is in its jail and has its task. Raises NodeGone."""
+        """Serve fork requests, returning only in a confined child that has received its task."""
         if self._is_fork:
             return
         _rehearse()
@@ -98,12 +99,12 @@ class _ForkingCalls(GuestCalls):
         self._channel.move_to(self._forking.fork_when_ordered())
         self._is_fork = True
         request = self._channel.receive()
-        assert isinstance(request, Run), "the node speaks out of turn"
+        assert isinstance(request, Run), "expected a Run frame"
         self._task = request.task
 
 
 def _rehearse() -> None:
-    """Read and write frames, so that Python fills its caches here and not in each fork."""
+    """Encode and parse sample frames, to warm Python's caches once instead of in every fork."""
     parser = Parser(frozenset(FrameKind))
     call = Call.of_guest(0, "inference.prompt", ('{"a": [1, "b"]}',))
     for frame in (Run(AttemptLimits(1), ""), call, Answer(0, ""), GuestReturned(True, "", 0)):

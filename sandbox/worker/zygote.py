@@ -70,7 +70,7 @@ class ZygoteProcess:
         self._lock: seccomp.Table | None = None
         self._children: dict[int, _Child] = {}  # by pid
         self._templates: dict[int, ForkPermits] = {}  # by number
-        self._groups: dict[int, set[int]] = {}  # by the pid of a template: it, and its forks
+        self._groups: dict[int, set[int]] = {}  # each template's PID and its forks' PIDs
         self._poll = select.poll()
         self._handlers: dict[int, Callable[[], None]] = {}  # by descriptor
 
@@ -86,9 +86,9 @@ class ZygoteProcess:
         self._report(ChildEvent.STARTED, 0, abilities)
         self._watch(self._control.fileno(), self._take_request)
         while self._control.fileno() in self._handlers:
-            ready = [(one, self._handlers[one]) for one, _ in self._poll.poll()]
+            ready = [(fd, self._handlers[fd]) for fd, _ in self._poll.poll()]
             for descriptor, handle in ready:
-                if self._handlers.get(descriptor) is handle:  # an earlier one may have closed it
+                if self._handlers.get(descriptor) is handle:  # a handler may have closed it
                     handle()
 
     def _watch(
@@ -128,7 +128,7 @@ class ZygoteProcess:
                 self._report(ChildEvent.REFUSED, request.number, errno.ENOEXEC)
                 return
             inherited = self._python.descriptors
-        assert _threads() == 1, "a fork copies one thread and the locks of all"
+        assert _threads() == 1, "forking is only safe with a single thread"
         theirs, ours = socket.socketpair()
         requests, for_template = socket.socketpair()  # only a template keeps its end
         with theirs, ours, requests, for_template:
@@ -187,7 +187,7 @@ class ZygoteProcess:
     def _adopt(
         self, pid: int, new: _Child, channel: socket.socket, watch: processes.ChildWatch
     ) -> None:
-        # The pid is still this child, because only we reap it, later.
+        # The PID cannot have been reused, because we have not reaped the child yet.
         watch.begin(pid, channel)
         self._children[pid] = new
         if new.group is not None:
@@ -211,9 +211,9 @@ class ZygoteProcess:
         self._report(ChildEvent.EXITED, number, os.waitstatus_to_exitcode(status))
 
     def _add_template(self, number: int, pid: int, requests: socket.socket) -> bool:
-        """Take the listener of a new template; return False if it has ended before it had one."""
+        """Receive a new template's seccomp listener. Return False if the template died first."""
         assert self._lock is not None, "the node asks for templates only if there is a jail"
-        _, listeners, _, _ = socket.recv_fds(requests, 1, 1)  # only our own code has run in it
+        _, listeners, _, _ = socket.recv_fds(requests, 1, 1)  # safe to block: no guest code ran yet
         for listener in listeners:
             permits = self._templates[number] = ForkPermits(
                 pid, requests.dup(), listener, self._lock
@@ -235,7 +235,7 @@ class ZygoteProcess:
         except (KeyError, OSError):
             self._report(ChildEvent.REFUSED, request.number, errno.EAGAIN)
             return
-        # If the fork fails, or ends before it is known, nobody has the other end of its channel.
+        # If the fork fails or dies before announcing itself, its channel hangs up.
         self._watch(channel.fileno(), partial(self._refuse_fork, permits, request.number), 0)
 
     def _refuse_fork(self, permits: ForkPermits, number: int) -> None:
@@ -263,7 +263,7 @@ def _end_group(group: int, *, last: int) -> int:
 
     Any other process in the group is a fork that has hidden from us, or has died before we knew it.
     """
-    os.killpg(group, signal.SIGKILL)  # while `last` is not reaped, no other group has this number
+    os.killpg(group, signal.SIGKILL)  # the ID cannot be reused until `last` is reaped
     _, status = os.waitpid(last, 0)
     with contextlib.suppress(ChildProcessError):
         while True:

@@ -199,23 +199,23 @@ class Zygote:
 
     @property
     def workers(self) -> list[WorkerProcess]:
-        """Return all living children, including compile processes."""
+        """All live children, including compiler processes."""
         return list(self._workers.values())
 
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Keep a zygote running until cancelled; then kill it and all workers.
+        """Keep a zygote running until cancelled, then kill it and all workers.
 
         Raises:
-            JailMissing: this host cannot jail workers, but the configuration requires it.
-            ZygoteLost: the first one ended before it was ready; the installation is broken.
+            JailMissing: The configuration requires a jail, but this host has none.
+            ZygoteLost: The first zygote exited during startup, so the installation is broken.
         """
         ready_once = False
         self._is_running = True
         while True:
             process, control = self._execute()
-            control.setblocking(False)  # trio's sockets take a turn of the loop for each call
+            control.setblocking(False)  # a trio socket would add a checkpoint to every call
             try:
                 why = await self._serve(control, None if ready_once else task_status)
                 ready_once = ready_once or self._up.is_set()
@@ -241,19 +241,19 @@ class Zygote:
         template: WorkerProcess | None = None,
         features: frozenset[str] = frozenset(),
     ) -> WorkerProcess:
-        """Start a jailed child.
+        """Start a jailed child process.
 
         Args:
-            purpose: the job of the child.
-            descriptors: the files that it uses; the caller still owns them.
-            memory_bytes: the memory that it may map, besides the files that it loads.
-            accepted: the frames that it may send.
-            template: for FORK, the process that forks.
-            features: the optional features of WebAssembly that its engine has.
+            purpose: The child's job.
+            descriptors: The files to pass to it. The caller keeps ownership.
+            memory_bytes: The memory that it may map, besides the files that it loads.
+            accepted: The frame types that it may send.
+            template: For FORK, the process to fork from.
+            features: The optional WebAssembly features to enable.
 
         Raises:
-            StartFailed: no process could be started.
-            ZygoteLost: the zygote has ended; try again.
+            StartFailed: No process could be started.
+            ZygoteLost: The zygote exited. Try again.
         """
         if not self._up.is_set():
             await self._up.wait()
@@ -310,7 +310,7 @@ class Zygote:
                 raise ZygoteLost(why="its control socket is closed") from lost
             assert sent == len(request), "a stream socket takes these few bytes whole"
             return
-        raise ZygoteLost(why="it is being replaced")
+        raise ZygoteLost(why="the process is restarting")
 
     def _execute(self) -> tuple[subprocess.Popen[bytes], socket.socket]:
         ours, theirs = processes.control_pair()
@@ -324,7 +324,7 @@ class Zygote:
                 env={},
                 cwd="/",
                 close_fds=True,
-                start_new_session=True,  # only the node handles signals of the terminal
+                start_new_session=True,  # only the node should receive terminal signals
             )
         return process, ours
 
@@ -338,12 +338,12 @@ class Zygote:
                 data, ancillary, _, _ = control.recvmsg(
                     REPORT_BYTES, socket.CMSG_SPACE(4 * _DESCRIPTORS_MAX), _CLOSE_ON_EXEC
                 )
-            except BlockingIOError:  # the kernel may report readiness by mistake
+            except BlockingIOError:  # spurious wakeup
                 continue
             except ConnectionResetError:
-                return "it closed its control socket"
+                return "the process closed its control socket"
             if len(data) != REPORT_BYTES:
-                return "it ended"
+                return "the process exited"
             descriptors = [
                 int.from_bytes(rights[at : at + 4], sys.byteorder)
                 for _, _, rights in ancillary
@@ -368,7 +368,7 @@ class Zygote:
             return
         pending = self._pending.pop(report.number)
         if report.event is ChildEvent.REFUSED:
-            pending.failure = StartFailed(why=f"no process: {os.strerror(report.value)}")
+            pending.failure = StartFailed(why=f"could not fork: {os.strerror(report.value)}")
         else:
             channel, pidfd = descriptors
             connected = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM, fileno=channel)
@@ -390,7 +390,7 @@ class Zygote:
         """Mark all children as lost, because the zygote is dead."""
         self._up = trio.Event()
         for pending in self._pending.values():
-            pending.failure = ZygoteLost(why="it ended while a worker was being born")
+            pending.failure = ZygoteLost(why="the process exited while starting a worker")
             pending.reported.set()
         self._pending.clear()
         for worker in self._workers.values():
