@@ -266,10 +266,12 @@ class files:
             after: To continue reading a long document, the `next` value of the previous result.
         """
         if isinstance(file, str):
-            url, asked = f"{_READER}/file", {"path": file}
+            url = f"{_READER}/file"
+            asked = {"path": file}
         elif is_file(file):
             keys = ("raw", "url", "filename", "mediaType")
-            url, asked = f"{_READER}/part", {key: file[key] for key in keys if file.get(key)}
+            url = f"{_READER}/part"
+            asked = {key: file[key] for key in keys if file.get(key)}
         else:
             raise ValueError("this part is not a file; pass an item from task.files")
         request = {"url": url, "method": "POST", "body": json.dumps(asked | {"after": after})}
@@ -610,7 +612,8 @@ class filesystem:
         An empty `path` lists the allowed directories. With `unreadable`, the result also includes
         entries that cannot be read, with the kind "link", "misnamed" or "special".
         """
-        after = "//" * unreadable + after
+        if unreadable:
+            after = "//" + after  # the node treats this prefix as a flag
         answer = json.loads(_call(_filesystem.list_files, path, after, limit))
         files = [
             File(entry["name"], entry["kind"], entry["bytes"], entry.get("modified_ms", 0))
@@ -658,9 +661,11 @@ class _Pieces(io.RawIOBase):
     """A raw file that reads through host calls. It caches recent blocks, since parsers seek."""
 
     def __init__(self, path: str) -> None:
-        self.name, self.mode = path, "rb"
+        self.name = path
+        self.mode = "rb"
         first = filesystem.read_piece(path, 0, _BLOCK_BYTES)
-        self._size, self._modified_ms = first.bytes, first.modified_ms
+        self._size = first.bytes
+        self._modified_ms = first.modified_ms
         self._blocks = {0: first.data}  # by number, the most recently used last
         self._at = 0
 

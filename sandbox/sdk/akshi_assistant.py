@@ -126,7 +126,9 @@ def tool_of(function: Callable[..., Any]) -> Tool:
     Raises:
         TypeError: The function is async, or a parameter has no JSON-compatible annotation.
     """
-    name, kinds, needed = function.__name__, {}, []
+    name = function.__name__
+    kinds = {}
+    needed = []
     hints = get_type_hints(function, include_extras=True)
     if inspect.iscoroutinefunction(function):
         raise TypeError(f"{name} is async, but a tool must be a regular function")
@@ -180,7 +182,8 @@ def agent_tool(target: str, about: str) -> Tool:
         if problem is not None:
             raise NotCalled(problem)
         if asking:
-            akshi.a2a.reply(task_id := asking.pop(0), arguments["message"])
+            task_id = asking.pop(0)
+            akshi.a2a.reply(task_id, arguments["message"])
         else:
             task_id = akshi.a2a.send(target, arguments["message"])
 
@@ -309,8 +312,10 @@ class Assistant:
         ]
         self._asks_back = ask_back
         self._streams = stream and returns is str
-        self._overlaps, self._reads_history = overlap, history
-        self._reads_attachments, self._returns = attachments, returns
+        self._overlaps = overlap
+        self._reads_history = history
+        self._reads_attachments = attachments
+        self._returns = returns
         self._schema, self._is_wrapped = _answer_schema(returns)
         self._model = model
         self._reasoning_effort = reasoning_effort
@@ -333,7 +338,8 @@ class Assistant:
             Fault: The model call was refused or failed, or the task was cancelled.
         """
         principal = (task.principal or task.sender) if isinstance(task, Task) else ""
-        parts, reads = task.parts if isinstance(task, Task) else [], self._reads_attachments
+        parts = task.parts if isinstance(task, Task) else []
+        reads = self._reads_attachments
         asked = _message_of(parts, reads=reads) if isinstance(task, Task) else _user(task)
         run = _Run(self, [{"role": "system", "content": self._instructions}])
         run.streams = self._streams and isinstance(task, Task)
@@ -341,7 +347,8 @@ class Assistant:
         if self._memory:
             run.remember(_remembered(self._memory, principal))
         elif self._reads_history and isinstance(task, Task):
-            run.remember(_exchanges(history := task.history, reads=reads))
+            history = task.history
+            run.remember(_exchanges(history, reads=reads))
         if not reads:
             _tell(_unread(parts))
         attachments = Attachments(parts, history) if reads else Attachments([])
@@ -387,7 +394,8 @@ class _Run:
         self._remembered = 0  # the number of history messages after the system prompt
         self._assistant = assistant
         self._attachments = Attachments([])
-        self._asked, self._words = _user(""), ""  # the message of the task, and its own text
+        self._asked = _user("")  # the task's message
+        self._words = ""  # its text, without the attachments
         self._tools: dict[str, Tool] = {}
         for source in assistant._tools:
             for tool in [source] if isinstance(source, Tool) else source.tools():
@@ -411,7 +419,8 @@ class _Run:
 
     def ask(self, message: Json, attachments: Attachments) -> None:
         """Append the task's message, prefixed with the text of its attachments."""
-        self._attachments, self._words = attachments, message["content"]
+        self._attachments = attachments
+        self._words = message["content"]
         self._asked = message | {"content": attachments.text + self._words}
         self.messages.append(self._asked)
         if attachments.text:
@@ -421,14 +430,16 @@ class _Run:
         """Run the loop, and return the parsed answer and its raw text."""
         turns = 0
         while (left := self._turns_left(turns) - 1) >= 0:
-            reply, turns = self._ask(), turns + 1
+            reply = self._ask()
+            turns += 1
             if reply.tool_calls and self._tools:
                 if self.streams and reply.text.strip():
                     akshi.task.write("\n\n")  # before the text of the next turn
                 if left:
                     known = len(self._same)
                     self.messages += self._call(reply, is_last=left == 1)
-                    self._new_turns += len(self._same) > known
+                    if len(self._same) > known:
+                        self._new_turns += 1
                     self._drop_images(IMAGES_MAX)
                 continue
             if reply.refusal or (reply.finish in _FILTERED and not reply.text.strip()):
@@ -452,8 +463,9 @@ class _Run:
 
     def _turns_left(self, turns: int) -> int:
         """Return how many turns remain after `turns`, assuming that none makes a new call."""
-        left, most = self._assistant._max_turns - turns, self._assistant._max_stalled_turns
-        return left if most is None else min(left, most - (turns - self._new_turns))
+        left = self._assistant._max_turns - turns
+        max_stalled = self._assistant._max_stalled_turns
+        return left if max_stalled is None else min(left, max_stalled - (turns - self._new_turns))
 
     def _ask(self) -> Reply:
         assistant = self._assistant
@@ -520,14 +532,18 @@ class _Run:
 
     def _drop_images(self, images_left: int) -> bool:
         """Keep only the most recent tool images. Return whether any were dropped."""
-        chars_left, has_dropped = IMAGE_CHARS_MAX, False
+        chars_left = IMAGE_CHARS_MAX
+        has_dropped = False
         for message in reversed(self.messages):
             if message["role"] != "tool" or "images" not in message:
                 continue
             kept = []
-            for image in (images := message.pop("images")):
-                images_left, chars_left = images_left - 1, chars_left - len(image["raw"])
-                kept += [image] if min(images_left, chars_left) >= 0 else []
+            images = message.pop("images")
+            for image in images:
+                images_left -= 1
+                chars_left -= len(image["raw"])
+                if images_left >= 0 and chars_left >= 0:
+                    kept.append(image)
             if kept:
                 message["images"] = kept
             if len(kept) < len(images):
@@ -565,7 +581,8 @@ class _Run:
 
     def _begin(self, call: ToolCall, at: int) -> Result:
         """Start a tool call, and return its result or a function that waits for it."""
-        tool, arguments = self._tools.get(call.name), call.arguments
+        tool = self._tools.get(call.name)
+        arguments = call.arguments
         if tool is None:
             return f"There is no tool {call.name}. The tools are {', '.join(self._tools)}."
         if isinstance(arguments, str):
@@ -649,7 +666,8 @@ def _exchanges(history: Sequence[Message], *, reads: bool) -> list[Json]:
         if messages and messages[-1]["role"] == role:
             messages[-1]["content"] += f"\n\n{text}"
         else:
-            messages += [_user("")] if not messages and role != "user" else []
+            if not messages and role != "user":
+                messages.append(_user(""))
             messages.append({"role": role, "content": text or "(no text)"})
     if len(messages) % 2:
         messages.append({"role": "assistant", "content": "(no answer)"})
@@ -676,7 +694,8 @@ def _kept(text: str) -> Json:
 
 def _message_of(parts: Parts, *, reads: bool) -> Json:
     """Convert A2A parts to one user message. `reads` is whether file text is also included."""
-    texts, images = [], []
+    texts = []
+    images = []
     for part in parts:
         if is_earlier(part):
             continue

@@ -38,7 +38,9 @@ class _File:
 
     @property
     def problems(self) -> list[str]:
-        notes = self.notes[:_NOTES_MAX] + ["more of it is missing"] * bool(self.notes[_NOTES_MAX:])
+        notes = self.notes[:_NOTES_MAX]
+        if len(self.notes) > _NOTES_MAX:
+            notes.append("more of it is missing")
         if not self.is_cut:
             return notes
         page = "".join(f", up to page {number}" for number in _PAGE.findall(self.text)[-1:])
@@ -99,7 +101,8 @@ class Attachments:
         longest = max(self._files, key=lambda file: len(file.text), default=None)
         if longest is None or len(longest.text) < _SHORT_CHARS:
             return False
-        longest.text, longest.is_cut = longest.text[: len(longest.text) // 2], True
+        longest.text = longest.text[: len(longest.text) // 2]
+        longest.is_cut = True
         return True
 
     def _read_all(self, parts: Parts, *, is_new: bool) -> None:
@@ -108,7 +111,8 @@ class Attachments:
         files = [_read(part, room, is_new=is_new) for part in parts]
         for at, file in enumerate(sorted(files, key=lambda file: len(file.text))):
             share = room // (len(files) - at)
-            file.text, file.is_cut = file.text[:share], file.is_cut or len(file.text) > share
+            file.is_cut = file.is_cut or len(file.text) > share
+            file.text = file.text[:share]
             room -= len(file.text)
         self._files += files
 
@@ -120,7 +124,9 @@ def _read(part: Json, room: int, *, is_new: bool) -> _File:
         file.notes.append("it is a link, which is not shown or followed; attach the file itself")
         return file
     whole = Document([], [], "", "")
-    after, calls, chars = "", 0, 0
+    after = ""
+    calls = 0
+    chars = 0
     try:
         while after is not None and calls < _CALLS_MAX and chars <= room:
             if calls:
@@ -128,7 +134,8 @@ def _read(part: Json, room: int, *, is_new: bool) -> _File:
             document = akshi.files.text(part, after=after)
             whole.sections.extend(document.sections)
             file.notes = list(dict.fromkeys([*file.notes, *map(str, document.notes)]))
-            after, calls = document.next, calls + 1
+            after = document.next
+            calls += 1
             chars += sum(len(section.text) for section in document.sections)
         file.is_cut = after is not None
     except Fault as fault:
@@ -138,7 +145,8 @@ def _read(part: Json, room: int, *, is_new: bool) -> _File:
         file.notes.append(f"{why}; attach it again")
         file.has_failed = True
     text = whole.text
-    file.text, file.is_cut = text[:room], file.is_cut or len(text) > room
+    file.text = text[:room]
+    file.is_cut = file.is_cut or len(text) > room
     if not (text or file.notes or file.is_cut):
         file.notes.append("it has no text; see that it is the right file")
     return file

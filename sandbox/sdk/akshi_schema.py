@@ -38,7 +38,8 @@ def schema_of(kind: Any) -> Json:
     Raises:
         TypeError: The type cannot be represented in JSON.
     """
-    origin, parts = get_origin(kind), get_args(kind)
+    origin = get_origin(kind)
+    parts = get_args(kind)
     if kind is Any:
         return {}
     if origin is Annotated:
@@ -92,7 +93,8 @@ def problem_in(value: Any, schema: Json, name: str) -> str | None:
         items = schema.get("items", {})
         inside = [problem_in(item, items, f"{name}[{at}]") for at, item in enumerate(value)]
     elif isinstance(value, dict):
-        known, others = schema.get("properties", {}), schema.get("additionalProperties", {})
+        known = schema.get("properties", {})
+        others = schema.get("additionalProperties", {})
         inside = [f"{name} needs {key}" for key in schema.get("required", ()) if key not in value]
         for key, member in value.items():
             if key not in known and others is False:
@@ -104,7 +106,8 @@ def problem_in(value: Any, schema: Json, name: str) -> str | None:
 
 def value_of(kind: Any, value: Any) -> Any:
     """Convert a validated JSON value to the type `kind`, constructing any dataclasses."""
-    origin, parts = get_origin(kind), get_args(kind)
+    origin = get_origin(kind)
+    parts = get_args(kind)
     if origin is Annotated:
         return value_of(parts[0], value)
     if origin in _UNIONS:

@@ -203,9 +203,12 @@ class Note:
     last_page: int = 0
 
     def __str__(self) -> str:
-        pages = f"pages {self.page} to {self.last_page}: "
-        place = pages if self.last_page > self.page else f"page {self.page}: " * bool(self.page)
-        return f"{place}{self.why}; {self.remedy}"
+        prefix = ""
+        if self.last_page > self.page:
+            prefix = f"pages {self.page} to {self.last_page}: "
+        elif self.page:
+            prefix = f"page {self.page}: "
+        return f"{prefix}{self.why}; {self.remedy}"
 
 
 @dataclass(frozen=True)
@@ -236,16 +239,19 @@ class Document:
     @property
     def text(self) -> str:
         """All sections as one string, with page markers, headings and table headers."""
-        lines, before = [], Section("")
-        for one in self.sections:
-            is_same_table = (one.heading, one.header) == (before.heading, before.header)
-            marks = [
-                f"[page {one.page}]" * (one.page not in (0, before.page)),
-                f"# {one.heading}" * (one.heading not in ("", before.heading)),
-                "" if is_same_table else one.header,
-            ]
-            lines.append("\n".join([*filter(None, marks), one.text]))
-            before = one
+        lines = []
+        before = Section("")
+        for section in self.sections:
+            marks = []
+            if section.page not in (0, before.page):
+                marks.append(f"[page {section.page}]")
+            if section.heading not in ("", before.heading):
+                marks.append(f"# {section.heading}")
+            is_same_table = (section.heading, section.header) == (before.heading, before.header)
+            if section.header and not is_same_table:
+                marks.append(section.header)
+            lines.append("\n".join([*marks, section.text]))
+            before = section
         return "\n\n".join(lines)
 
 
@@ -548,7 +554,8 @@ def text_in(block: Json) -> str | None:
 def image_in(block: Json) -> Json | None:
     """Convert an MCP content block to a prompt image. Return None if it is not an image."""
     resource = _resource_in(block)
-    raw, kind = resource.get("data") or resource.get("blob"), resource.get("mimeType")
+    raw = resource.get("data") or resource.get("blob")
+    kind = resource.get("mimeType")
     return {"raw": raw, "mediaType": kind} if raw and kind in IMAGE_TYPES else None
 
 

@@ -109,7 +109,7 @@ def _write_worlds(work: Path) -> str:
         (work / "sandbox" / file).read_text()
         for file in ("wasi/wasi.wit", "wasi/program.wit", "wit/akshi.wit")
     )
-    exports, http, package, version = "", "", "", ""
+    exports = http = package = version = ""
     for line in wasi.splitlines():
         if line.startswith("package "):
             package, _, version = line.split()[1].partition("@")

@@ -11,7 +11,9 @@ _REQUEST = struct.Struct("<IIQII")
 _REPORT = struct.Struct("<IIi")
 REQUEST_BYTES = _REQUEST.size
 REPORT_BYTES = _REPORT.size
-JAILS, HAS_TEMPLATES = 1, 2  # what a zygote can do on this host, as bits
+# Flags for the features that the zygote supports on this host.
+JAILS = 1
+HAS_TEMPLATES = 2
 _THREADS_MAX = 32
 
 

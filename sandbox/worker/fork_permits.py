@@ -100,13 +100,14 @@ class ForkPermits:
             notification_id, pid, _, call, _, _, _, _, number, *_ = _QUESTION.unpack(notification)
             is_clone = call == self._clone
             if is_clone:
-                may = pid == self.pid and self._permits > 0
-                self._permits -= may
+                is_allowed = pid == self.pid and self._permits > 0
+                if is_allowed:
+                    self._permits -= 1
             else:
-                may = pid not in known and number in self.coming
-            verdict = (0, _CONTINUE) if may else (-errno.EPERM, 0)
+                is_allowed = pid not in known and number in self.coming
+            verdict = (0, _CONTINUE) if is_allowed else (-errno.EPERM, 0)
             fcntl.ioctl(self.listener, _SEND, _ANSWER.pack(notification_id, 0, *verdict))
-            if may and not is_clone:
+            if is_allowed and not is_clone:
                 return number, pid
         return None
 

@@ -52,6 +52,14 @@ class OptionalFeature(NamedTuple):
     words: re.Pattern[str]  # matches wasmtime's error message
     settings: tuple[str, ...]  # the `ENGINE` settings that it needs
 
+    @property
+    def error_message(self) -> str:
+        """The error for a component that uses this feature while it is disabled."""
+        return (
+            f"the component uses WebAssembly's {self.title}, which is off; "
+            f'add "{self.name}" to wasm_features in its [[agents]], or build it without'
+        )
+
 
 FEATURES: Final = (
     OptionalFeature(
@@ -95,13 +103,12 @@ def unsupported_feature(refusal: str, features: Collection[str] = ()) -> str | N
     """Explain wasmtime's error `refusal` if a disabled feature caused it, else return None."""
     if "`" in refusal.replace("`gc` proposal", ""):  # it quotes a name that the author chose
         return None
-    for one in FEATURES:
-        if one.name not in features and one.words.search(refusal):
-            remedy = f'add "{one.name}" to wasm_features in its [[agents]], or build it without'
-            return f"it uses WebAssembly's {one.title}, which is off; {remedy}"
+    for feature in FEATURES:
+        if feature.name not in features and feature.words.search(refusal):
+            return feature.error_message
     return None
 
 
 def feature_named_in(message: str) -> frozenset[str]:
     """Return the feature that an `unsupported_feature` message is about, or an empty set."""
-    return frozenset(one.name for one in FEATURES if f'"{one.name}" to wasm_features' in message)
+    return frozenset(feature.name for feature in FEATURES if feature.error_message in message)
