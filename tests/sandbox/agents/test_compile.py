@@ -168,7 +168,7 @@ async def test_a_cache_that_cannot_be_written_only_costs_time(
 
 REFUSED = {
     "text form": (b"(component)", "text form"),
-    "core module": (bytes(wat2wasm("(module)")), "no program for WASI"),
+    "core module": (bytes(wat2wasm("(module)")), "not a valid WASI program"),
     "another version": (b"\0asm\x02\0\0\0", "unknown version"),
     "precompiled code": (b"\x7fELF\x02\x01\x01", "native machine code"),
     "nothing": (b"", "not wasm"),

@@ -150,7 +150,9 @@ def test_too_little_memory_is_named(engine: WasmEngine) -> None:
     code = engine.compile(wat2wasm(wat))
     task = Run(AttemptLimits(fuel=1_000_000, memory_bytes=16 << 20), "{}")
     failed = engine.load(code, Node()).run(task)
-    assert failed == Faulted(FaultKind.TRAP, "it begins with 19 MiB of memory: raise memory_mb")
+    assert failed == Faulted(
+        FaultKind.TRAP, "the agent needs 19 MiB of memory to start: raise memory_mb"
+    )
 
 
 def test_bytes_that_are_no_text_do_not_break_the_answer(engine: WasmEngine, program: bytes) -> None:
@@ -183,8 +185,8 @@ def test_a_refused_web_request_is_an_error_that_the_log_explains(engine: WasmEng
 @pytest.mark.parametrize(
     ("wat", "why"),
     [
-        ("(module)", "no program for WASI: .* no export named `memory`"),
-        ('(module (import "env" "f" (func)))', "no program for WASI: .* named `env`"),
+        ("(module)", "not a valid WASI program: .* no export named `memory`"),
+        ('(module (import "env" "f" (func)))', "not a valid WASI program: .* named `env`"),
         (
             '(component (import "wasi:cli/exit@0.3.0" (instance)))',
             "no export named run",

@@ -31,13 +31,17 @@ def engine():
 
 @pytest.mark.parametrize("wat", USES)
 def test_a_component_with_a_feature_that_is_off_is_refused(engine, wat):
-    with pytest.raises(ContractBroken, match=f"^it uses .*{USES[wat]}.*build it without$"):
+    with pytest.raises(
+        ContractBroken, match=f"^the component uses .*{USES[wat]}.*build it without$"
+    ):
         engine.compile(components.component(components.SILENT, extra=wat))
 
 
 def test_a_program_for_wasi_is_refused_in_the_same_words(engine):
     program = wat2wasm('(module (tag) (memory (export "memory") 1) (func (export "_start")))')
-    with pytest.raises(ContractBroken, match=r"^it uses WebAssembly's exception handling"):
+    with pytest.raises(
+        ContractBroken, match=r"^the component uses WebAssembly's exception handling"
+    ):
         engine.compile(bytes(program))
 
 

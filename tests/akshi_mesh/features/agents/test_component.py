@@ -83,23 +83,23 @@ def test_capabilities_follow_from_the_imports() -> None:
         ("(component)", "no export named run"),
         (
             '(component (import "wasi:io/poll@0.3.0" (instance)))',
-            "import 'wasi:io/poll@0.3.0' is not part of the contract",
+            "import 'wasi:io/poll@0.3.0' is not part of the agent interface",
         ),
         (
             '(component (import "akshi:agent/journal@9.9.9" (instance)))',
-            "import 'akshi:agent/journal@9.9.9' is not part of the contract",
+            "import 'akshi:agent/journal@9.9.9' is not part of the agent interface",
         ),
         (
             '(component (import "akshi:agent/root@0.1.0" (instance)))',
-            "import 'akshi:agent/root@0.1.0' is not part of the contract",
+            "import 'akshi:agent/root@0.1.0' is not part of the agent interface",
         ),
         (
             '(component (import "f" (func (param "a" (list (tuple u8 (option string)))))))',
-            "import 'f' is not part of the contract",
+            "import 'f' is not part of the agent interface",
         ),
         (
             '(component (import "akshi:agent/journal@0.1.0" (instance (export "x" (func)))))',
-            "import journal.x is not part of the contract",
+            "import journal.x is not part of the agent interface",
         ),
     ],
 )
