@@ -335,7 +335,7 @@ class AuditWriter:
 
     def __init__(self, audit: "AuditPort", *, now_s: float) -> None:
         self._audit = audit
-        self._folding = AuditCoalescer()
+        self._coalescer = AuditCoalescer()
         self._budget = TokenBucket(burst=RECORDS_BURST, per_s=RECORDS_PER_S, now_s=now_s)
 
     def record(self, record: AuditRecord, *, now_s: float) -> bool:
@@ -354,16 +354,16 @@ class AuditWriter:
             return True
         if self._budget.wait_s(now_s) > 0:
             record = replace(record, detail="", request_hash=b"", task_id=b"", number=-1, facts=())
-        self._write(self._folding.admit(record))
+        self._write(self._coalescer.admit(record))
         return True
 
     def flush(self, now_ms: int) -> None:
         """Write the merged records whose window has closed. Raises `AuditUnavailable`."""
-        self._write(self._folding.due(now_ms))
+        self._write(self._coalescer.due(now_ms))
 
     def close(self) -> None:
         """Write all pending merged records. Raises `AuditUnavailable`."""
-        self._write(self._folding.drain())
+        self._write(self._coalescer.drain())
 
     def _write(self, records: list[AuditRecord]) -> None:
         for record in records:

@@ -94,7 +94,7 @@ def arguments_bytes_max(function: str) -> int:
 
 
 def is_long(function: str) -> bool:
-    """Return True if the argument of `function` may be a whole conversation."""
+    """Return whether the argument of `function` may be a whole conversation."""
     return function == "inference.prompt"
 
 

@@ -84,7 +84,7 @@ WAYS = {
         " ~inference/encoder_setup.py akshi_mesh/process/installer.py"
     ),
     "programs in a jail": (
-        "sandbox/jail/life.py sandbox/microvm/host.py sandbox/runtimes/native/program.py"
+        "sandbox/jail/launcher.py sandbox/microvm/host.py sandbox/runtimes/native/program.py"
         " sandbox/runtimes/wasm/zygote.py"
     ),
     "programs outside a jail": (

@@ -55,7 +55,7 @@ class Effect(StrEnum):
 
 
 _NOTHING_SPENT = Account()
-_NOTHING_JUDGED = RiskTable({})  # without a table, every field is high risk
+_EMPTY_RISK_TABLE = RiskTable({})  # without a table, every field is high risk
 
 
 @dataclass(frozen=True, slots=True)
@@ -147,7 +147,7 @@ class NodeState:
     fields: tuple[str, ...] = ()
     problem: Fault | None = None
     permissions: tuple[Permissions, ...] = ()
-    risks: RiskTable = _NOTHING_JUDGED
+    risks: RiskTable = _EMPTY_RISK_TABLE
     newer: Rules | None = None
     facts: tuple[tuple[str, str], ...] = ()
     label: Label = CLEAN

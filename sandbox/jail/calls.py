@@ -195,7 +195,7 @@ _ZERO_COPY: Final[dict[str, _Numbers]] = {
     "vmsplice": (278, 75),
 }
 # These calls take a PID at the given argument index. Only 0, the caller itself, is allowed.
-_ABOUT_SOMEONE: Final = {
+_TAKING_PID: Final = {
     "prlimit64": ((302, 261), 0),
     "sched_setparam": ((142, 118), 0),
     "sched_setscheduler": ((144, 119), 0),
@@ -267,7 +267,7 @@ def denylist(
     program = preamble(of)
     program += [(IF_AT_LEAST, 0, 1, NEWEST + 1), (RETURN, 0, 0, ENOSYS)]
     if has_workspace:
-        program += _wider(which) + (_shared_memory(which) if has_group else [])
+        program += _workspace_overrides(which) + (_shared_memory(which) if has_group else [])
     for answer, calls in ((KILL_PROCESS, _KILLED), (EPERM, _REFUSED)):
         program += _always(calls.values(), which, answer)
     if is_agent or has_own_mounts:
@@ -287,7 +287,7 @@ def denylist(
     # clone3 passes its flags in memory, which the filter cannot read. libc falls back to clone.
     program += _always([_CLONE3], which, ENOSYS)
     program += unless_any_bit(_CLONE[which], 0, _NEW_NAMESPACES, EPERM)
-    for number, argument in _ABOUT_SOMEONE.values():
+    for number, argument in _TAKING_PID.values():
         program += _unless_any(number[which], argument, (0,))
     program += _if_any(_IOCTL[which], 1, (_TIOCSTI, _TIOCLINUX, _TIOCSETD))
     # A lease blocks anyone who opens the file for up to 45 s, even outside the jail.
@@ -308,7 +308,7 @@ def denylist(
     return [*program, (RETURN, 0, 0, ALLOW)]
 
 
-def _wider(which: int) -> Program:
+def _workspace_overrides(which: int) -> Program:
     """Return the workspace jail's overrides. They go first, since the first verdict wins."""
     inotify = [numbers for name, numbers in _UNCOUNTED.items() if name.startswith("inotify")]
     program = _always([*inotify, _SETSID], which, ALLOW)

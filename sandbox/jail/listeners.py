@@ -21,7 +21,7 @@ _SIOCSIFFLAGS: Final = 0x8914
 _IFF_UP: Final = 1
 
 
-def hand_out(channel: int, ports: Sequence[int]) -> None:
+def send_sockets(channel: int, ports: Sequence[int]) -> None:
     """Bring up loopback, create the node's sockets, and send them over the Unix socket `channel`.
 
     They are a UDP socket for DNS, a TCP socket for connecting to the program, and a listener for

@@ -37,7 +37,7 @@ _PACKET_PINS_BYTES: Final = 256 << 10  # one reset throws away a whole send buff
 _PINNED_BYTES_MIN: Final = 256 << 20  # smaller changes may be caused by other programs
 # Consecutive polls to skip while the program is idle. This is bounded, because other processes can
 # change its share of shared pages.
-_RESTS_MAX: Final = 9
+_SKIPPED_POLLS_MAX: Final = 9
 # The /proc/meminfo fields that account for memory.
 _EXPLAINED: Final = b"MemFree Active Inactive Unevictable Slab PageTables VmallocUsed Hugetlb"
 
@@ -81,7 +81,7 @@ class TreeMemory:
         self._tcp_bytes = 0
         self._pinned: PinnedPages | None = None
         self._ran_ns: dict[int, int | None] = {}  # the CPU time of each process at the last poll
-        self._rests = 0
+        self._skipped_polls = 0
 
     def close(self) -> None:
         os.close(self._proc)
@@ -109,8 +109,8 @@ class TreeMemory:
         A full poll takes 0.6 ms, and this check is 50 times faster.
         """
         is_still = all(ns is not None and ns == _ran_ns(pid) for pid, ns in self._ran_ns.items())
-        may_rest = is_still and bool(self._ran_ns) and self._rests < _RESTS_MAX
-        self._rests = self._rests + 1 if may_rest else 0
+        may_rest = is_still and bool(self._ran_ns) and self._skipped_polls < _SKIPPED_POLLS_MAX
+        self._skipped_polls = self._skipped_polls + 1 if may_rest else 0
         return not may_rest
 
     def is_over(self, root: int, bytes_max: int) -> bool:

@@ -76,10 +76,10 @@ def enter(
             prepare()
             if not has_users:
                 # Programs other than agents write to host directories, so they need a stable UID.
-                confine.leave_privileges(_own_uid() if policy.is_agent else confine.UNPRIVILEGED_ID)
+                confine.drop_root(_own_uid() if policy.is_agent else confine.UNPRIVILEGED_ID)
                 libc.prctl(libc.PR_SET_DUMPABLE, int(policy.is_agent))  # to count its memory
                 return policy.is_agent
-            confine.leave_privileges()
+            confine.drop_root()
             # The kernel counts the processes of each user namespace separately.
             _enter_users(of, own)
         else:
@@ -91,7 +91,7 @@ def enter(
     return True
 
 
-def fork_wider(
+def fork_workspace_jail(
     of: Table,
     granted: list[PathGrant],
     policy: JailPolicy,
@@ -124,7 +124,7 @@ def fork_wider(
             for pipe in (0, 1, 2):  # so that the program can open /dev/stderr
                 if stat.S_ISFIFO(os.fstat(pipe).st_mode) and policy.argv:
                     os.fchown(pipe, confine.UNPRIVILEGED_ID, confine.UNPRIVILEGED_ID)
-            confine.leave_privileges()
+            confine.drop_root()
             if has_users:
                 _enter_users(of, own)
     return 0, has_users
@@ -149,7 +149,7 @@ def _has_user_namespaces(of: Table) -> bool:
     if child == 0:
         try:
             own = os.open("/proc/self", os.O_RDONLY | os.O_DIRECTORY)
-            confine.leave_privileges()
+            confine.drop_root()
             _enter_users(of, own)
             os._exit(0)
         finally:
@@ -218,7 +218,7 @@ def _make_root(
     mounted: list[PathGrant] = []
     for grant in granted:
         if not is_covered(grant, mounted):
-            _show(of, grant, as_owner=owners.get(grant.path))
+            _mount_grant(of, grant, as_owner=owners.get(grant.path))
             mounted.append(grant)
     for number, (path, text) in enumerate(own_files(policy).items()):
         _place(of, path, text, kept_as=f"{_STAGE}/.file{number}")
@@ -283,7 +283,7 @@ def _place(of: Table, path: str, text: str, *, kept_as: str) -> None:
     libc.syscall(calls.number_of("mount", of), kept_as.encode(), where, None, _MS_BIND, None)
 
 
-def _show(of: Table, grant: PathGrant, *, as_owner: int | None) -> None:
+def _mount_grant(of: Table, grant: PathGrant, *, as_owner: int | None) -> None:
     """Mount a granted path in the new root. `as_owner` is a user namespace for ID mapping."""
     target = _STAGE + grant.path
     if os.path.isdir(grant.path):

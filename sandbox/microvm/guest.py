@@ -10,7 +10,7 @@ import socket
 import time
 from typing import Final, NoReturn
 
-from sandbox.jail import calls, life
+from sandbox.jail import calls, launcher
 from sandbox.kernel import libc, seccomp
 from sandbox.microvm.plan import LOOPBACK_DESCRIPTOR, POLICY_PATH, MachinePlan
 from sandbox.microvm.relay import LOOPBACK, Opcode, StreamRelay
@@ -35,10 +35,10 @@ def main(plan: MachinePlan) -> int:
 
     def report_exit() -> None:
         del relay.readers[ended]
-        relay.send(Opcode.EXIT, life.exit_code(os.waitpid(launcher, 0)[1]))
+        relay.send(Opcode.EXIT, launcher.exit_code(os.waitpid(launcher_pid, 0)[1]))
 
     relay = StreamRelay(_CHANNEL, is_guest=True, ports=(plan.a2a_port,), on_frame=answer)
-    launcher, sockets = _start(relay, sockets_max=2 + len(plan.ports))
+    launcher_pid, sockets = _start(relay, sockets_max=2 + len(plan.ports))
     ended = libc.pidfd_open(launcher)
     relay.readers[ended] = report_exit
     if sockets:  # otherwise the launcher failed, and reports why
@@ -73,15 +73,15 @@ def _start(relay: StreamRelay, *, sockets_max: int) -> tuple[int, list[socket.so
         theirs.append(writing if number else reading)
     lifeline, _ = os.pipe()  # stays open as long as the machine runs
     ours, loopback = socket.socketpair()
-    launcher = os.fork()
-    if launcher == 0:
+    launcher_pid = os.fork()
+    if launcher_pid == 0:
         os.dup2(loopback.fileno(), LOOPBACK_DESCRIPTOR)
         _be_launcher(theirs, lifeline)
     for descriptor in (*theirs, loopback.detach()):
         os.close(descriptor)
     with ours:
         _, descriptors, _, _ = socket.recv_fds(ours, 1, sockets_max)
-    return launcher, [socket.socket(fileno=fd) for fd in descriptors]
+    return launcher_pid, [socket.socket(fileno=fd) for fd in descriptors]
 
 
 def _be_launcher(pipes: list[int], lifeline: int) -> NoReturn:
@@ -94,4 +94,4 @@ def _be_launcher(pipes: list[int], lifeline: int) -> NoReturn:
     os.setuid(int(os.environ["AGENT_UID"]))
     libc.prctl(libc.PR_SET_DUMPABLE, 1)  # else its files in /proc belong to root
     descriptors = (os.open(POLICY_PATH, os.O_RDONLY), lifeline, os.dup(2))
-    os._exit(life.main(["full", *map(str, descriptors)]))
+    os._exit(launcher.main(["full", *map(str, descriptors)]))

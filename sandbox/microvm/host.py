@@ -14,7 +14,7 @@ import subprocess
 import time
 from typing import Final
 
-from sandbox.jail.life import EXIT_NOT_STARTED, SIGNALLED
+from sandbox.jail.launcher import EXIT_NOT_STARTED, SIGNALLED
 from sandbox.jail.listeners import NAME_PORT, NAME_SERVER
 from sandbox.microvm.plan import INITRD, KERNEL, MachinePlan
 from sandbox.microvm.relay import LOOPBACK, MachineLost, Opcode, StreamRelay
@@ -23,7 +23,7 @@ QUESTIONS_MAX: Final = 256  # pending DNS queries; over this, the oldest is drop
 _CONSOLE_BYTES_MAX: Final = 2_000  # only the tail is kept
 _TRANSLATED_MB: Final = 96  # the emulator's cache of translated code; its default is 1 GiB
 _READ_TSC: Final = bytes.fromhex("0f31 48c1e220 4809d0 c3")  # rdtsc; shl rdx,32; or rax,rdx; ret
-_KERNEL_WORDS: Final = (
+_KERNEL_CMDLINE: Final = (
     "console=ttyS0 loglevel=1 reboot=t panic=-1 oops=panic pci=off i8042.noaux no_timer_check"
     " cryptomgr.notests lsm=landlock,yama"
 )
@@ -57,7 +57,7 @@ def main(plan: MachinePlan) -> int:
 
 def qemu_command(plan: MachinePlan, channel: int) -> list[str]:
     """Build the QEMU command: a console, `channel`, and read-only access to the jail's files."""
-    cmdline = f"{_KERNEL_WORDS} AGENT_UID={os.getuid()} AGENT_GID={os.getgid()}"
+    cmdline = f"{_KERNEL_CMDLINE} AGENT_UID={os.getuid()} AGENT_GID={os.getgid()}"
     if plan.accelerator == "kvm":
         processor = "-accel kvm -cpu host"
     else:

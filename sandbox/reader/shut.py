@@ -34,13 +34,13 @@ def shut() -> None:
         chardet.detect(sample)  # reads its models
     lock = confine.find()
     parent = os.getppid()
-    confine.go_behind()
-    confine.leave_privileges()
+    confine.lower_priority()
+    confine.drop_root()
     confine.die_with(parent)
-    confine.shut(lock, memory_bytes=MEMORY_BYTES, jail=confine.Jail.THREADS)
+    confine.enter_jail(lock, memory_bytes=MEMORY_BYTES, jail=confine.Jail.THREADS)
     confine.no_processes()
     if lock is not None:
         # Other calls fail, and do not kill: PDFium looks for fonts.
         more = [*seccomp.file_calls(lock), (seccomp.RETURN, 0, 0, seccomp.REFUSE)]
         seccomp.install(lock, seccomp.allowlist(lock, own_pid=os.getpid(), more=more))
-        confine.shut_off_new_code(lock)
+        confine.forbid_new_code(lock)

@@ -439,7 +439,7 @@ class Ended:
         for part in self.parts:
             if "text" in part:
                 lines.append(part["text"])
-            elif "data" in part and not _is_told(part["data"], [text]):
+            elif "data" in part and not _is_redundant(part["data"], [text]):
                 lines.append(_json(part["data"]))
             elif not part.get("url", "akshi-blob:").startswith("akshi-blob:"):
                 lines.append(_line(part.get("filename"), part["url"]))
@@ -473,7 +473,7 @@ class ToolAnswer:
     def all_text(self) -> str:
         """All text, embedded resources and links, plus `structured` as JSON unless redundant."""
         lines = [text for text in map(text_in, self.content) if text is not None]
-        if self.structured and not _is_told(self.structured, lines, self.content):
+        if self.structured and not _is_redundant(self.structured, lines, self.content):
             lines.append(_json(self.structured))
         return "\n".join(lines)
 
@@ -564,7 +564,7 @@ def _resource_in(block: Json) -> Json:
     return resource if isinstance(resource, dict) else block
 
 
-def _is_told(data: Any, texts: list[str], *others: object) -> bool:
+def _is_redundant(data: Any, texts: list[str], *others: object) -> bool:
     """Return whether `data` duplicates `texts`, even if wrapped in a single-property object."""
     if not any(texts) and not any(others):
         return False

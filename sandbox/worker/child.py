@@ -46,7 +46,7 @@ def work(parameters: ChildParameters, load: Load) -> NoReturn:
 
     def serve(channel: Channel, compiled: bytes) -> None:
         guest = load(compiled, channel)
-        confine.shut_off_new_code(parameters.lock)
+        confine.forbid_new_code(parameters.lock)
         channel.send(Ready(jailed=parameters.lock is not None))
         while True:
             request = channel.receive()
@@ -89,9 +89,9 @@ def run_jailed(
         (module,) = parameters.payloads
         payload = _read_whole(module)
         os.close(module)
-        confine.leave_privileges()
+        confine.drop_root()
         confine.die_with(parameters.parent_pid)
-        confine.shut(
+        confine.enter_jail(
             parameters.lock,
             memory_bytes=parameters.memory_bytes + 2 * len(payload),
             jail=jail(payload) if jail else confine.Jail.WORKER,

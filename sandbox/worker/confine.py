@@ -25,7 +25,7 @@ _SCHED_ATTR = struct.Struct("=IIQiIQQQ")  # sched_setattr(2)
 _SLICE_NS = 5_000_000  # longer than the default, which is at most 3 ms
 _SYS_CAPSET = {"x86_64": 126, "aarch64": 91}
 BEHIND: Final = 3  # a nice value that gives about half of the node's share of a busy CPU
-_ENDED_FIRST: Final = "1000"  # the maximum oom_score_adj; raising it needs no privileges
+_OOM_SCORE_MAX: Final = "1000"  # the maximum oom_score_adj; raising it needs no privileges
 
 
 class Jail(Enum):
@@ -52,7 +52,7 @@ def find() -> seccomp.Table | None:
     return seccomp.table() if seccomp.available() else None
 
 
-def leave_privileges(uid: int = UNPRIVILEGED_ID) -> None:
+def drop_root(uid: int = UNPRIVILEGED_ID) -> None:
     """Drop root, if running as root. Among other things, UID 0 is exempt from RLIMIT_NPROC."""
     if os.geteuid() == 0 or os.getuid() == 0:
         os.setgroups([])
@@ -72,14 +72,14 @@ def die_with(parent_pid: int) -> None:
         raise NodeGone
 
 
-def shut(
+def enter_jail(
     lock: seccomp.Table | None,
     *,
     memory_bytes: int,
     files: OpenFileLimits | None = None,
     jail: Jail = Jail.WORKER,
 ) -> None:
-    """Confine this process. It can still map executable code until `shut_off_new_code`.
+    """Confine this process. It can still map executable code until `forbid_new_code`.
 
     Args:
         lock: The result of an earlier `find`. If None, only rlimits are applied.
@@ -115,7 +115,7 @@ def shut(
         seccomp.install(lock, seccomp.allowlist(lock, own_pid=os.getpid(), more=more))
 
 
-def shut_off_new_code(lock: seccomp.Table | None) -> None:
+def forbid_new_code(lock: seccomp.Table | None) -> None:
     """Forbid new executable pages. Call this when the component is loaded."""
     if lock is not None:
         seccomp.install(lock, seccomp.no_new_code(lock))
@@ -158,7 +158,7 @@ def open_files(most: int) -> None:
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
 
 
-def go_behind(nice: int = BEHIND) -> None:
+def lower_priority(nice: int = BEHIND) -> None:
     """Lower the CPU priority of this process and of all its children.
 
     This only matters on a busy machine. Linux may first divide the CPUs among sessions, so the
@@ -170,7 +170,7 @@ def go_behind(nice: int = BEHIND) -> None:
     if libc.LINUX:
         _become_batch()
     with contextlib.suppress(OSError):  # not Linux, or no /proc
-        Path("/proc/self/oom_score_adj").write_text(_ENDED_FIRST)
+        Path("/proc/self/oom_score_adj").write_text(_OOM_SCORE_MAX)
     if os.getsid(0) == os.getpid():
         # The file is missing without autogroup support, and the kernel rate-limits writes.
         with contextlib.suppress(OSError):

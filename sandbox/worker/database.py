@@ -37,7 +37,7 @@ def serve(parameters: ChildParameters) -> NoReturn:
     try:
         libc.close_all_but({parameters.channel, *parameters.payloads, *parameters.inherited})
         sql_vectors.preload()
-        confine.leave_privileges()
+        confine.drop_root()
         confine.die_with(parameters.parent_pid)
         channel = socket.socket(fileno=parameters.channel)
         passed_files.use(*parameters.payloads)
@@ -55,8 +55,8 @@ def serve(parameters: ChildParameters) -> NoReturn:
         files = confine.OpenFileLimits(
             bytes_max=FILE_FACTOR * file_bytes, descriptors_max=DESCRIPTORS_MAX
         )
-        confine.shut(parameters.lock, memory_bytes=parameters.memory_bytes, files=files)
-        confine.shut_off_new_code(parameters.lock)
+        confine.enter_jail(parameters.lock, memory_bytes=parameters.memory_bytes, files=files)
+        confine.forbid_new_code(parameters.lock)
         _answer_all(parameters.channel, requests, sessions, limits.cpu_s)
         code = 0
     except NodeGone:

@@ -22,7 +22,9 @@ from sandbox.kernel import libc, seccomp
 
 _RECEIVE: Final = 0xC050_2100  # SECCOMP_IOCTL_NOTIF_RECV
 _SEND: Final = 0xC018_2101  # SECCOMP_IOCTL_NOTIF_SEND
-_QUESTION: Final = struct.Struct("=QIIiIQ6Q")  # id, pid, flags, call, architecture, ip, arguments
+_NOTIFICATION: Final = struct.Struct(
+    "=QIIiIQ6Q"
+)  # id, pid, flags, call, architecture, ip, arguments
 _ANSWER: Final = struct.Struct("=QqiI")  # id, result, minus errno, flags
 _CONTINUE: Final = 1
 
@@ -90,14 +92,16 @@ class ForkPermits:
 
         `known` contains the PIDs of the template and its earlier forks.
         """
-        notification = bytearray(_QUESTION.size)
+        notification = bytearray(_NOTIFICATION.size)
         waiting = select.poll()
         waiting.register(self.listener, select.POLLIN)
         if (self.listener, select.POLLIN) not in waiting.poll(0):  # else the next call would block
             return None
         with contextlib.suppress(OSError):  # the process has ended
             fcntl.ioctl(self.listener, _RECEIVE, notification)
-            notification_id, pid, _, call, _, _, _, _, number, *_ = _QUESTION.unpack(notification)
+            notification_id, pid, _, call, _, _, _, _, number, *_ = _NOTIFICATION.unpack(
+                notification
+            )
             is_clone = call == self._clone
             if is_clone:
                 is_allowed = pid == self.pid and self._permits > 0

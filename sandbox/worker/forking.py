@@ -44,7 +44,7 @@ class Forking:
             libc.prepared(lock.numbers["seccomp"], seccomp.SET_MODE_FILTER, 0, head),
         )
 
-    def fork_when_ordered(self) -> int:
+    def fork_on_request(self) -> int:
         """Serve fork requests. Returns only in a confined child, with its channel descriptor.
 
         Raises `NodeGone` in the template if the zygote exits.

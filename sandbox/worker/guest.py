@@ -16,7 +16,7 @@ from sandbox.formats.component import CORE_MAGIC
 from sandbox.hostcall import TEXT_BYTES_MAX, AttemptLimits, Faulted, FaultKind, GuestReturned, Run
 from sandbox.kernel import libc
 from sandbox.rules.progress import ProgressTracker
-from sandbox.worker import border, contract, settings
+from sandbox.worker import contract, marshalling, settings
 from sandbox.worker.calls import Argument, GuestCalls
 from sandbox.worker.channel import Channel
 from sandbox.worker.compose import complete
@@ -68,7 +68,7 @@ class WasmEngine:
                 with root.add_instance(contract.import_name(interface)) as linked:
                     for name in contract.SIGNATURES:
                         if name.partition(".")[0] == interface:
-                            self._imports.append(border.link(linked, name, self._answer))
+                            self._imports.append(marshalling.link(linked, name, self._answer))
 
     def load(self, compiled: bytes, channel: Channel) -> "Guest":
         """Return a guest from compiled code.
@@ -103,7 +103,7 @@ class WasmEngine:
         instance = self._linker.instantiate(attempt.store, loaded)
         function = instance.get_func(attempt.store, "run")
         assert function is not None, "the contract was checked when it was loaded"
-        return border.call_run(function, attempt.store, task)
+        return marshalling.call_run(function, attempt.store, task)
 
     def _answer(self, name: str, arguments: tuple[Argument, ...]) -> str | Fault:
         assert self._attempt is not None, "a guest without an attempt"

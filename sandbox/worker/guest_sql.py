@@ -38,8 +38,15 @@ _LOG_HEADER_BYTES = 32
 _FRAME_BYTES = 24 + PAGE_BYTES
 OVERHEAD_BYTES = 128  # per result, besides column names and rows
 
-_MAY_PASS = (apsw.FullError, apsw.BusyError, apsw.LockedError, apsw.IOError, apsw.CantOpenError,
-             apsw.ReadOnlyError, apsw.NoMemError)  # fmt: skip
+_TRANSIENT_ERRORS = (
+    apsw.FullError,
+    apsw.BusyError,
+    apsw.LockedError,
+    apsw.IOError,
+    apsw.CantOpenError,
+    apsw.ReadOnlyError,
+    apsw.NoMemError,
+)
 # The table name is our own constant, so there is no injection risk.
 _PUT = f"INSERT OR REPLACE INTO {HIDDEN_TABLE} VALUES (?, ?)"  # noqa: S608
 _GET = f"SELECT task, result FROM {HIDDEN_TABLE}"  # noqa: S608
@@ -268,7 +275,7 @@ class GuestSql:
 
     def _error(self, failure: apsw.Error) -> ActFailed:
         """Convert a SQLite error to `ChangesLost`, or to `unavailable` if it may be transient."""
-        if self.is_lost or not isinstance(failure, _MAY_PASS):
+        if self.is_lost or not isinstance(failure, _TRANSIENT_ERRORS):
             return ChangesLost(str(failure))
         return _unavailable(str(failure))
 
@@ -281,7 +288,7 @@ def commits_behind(log: int, read: int) -> int:
     """
     size = os.lseek(log, 0, os.SEEK_END)
     header = os.pread(log, _LOG_HEADER_BYTES, 0)
-    if size > _LOG_HEADER_BYTES and not _is_sound(header):
+    if size > _LOG_HEADER_BYTES and not _has_valid_checksum(header):
         return (size - _LOG_HEADER_BYTES) // _FRAME_BYTES
     first = _LOG_HEADER_BYTES + read * _FRAME_BYTES
     starts = range(first, size - _FRAME_BYTES + 1, _FRAME_BYTES)
@@ -290,7 +297,7 @@ def commits_behind(log: int, read: int) -> int:
     return sum(1 for frame in frames if frame[8:] == header[16:24] and any(frame[4:8]))
 
 
-def _is_sound(header: bytes) -> bool:
+def _has_valid_checksum(header: bytes) -> bool:
     """Return whether a WAL header's checksum is correct."""
     order = ">" if header[3] & 1 else "<"
     sum1 = sum2 = 0

@@ -83,7 +83,7 @@ _PRAGMAS: tuple[tuple[str, str | int, str | int], ...] = (
 _SYNCHRONOUS = {"normal": ("NORMAL", 1), "power": ("FULL", 2)}
 
 # Settings with which a statement about one table can change another.
-_ANSWERS = (apsw.SQLITE_DBCONFIG_ENABLE_FKEY, apsw.SQLITE_DBCONFIG_ENABLE_TRIGGER)
+_CASCADING_OPTIONS = (apsw.SQLITE_DBCONFIG_ENABLE_FKEY, apsw.SQLITE_DBCONFIG_ENABLE_TRIGGER)
 
 READS = frozenset(
     {apsw.SQLITE_SELECT, apsw.SQLITE_READ, apsw.SQLITE_FUNCTION, apsw.SQLITE_RECURSIVE}
@@ -163,12 +163,12 @@ class Fence:
         A guest's table may refer to ours and have a trigger. Otherwise our own DELETE would run it,
         without authorizer and limits.
         """
-        for option in _ANSWERS:
+        for option in _CASCADING_OPTIONS:
             self._db.config(option, 0)
         try:
             yield
         finally:
-            for option in _ANSWERS:
+            for option in _CASCADING_OPTIONS:
                 self._db.config(option, 1)
 
     def _authorize(

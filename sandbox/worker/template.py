@@ -93,17 +93,17 @@ class _ForkingCalls(GuestCalls):
         """Serve fork requests, returning only in a confined child that has received its task."""
         if self._is_fork:
             return
-        _rehearse()
+        _warm_up()
         gc.freeze()  # a collection in a fork would copy the pages of these objects
         self._channel.send(Ready(jailed=True, early_call=early_call))
-        self._channel.move_to(self._forking.fork_when_ordered())
+        self._channel.move_to(self._forking.fork_on_request())
         self._is_fork = True
         request = self._channel.receive()
         assert isinstance(request, Run), "expected a Run frame"
         self._task = request.task
 
 
-def _rehearse() -> None:
+def _warm_up() -> None:
     """Encode and parse sample frames, to warm Python's caches once instead of in every fork."""
     parser = Parser(frozenset(FrameKind))
     call = Call.of_guest(0, "inference.prompt", ('{"a": [1, "b"]}',))

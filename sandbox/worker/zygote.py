@@ -25,7 +25,7 @@ from wasmtime import WasmtimeError
 from sandbox.kernel import libc, processes, seccomp
 from sandbox.rules.sql import STOP
 from sandbox.worker import child, confine, database, fork_permits, settings, template
-from sandbox.worker.confine import go_behind
+from sandbox.worker.confine import lower_priority
 from sandbox.worker.contract import ContractBroken
 from sandbox.worker.control import (
     HAS_TEMPLATES,
@@ -285,7 +285,7 @@ def prepare() -> None:
     if libc.LINUX:
         libc.prctl(libc.PR_SET_PDEATHSIG, signal.SIGKILL)
         libc.prctl(libc.PR_SET_DUMPABLE, 0)
-    go_behind()
+    lower_priority()
     confine.no_core()
 
 

@@ -33,7 +33,7 @@ from akshi_mesh.features.node import operations as node_api
 from akshi_mesh.features.task import operations as task_operations
 from akshi_mesh.process.home import Home
 from identity.keys import SigningKey
-from sandbox.worker.confine import go_behind
+from sandbox.worker.confine import lower_priority
 from tests.akshi_mesh.features.mcp.world import HOSTILE as TOOL_SERVER
 from tests.attacks import hostile_client, hostile_peer
 from tests.attacks.hostile_web import MODEL, TOOLS, WEB, Answers, serve
@@ -244,7 +244,7 @@ def elsewhere(press: Callable[..., object], *arguments: Any) -> Iterator[int]:
 
 def _nicely(press: Callable[..., object], *arguments: Any) -> None:
     os.setsid()
-    go_behind(ELSEWHERE)
+    lower_priority(ELSEWHERE)
     press(*arguments)
 
 

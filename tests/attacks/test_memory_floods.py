@@ -111,7 +111,7 @@ def test_memory_of_audit_under_a_flood_of_invented_refusals() -> None:
     )
     for number in range(flood):
         assert ledger.record(replace(first, detail=str(number)), now_s=0.0)
-        assert len(ledger._folding) <= FOLDS_MAX
+        assert len(ledger._coalescer) <= FOLDS_MAX
     ledger.close()
     assert sum(record.count for record in node.state.audit) == flood
     assert len(node.state.audit) <= RECORDS_BURST + 2 * FOLDS_MAX

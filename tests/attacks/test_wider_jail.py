@@ -14,9 +14,9 @@ from pathlib import Path
 import pytest
 
 from sandbox.errors import ProgramNotStarted
-from sandbox.jail.life import EXIT_DISK
+from sandbox.jail.launcher import EXIT_DISK
 from sandbox.kernel import landlock
-from sandbox.runtimes.native import wider
+from sandbox.runtimes.native import workspace_jail
 from tests.attacks.test_jailed_program import IS_ROOT, SYSTEM_PYTHON
 from tests.sandbox.jail.wider_world import Ended, Workplace, needs_wider_jail, work
 
@@ -103,7 +103,7 @@ async def test_it_takes_no_space_without_writing_it(work: Workplace) -> None:
 
 async def test_a_workspace_over_its_limit_does_not_start(work: Workplace) -> None:
     (work.place / "home" / "large").write_bytes(os.urandom(2 << 20))
-    assert wider.size_of(work.place) == (2 << 20, 1)
+    assert workspace_jail.size_of(work.place) == (2 << 20, 1)
     with pytest.raises(ProgramNotStarted, match="more than 1 MiB; raise its limit"):
         await work.shell("true", disk_bytes=1 << 20)
 

@@ -14,7 +14,7 @@ import pytest
 from akshi_mesh.http.fetcher import Fetcher
 from sandbox.ports import AttemptCompleted
 from sandbox.rules.endpoint import EndpointRule
-from sandbox.runtimes.native import wider
+from sandbox.runtimes.native import workspace_jail
 from sandbox.runtimes.native.image import NativeImage
 from sandbox.runtimes.native.loopback.certificates import Authority
 from tests.akshi_mesh.http.world import NoSecrets, answer
@@ -99,7 +99,9 @@ async def shell(nursery, work: Workplace, folder: Path, index, monkeypatch):
 
     def policy(image, **more):
         made = image._for_tools(narrow(image, **more))
-        made = wider.widen(made, work.place, disk_bytes=512 << 20, readable=[str(NODE.resolve())])
+        made = workspace_jail.widen(
+            made, work.place, disk_bytes=512 << 20, readable=[str(NODE.resolve())]
+        )
         for path in (work.top, *work.top.rglob("*")) if IS_ROOT else ():
             os.lchown(path, ORDINARY, ORDINARY + 1)
         return made

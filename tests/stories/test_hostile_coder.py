@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from akshi_mesh.features.workspace.store import Workspace
-from sandbox.runtimes.native import wider
+from sandbox.runtimes.native import workspace_jail
 from testnet.processes import NodeProcess
 from tests.attacks.test_jailed_program import IS_ROOT, ORDINARY, SYSTEM_PYTHON
 from tests.attacks.test_wider_jail import ATTACKER
@@ -117,7 +117,7 @@ def server(request: pytest.FixtureRequest):
             uid = ORDINARY if request.param == "as a user" else os.geteuid()
             assert proc_status(made.pid)["Uid"].split() == [str(uid)] * 4
             yield Server(at, made)
-        wider.remove(made.home / "workspaces")
+        workspace_jail.remove(made.home / "workspaces")
 
 
 def test_it_gets_no_key(server: Server) -> None:
@@ -163,9 +163,9 @@ def test_its_hooks_settings_and_links_run_no_code_outside(server: Server) -> Non
 def test_it_cannot_fill_the_disk(server: Server) -> None:
     """It would write 1 GiB."""
     assert f"more than {DISK_MB} MiB" in server.ask("fill", "fill", "project").err
-    size, _ = wider.size_of(server.place_of("fill"))
+    size, _ = workspace_jail.size_of(server.place_of("fill"))
     assert size < 512 << 20
     again = server.ask("fill", "fill", "home")
     assert f"more than {DISK_MB} MiB" in again.err
-    assert wider.size_of(server.place_of("fill"))[0] <= size
+    assert workspace_jail.size_of(server.place_of("fill"))[0] <= size
     assert server.got("next", "reserve") == [], "other conversations go on"

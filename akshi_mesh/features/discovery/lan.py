@@ -62,7 +62,7 @@ def answer_of(found: ServiceInfo | None) -> FoundPlace | None:
 def main(node_pid: int) -> None:
     """Serve lookups for the parent process `node_pid` until stdin closes."""
     confine.die_with(node_pid)
-    confine.go_behind()
+    confine.lower_priority()
     resource.setrlimit(resource.RLIMIT_AS, (MEMORY_BYTES_MAX, MEMORY_BYTES_MAX))
     if libc.LINUX and (version := landlock.abi()):
         libc.prctl(libc.PR_SET_NO_NEW_PRIVS, 1)

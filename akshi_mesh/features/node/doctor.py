@@ -205,10 +205,10 @@ def _workspaces(config: "Config", host: "HostReport") -> "Iterator[Finding]":
     """Check the workspace jail. Success is reported only if an agent has a workspace."""
     if host.programs.level != "full":  # already reported by the "programs" finding
         return
-    from sandbox.runtimes.native import wider
+    from sandbox.runtimes.native import workspace_jail
 
     is_needed = any(agent.workspace for agent in config.agents)
-    if obstacle := wider.probe():
+    if obstacle := workspace_jail.probe():
         text = f"agents with a workspace cannot run: {obstacle.why}"
         more = f"{text}; to enable them: {obstacle.remedy}"
         yield (

@@ -27,7 +27,7 @@ from identity.keys import Did
 from sandbox.agent_spec import KEEP_DAYS, AgentSpec
 from sandbox.errors import FaultCode, PortRefused
 from sandbox.pacing.ticks import wait_tick
-from sandbox.runtimes.native import wider
+from sandbox.runtimes.native import workspace_jail
 from sandbox.runtimes.native.in_jail.acp.akshi_git import is_fetch
 from sync.clock import DAY_MS
 
@@ -295,7 +295,7 @@ def _named(workspaces: list[Workspace], which: str) -> Workspace:
 
 
 async def _erase(path: Path) -> None:
-    await trio.to_thread.run_sync(wider.remove, path, abandon_on_cancel=True)
+    await trio.to_thread.run_sync(workspace_jail.remove, path, abandon_on_cancel=True)
 
 
 def build(node: "NodeContext") -> WorkspaceService:

@@ -5,7 +5,7 @@ from typing import Final
 
 import trio
 
-from sandbox.runtimes.native import wider
+from sandbox.runtimes.native import workspace_jail
 
 FRESH_S: Final = 30.0  # how long a size is cached while the workspace is in use
 
@@ -36,7 +36,7 @@ class WorkspaceSizes:
             return
 
         def walk() -> None:
-            self._bytes[directory] = wider.size_of(directory)[0]
+            self._bytes[directory] = workspace_jail.size_of(directory)[0]
 
         self._begun[directory] = used_ms, now_s
         await trio.to_thread.run_sync(walk, abandon_on_cancel=True)

@@ -9,7 +9,7 @@ from typing import Final
 from identity.trust import Capability
 from sandbox.jail.listeners import NAME_SERVER
 from sandbox.jail.policy import JailPolicy
-from sandbox.runtimes.native import in_jail, wider
+from sandbox.runtimes.native import in_jail, workspace_jail
 from sandbox.runtimes.native.folder import ProgramFolder
 from sandbox.runtimes.native.loopback.certificates import Authority
 from sandbox.runtimes.native.loopback.endpoints import Endpoints
@@ -127,10 +127,10 @@ class NativeImage:
         if self.speaks_acp:
             assert directory is not None, "the task has a workspace"
             program = self._behind_client(self._for_tools(program))
-            program = wider.widen(
+            program = workspace_jail.widen(
                 program, directory, readable=self.readable, disk_bytes=self.disk_bytes
             )
-            program = wider.read_only(program) if is_read_only else program
+            program = workspace_jail.read_only(program) if is_read_only else program
         program = program._replace(env=tuple(dict((*program.env, *self.environment)).items()))
         if self.tier == 2:
             return program

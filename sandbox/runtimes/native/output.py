@@ -7,7 +7,7 @@ import trio
 
 from sandbox.formats import guest_json
 from sandbox.hostcall import TEXT_BYTES_MAX, Faulted, FaultKind, GuestReturned
-from sandbox.jail.life import DISK_LIMIT_PREFIX, EXIT_DISK, EXIT_MEMORY, SIGNALLED
+from sandbox.jail.launcher import DISK_LIMIT_PREFIX, EXIT_DISK, EXIT_MEMORY, SIGNALLED
 from sandbox.pacing.rate import LineLimit, LoopShare
 from sandbox.runtimes.native.program import Program
 

@@ -47,7 +47,7 @@ from sandbox.errors import (
 )
 from sandbox.formats.a2a.profile import Profile
 from sandbox.hostcall import Faulted, FaultKind, GuestReturned
-from sandbox.jail.life import SIGNALLED
+from sandbox.jail.launcher import SIGNALLED
 from sandbox.pacing.rate import LoopShare
 from sandbox.runtimes.base import Exit, ProcessLabel
 from sandbox.runtimes.native.image import NativeImage
@@ -140,7 +140,7 @@ class ProgramProcess:
         self._network = ProgramNetwork(image.authority, self._respond, self._share)
         self._idle = trio.CancelScope()  # has a deadline between two tasks
         self._is_read_only = False  # whether the workspace is mounted read-only
-        self._has_left = False  # the program exited on its own
+        self._has_exited = False  # the program exited on its own
 
     @property
     def pid(self) -> int:
@@ -161,7 +161,7 @@ class ProgramProcess:
         # Each prepared image has its own CA, so this also rejects tasks for a reloaded agent.
         if image.authority is not self.image.authority or task.assignment.whose != self._whose:
             return False
-        is_ending = self.is_killed or self._has_left or self._idle.cancel_called
+        is_ending = self.is_killed or self._has_exited or self._idle.cancel_called
         if is_ending or self._finder.is_worn or not self._table.stays.is_set():
             return False
         if self._is_read_only and not is_fetch(task.facts["message"]):
@@ -233,7 +233,7 @@ class ProgramProcess:
             )
         finally:
             self._program = None
-            self._has_left = True
+            self._has_exited = True
             self.ended.set()
         untaken = []
         for task in self._table.tasks.values():
@@ -278,7 +278,7 @@ class ProgramProcess:
                                 self._nursery.start_soon(self._ask_all, sockets)
                             text = text_of(first.facts["message"]["parts"])
                             code = await output.communicate(program, text)
-                            self._has_left = True
+                            self._has_exited = True
                             self._nursery.cancel_scope.cancel()
         except (ProgramNotStarted, InvalidAgent) as failure:
             if self.workspace:  # a full workspace must not stop the agent's other conversations

@@ -13,7 +13,7 @@ from sandbox.formats.a2a.profile import Profile
 from sandbox.hostcall import AttemptLimits
 from sandbox.kernel import libc
 from sandbox.runtimes.base import Image, StartFailed
-from sandbox.runtimes.native import wider
+from sandbox.runtimes.native import workspace_jail
 from sandbox.runtimes.native.folder import ProgramFolder
 from sandbox.runtimes.native.image import NativeImage
 from sandbox.runtimes.native.loopback.certificates import Authority
@@ -54,7 +54,7 @@ class NativeRuntime:
         self._traits = traits
         self._processes: ProcessTable | None = None
         self._find_jail = find_jail
-        self._has_wider_jail = False
+        self._has_workspace_jail = False
         self._microvms = microvms
         self._jail: NativeJail | None = None
         self._cids: dict[tuple[Path, tuple[str, ...]], tuple[bytes, str]] = {}
@@ -124,11 +124,13 @@ class NativeRuntime:
                 f"tier {image.tier} needs namespaces, landlock and seccomp; here: {self._jail.why}"
             )
             raise JailMissing(why=why)
-        if image.speaks_acp and not self._has_wider_jail:
-            if obstacle := await trio.to_thread.run_sync(wider.probe, self._jailer.command):
+        if image.speaks_acp and not self._has_workspace_jail:
+            if obstacle := await trio.to_thread.run_sync(
+                workspace_jail.probe, self._jailer.command
+            ):
                 why = f"the workspace jail is unavailable: {obstacle.why}; {obstacle.remedy}"
                 raise JailMissing(why=why)
-            self._has_wider_jail = True
+            self._has_workspace_jail = True
         if image.tier == 3:
             image = replace(image, machine=await self._machine())
         assert self._processes is not None, "the runtime runs before its agents"

@@ -70,7 +70,7 @@ def test_no_call_is_listed_twice() -> None:
                 *calls._KILLED.values(),
                 *calls._REFUSED.values(),
                 *calls._NETWORK.values(),
-                *(pair for pair, _ in calls._ABOUT_SOMEONE.values()),
+                *(pair for pair, _ in calls._TAKING_PID.values()),
                 *(calls._SOCKET, calls._SOCKETPAIR, calls._SENDTO),
                 *(calls._CLONE, calls._CLONE3, calls._PRCTL, calls._IOCTL),
                 *(calls._MMAP, calls._FCNTL, calls._SETSOCKOPT, calls._CLOSE_RANGE),
@@ -171,7 +171,7 @@ def test_clone_allows_threads_but_no_namespaces(table: Table, network: bool) -> 
 @tables
 @networks
 def test_limits_and_priority_of_others_are_refused(table: Table, network: bool) -> None:
-    for pair, argument in calls._ABOUT_SOMEONE.values():
+    for pair, argument in calls._TAKING_PID.values():
         for pid, wanted in ((0, ALLOW), (1, EPERM), (4711, EPERM), (HIGH, ALLOW)):
             words = (0,) * argument + (pid,)
             assert asked(table, pair, *words, network=network) == wanted

@@ -45,5 +45,5 @@ def test_a_program_is_measured_whenever_a_process_below_it_has_run_and_seldom_el
         wait_until(lambda: looks() == [False] * 9 + [True], 30, "the program to rest")
         shell.stdin.write(b"b")
         assert shell.stdout.read(1) == b"b"
-        monkeypatch.setattr("sandbox.jail.memory._RESTS_MAX", math.inf)
+        monkeypatch.setattr("sandbox.jail.memory._SKIPPED_POLLS_MAX", math.inf)
         wait_until(memory.may_have_grown, 30, "a look")

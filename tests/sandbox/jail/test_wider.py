@@ -9,9 +9,9 @@ import pytest
 
 from sandbox.errors import InvalidAgent, JailMissing
 from sandbox.hostcall import AttemptLimits
-from sandbox.jail.life import EXIT_MEMORY
+from sandbox.jail.launcher import EXIT_MEMORY
 from sandbox.runtimes import obstacles
-from sandbox.runtimes.native import wider
+from sandbox.runtimes.native import workspace_jail
 from sandbox.runtimes.native.program import COMMAND
 from sandbox.runtimes.native.runtime import NativeRuntime
 from tests.attacks.test_jailed_program import AS_USER, IS_ROOT, SYSTEM_PYTHON
@@ -172,7 +172,7 @@ def test_a_tree_of_any_depth_and_mode_is_removed_without_what_it_links_to(tmp_pa
     deep.mkdir(parents=True)
     (deep / "link").symlink_to(tmp_path / "kept")
     deep.chmod(0)
-    wider.remove(tmp_path / "tree")
+    workspace_jail.remove(tmp_path / "tree")
     assert [one.name for one in tmp_path.rglob("*")] == ["kept", "file"]
 
 
@@ -182,8 +182,8 @@ async def test_covered_proc_is_explained(monkeypatch, tmp_path: Path, folder: Pa
     cover = 'mount --bind /dev/null /proc/cmdline && exec "$@"'
     command = ("/usr/bin/unshare", "--mount", "/bin/sh", "-c", cover, "-", *AS_USER)
     monkeypatch.setattr(obstacles, "ROOT", tmp_path)
-    assert wider.probe(AS_USER) is None
-    assert "ProtectKernelTunables" in wider.probe(command).remedy
+    assert workspace_jail.probe(AS_USER) is None
+    assert "ProtectKernelTunables" in workspace_jail.probe(command).remedy
     runtime = NativeRuntime(lines=FakeNode(), command=command)
     image = await runtime.prepare(native(folder, "", protocol="acp", workspace=str(tmp_path)))
     with pytest.raises(JailMissing, match="the workspace jail is unavailable: parts of /proc"):

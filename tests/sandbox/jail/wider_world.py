@@ -10,11 +10,11 @@ import pytest
 import trio
 
 from sandbox.jail.policy import JailPolicy
-from sandbox.runtimes.native import wider
+from sandbox.runtimes.native import workspace_jail
 from sandbox.runtimes.native.program import COMMAND, LAUNCHER, running
 from tests.attacks.test_jailed_program import AS_USER, IS_ROOT, ORDINARY
 
-OBSTACLE = wider.probe()
+OBSTACLE = workspace_jail.probe()
 needs_wider_jail = pytest.mark.skipif(OBSTACLE is not None, reason=f"no wider jail: {OBSTACLE}")
 LAUNCHERS = {"as we are": COMMAND} | ({"as a user": AS_USER} if IS_ROOT else {})
 
@@ -44,7 +44,7 @@ class Workplace:
     def policy(self, *argv: str, readable=(), **values) -> JailPolicy:
         environment = (("PATH", "/usr/bin:/bin"),)
         narrow = JailPolicy(argv=argv, env=environment, is_agent=True, hidden=(str(self.home),))
-        policy = wider.widen(narrow, self.place, disk_bytes=64 << 20, readable=readable)
+        policy = workspace_jail.widen(narrow, self.place, disk_bytes=64 << 20, readable=readable)
         if self.command[0] == AS_USER[0]:  # all belongs to the user of the node, as it would
             for path in (self.top, *self.top.rglob("*")):
                 os.lchown(path, ORDINARY, ORDINARY + 1)
@@ -65,8 +65,8 @@ class Workplace:
         (unit / "cgroup.procs").touch()
         code = (
             f"import sys; sys.path.append({str(LAUNCHER.parents[2])!r})\n"
-            "from sandbox.jail import group, life\n"
-            f"group.own_unit = lambda: {str(unit)!r}; sys.exit(life.main(sys.argv[1:]))"
+            "from sandbox.jail import group, launcher\n"
+            f"group.own_unit = lambda: {str(unit)!r}; sys.exit(launcher.main(sys.argv[1:]))"
         )
         self.command = (*self.command[:-1], "-c", code)
 
@@ -83,4 +83,4 @@ def work(request: pytest.FixtureRequest) -> Iterator[Workplace]:
         (made.place / name).mkdir(parents=True)
     made.home.chmod(0o700)
     yield made
-    wider.remove(top)
+    workspace_jail.remove(top)

@@ -12,7 +12,7 @@ import trio
 from akshi_mesh.http.fetcher import Fetcher
 from sandbox.ports import AttemptCompleted
 from sandbox.rules.endpoint import EndpointRule
-from sandbox.runtimes.native import wider
+from sandbox.runtimes.native import workspace_jail
 from sandbox.runtimes.native.image import NativeImage
 from sandbox.runtimes.native.loopback.certificates import Authority
 from sandbox.runtimes.native.program import COMMAND
@@ -60,7 +60,7 @@ async def test_pip_uv_and_npm_install_over_https(nursery, folder, tmp_path, monk
     monkeypatch.setattr(
         NativeImage,
         "policy",
-        lambda *image, **more: wider.widen(
+        lambda *image, **more: workspace_jail.widen(
             narrow(*image, **more), tmp_path, disk_bytes=256 << 20, readable=tools
         ),
     )

@@ -17,7 +17,7 @@ from akshi_mesh.features.agents.authoring.trial import ProgramTrial
 from sandbox.agent_spec import AgentSpec
 from sandbox.models.openai import written_models
 from sandbox.models.traits import ModelTraits
-from sandbox.runtimes.native import wider
+from sandbox.runtimes.native import workspace_jail
 from sandbox.runtimes.native.loopback import tasks
 from sandbox.runtimes.native.loopback.calls import json_response
 from sandbox.runtimes.native.loopback.endpoints import MODEL_HOSTS
@@ -40,7 +40,7 @@ _REMEDY: Final = f"set it to the model at http://{tasks.HOST}/v1"
 
 def refuse_without_jail() -> None:
     """Raise UsageError if this machine has no jail for agents with a workspace."""
-    if (obstacle := wider.probe()) is not None:
+    if (obstacle := workspace_jail.probe()) is not None:
         why = f"a coding agent has no jail on this machine: {obstacle.why}"
         raise UsageError(why, hint=obstacle.remedy)
 
@@ -54,7 +54,7 @@ def try_coding_agent(spec: AgentSpec, *, hidden: Sequence[str], models: Sequence
         trial = _CodingTrial(spec, tuple(hidden), False, False, directory / "work", models=models)
         trio.run(trial.run)
     finally:
-        wider.remove(directory)
+        workspace_jail.remove(directory)
 
 
 @dataclass(eq=False)

@@ -28,7 +28,7 @@ from akshi_mesh.presentation.escape import escape_text
 from identity.trust import Capability
 from sandbox.agent_spec import MEMORY_MB_MAX, AgentSpec
 from sandbox.errors import Fault, FaultCode, JailMissing, ProgramNotStarted
-from sandbox.jail.life import EXIT_MEMORY
+from sandbox.jail.launcher import EXIT_MEMORY
 from sandbox.kernel import libc
 from sandbox.pacing.rate import LoopShare
 from sandbox.runtimes.native.loopback import tasks

@@ -12,7 +12,7 @@ from akshi_mesh.features.agents.commands import coding as command
 from akshi_mesh.process import npm
 from akshi_mesh.process.indexes import Indexes
 from sandbox.rules.endpoint import EndpointRule
-from sandbox.runtimes.native import wider
+from sandbox.runtimes.native import workspace_jail
 from sandbox.runtimes.obstacles import Obstacle
 from tests import coding
 from tests.promises import world
@@ -119,7 +119,7 @@ def test_a_machine_without_the_jail_or_with_an_old_node_js_says_so(node, monkeyp
     monkeypatch.setattr(npm, "node_of", lambda _: ("/usr/bin/node", 18))
     done = node.type("agents", "add", "qwen", "--workspace", "shop")
     assert "Qwen Code needs Node.js 22 or later, and /usr/bin/node is version 18" in done.err
-    monkeypatch.setattr(wider, "probe", lambda: Obstacle("/proc is covered", "uncover it"))
+    monkeypatch.setattr(workspace_jail, "probe", lambda: Obstacle("/proc is covered", "uncover it"))
     done = node.type("agents", "add", "qwen", "--workspace", "shop")
     assert "/proc is covered" in done.err
     assert "uncover it" in done.err

@@ -156,7 +156,7 @@ def test_each_cause_of_a_missing_landlock_has_its_remedy(monkeypatch, release, e
 
 def test_an_old_landlock_cannot_stand_in_for_namespaces(monkeypatch: pytest.MonkeyPatch) -> None:
     old = "from sandbox.kernel import landlock; landlock.abi = lambda: 4"
-    launch = "from sandbox.jail.life import main; main(['probe'])"
+    launch = "from sandbox.jail.launcher import main; main(['probe'])"
     launcher = "\n".join((filtered(failing("unshare", errno.ENOSPC)), old, launch))
     monkeypatch.setattr(landlock, "abi", lambda: 4)
     found = program.probe([sys.executable, "-c", launcher])
@@ -205,8 +205,8 @@ def test_a_container_that_covers_proc_is_named_for_a_workspace(root: Path) -> No
     acp = f'source = "{root}/shop"\nprotocol = "acp"\nworkspace = "{root}/shop"\n'
     (root / "home" / "runtime.toml").write_text(NATIVE + acp)
     # tests/sandbox/jail/test_wider.py lets the kernel itself give this answer.
-    covered = "from sandbox.runtimes.native import wider\n"
-    covered += f"wider.probe_lines = lambda *_: ('no-namespaces', 'proc {errno.EPERM}')\n"
+    covered = "from sandbox.runtimes.native import workspace_jail\n"
+    covered += f"workspace_jail.probe_lines = lambda *_: ('no-namespaces', 'proc {errno.EPERM}')\n"
     found = doctor(root / "home", with_settings(root, DOCKER), covered)["workspaces"]
     assert not found["ok"]
     assert "the container masks parts of /proc" in found["why"]

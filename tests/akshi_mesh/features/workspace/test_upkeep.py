@@ -15,7 +15,7 @@ from akshi_mesh.features.workspace import service as module
 from akshi_mesh.features.workspace.store import Workspace
 from sandbox.agent_spec import AgentSpec
 from sandbox.errors import PortRefused
-from sandbox.runtimes.native import wider
+from sandbox.runtimes.native import workspace_jail
 from tests.akshi_mesh.features.workspace import test_room
 
 host = test_room.host
@@ -54,13 +54,13 @@ async def test_files_are_erased_once_and_a_later_sweep_takes_what_a_cancel_leave
     host, monkeypatch
 ):
     await host.use("fix")
-    go_on, remove = threading.Event(), wider.remove
-    monkeypatch.setattr(wider, "remove", lambda _: go_on.wait())
+    go_on, remove = threading.Event(), workspace_jail.remove
+    monkeypatch.setattr(workspace_jail, "remove", lambda _: go_on.wait())
     try:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(host.service.remove, "fix", None)
             await trio.testing.wait_all_tasks_blocked()
-            monkeypatch.setattr(wider, "remove", remove)
+            monkeypatch.setattr(workspace_jail, "remove", remove)
             await host.service.sweep()
             assert len(host.service.store.trash()) == 1, "another task erases it"
             nursery.cancel_scope.cancel()  # does not wait for the thread

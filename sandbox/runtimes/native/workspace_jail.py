@@ -76,12 +76,12 @@ def widen(
         if why := why_not_readable(path, policy.hidden):
             raise InvalidAgent(path, why=why)
     for path in policy.run:
-        if why := _why_not_shown(Path(path), refuses_keys=False):
+        if why := _why_unsafe(Path(path), refuses_keys=False):
             raise InvalidAgent(path, why=why)
     remove(directory / "tmp")
     (directory / "tmp").mkdir()
     if os.geteuid() == 0:
-        _give_away(directory)
+        _chown_to_jail_user(directory)
     environment = dict(policy.env) | _ENVIRONMENT
     if certificate := environment.get("SSL_CERT_FILE"):
         environment |= dict.fromkeys(_CERTIFICATE_VARIABLES, certificate)
@@ -119,7 +119,7 @@ def why_not_readable(path: str, hidden: Sequence[str]) -> str:
         return "this path is reserved by the jail; list only the tool's directory"
     if any(_KEYS.search(str(ancestor)) for ancestor in (real, *real.parents)):
         return "this path stores credentials, which agents must not read"
-    return _why_not_shown(real, refuses_keys=True)
+    return _why_unsafe(real, refuses_keys=True)
 
 
 def probe(command: Sequence[str] = COMMAND) -> Obstacle | None:
@@ -193,7 +193,7 @@ def _opened(name: str, above: int | None) -> Iterator[int]:
         yield opened
 
 
-def _give_away(directory: Path) -> None:
+def _chown_to_jail_user(directory: Path) -> None:
     """Chown the workspace to the jail's unprivileged user, unless that was already done."""
     os.chown(directory / "tmp", UNPRIVILEGED_ID, UNPRIVILEGED_ID)
     for name in ("project", "home"):
@@ -206,7 +206,7 @@ def _give_away(directory: Path) -> None:
             os.lchown(directory / name, UNPRIVILEGED_ID, UNPRIVILEGED_ID)  # last, to mark it done
 
 
-def _why_not_shown(top: Path, *, refuses_keys: bool) -> str:
+def _why_unsafe(top: Path, *, refuses_keys: bool) -> str:
     """Return why `top` is unsafe to expose, or "". Sockets and FIFOs bypass read-only mounts."""
     if any(map(top.is_relative_to, SYSTEM)):
         return ""

@@ -25,7 +25,7 @@ from sandbox.jail.memory import TreeMemory
 from sandbox.jail.policy import CannotJail, JailPolicy, PathGrant, grants
 from sandbox.kernel import landlock, libc, seccomp
 from sandbox.worker import confine
-from sandbox.worker.confine import go_behind
+from sandbox.worker.confine import lower_priority
 
 Level = Literal["full", "no-namespaces"]
 
@@ -52,7 +52,7 @@ def main(argv: list[str]) -> int:
     for descriptor in (lifeline, status):
         os.set_inheritable(descriptor, False)
     os.setsid()
-    go_behind()
+    lower_priority()
     try:
         return _launch(policy, level, lifeline, status)
     except (CannotJail, OSError) as failure:
@@ -77,8 +77,8 @@ def _launch(policy: JailPolicy, level: Level, lifeline: int, status: int) -> int
     if policy.workspace:
         if level != "full" or not policy.is_agent:
             raise CannotJail("a workspace is only available to an agent jailed with namespaces")
-        return _launch_wider(
-            of, policy, granted, lifeline=lifeline, status=status, nothing=dev_null
+        return _launch_workspace(
+            of, policy, granted, lifeline=lifeline, status=status, dev_null=dev_null
         )
     if level == "full":
         # The new root has no /proc, but a descriptor of the old one stays valid.
@@ -95,13 +95,13 @@ def _launch(policy: JailPolicy, level: Level, lifeline: int, status: int) -> int
             os.close(lifeline)
             if memory is not None:
                 memory.close()
-            _be_first(of, policy, granted, status, heartbeat)
+            _run_init(of, policy, granted, status, heartbeat)
         os.close(heartbeat)
     else:
         if policy.is_agent or policy.files:
             raise CannotJail("jailing an agent requires namespaces")
         _require_scopes()
-        confine.leave_privileges()
+        confine.drop_root()
         libc.prctl(libc.PR_SET_CHILD_SUBREAPER, 1)
         # The launcher must survive these signals, or nothing would clean up the orphans.
         for ignored in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
@@ -110,19 +110,19 @@ def _launch(policy: JailPolicy, level: Level, lifeline: int, status: int) -> int
         first = os.fork()
         if first == 0:
             confine.die_with(parent)
-            _be_program(of, policy, granted, status, level)
-    _let_go(dev_null, status, policy)
-    return _outlive(first, lifeline, memory, policy, kill_orphans=level != "full")
+            _exec_program(of, policy, granted, status, level)
+    _close_pipes(dev_null, status, policy)
+    return _supervise(first, lifeline, memory, policy, kill_orphans=level != "full")
 
 
-def _launch_wider(
+def _launch_workspace(
     of: seccomp.Table,
     policy: JailPolicy,
     granted: list[PathGrant],
     *,
     lifeline: int,
     status: int,
-    nothing: int,
+    dev_null: int,
 ) -> int:
     memory = TreeMemory(policy.descriptors)
     disk = DiskWatch(policy, lambda: memory.open_files(first))
@@ -143,18 +143,20 @@ def _launch_wider(
         disk.close()
         os.close(ours)
         os.close(lifeline)
-        os.close(nothing)
+        os.close(dev_null)
 
-    first, is_apart = namespaces.fork_wider(of, granted, policy, prepare=prepare, in_child=in_child)
+    first, is_apart = namespaces.fork_workspace_jail(
+        of, granted, policy, prepare=prepare, in_child=in_child
+    )
     if first == 0:
         processes = policy.processes + (0 if is_apart else others)
         policy = policy._replace(processes=processes, has_group=group is not None)
-        _be_first(of, policy, granted, status, heartbeat)
+        _run_init(of, policy, granted, status, heartbeat)
     os.close(heartbeat)
     errors = os.dup(2)
-    _let_go(nothing, status, policy)
+    _close_pipes(dev_null, status, policy)
     try:
-        code, why = _watch_wider(first, lifeline, memory, disk, policy)
+        code, why = _watch_workspace(first, lifeline, memory, disk, policy)
     finally:
         os.kill(first, signal.SIGKILL)
         _, how = os.waitpid(first, 0)
@@ -166,7 +168,7 @@ def _launch_wider(
     return code or exit_code(how)
 
 
-def _watch_wider(
+def _watch_workspace(
     child: int, lifeline: int, memory: TreeMemory, disk: DiskWatch, policy: JailPolicy
 ) -> tuple[int, str]:
     """Wait until `child` or the node exits, or a limit is hit. Return (code or 0, reason)."""
@@ -188,12 +190,12 @@ def _network(policy: JailPolicy, memory: TreeMemory | None) -> Callable[[], None
     """Return the function that sets up the program's network in its namespace."""
     if policy.loopback < 0:
         return lambda: None
-    from sandbox.jail.listeners import hand_out  # slow to import; only agents need it
+    from sandbox.jail.listeners import send_sockets  # slow to import; only agents need it
 
     def prepare() -> None:
         if memory is not None:
             memory.limit_network()
-        hand_out(policy.loopback, policy.ports)
+        send_sockets(policy.loopback, policy.ports)
 
     return prepare
 
@@ -222,7 +224,7 @@ def _try_namespaces(of: seccomp.Table, policy: JailPolicy) -> str:
     if child == 0:
         try:
             if policy.workspace:
-                first, has_users = namespaces.fork_wider(of, grants(policy), policy)
+                first, has_users = namespaces.fork_workspace_jail(of, grants(policy), policy)
                 if first:
                     os.waitpid(first, 0)
                     os._exit(0)
@@ -246,7 +248,7 @@ def _require_scopes() -> None:
         )
 
 
-def _be_first(
+def _run_init(
     of: seccomp.Table, policy: JailPolicy, granted: list[PathGrant], status: int, heartbeat: int
 ) -> NoReturn:
     """Run as PID 1 of the namespace: start the program, reap orphans, and exit when it does."""
@@ -259,17 +261,17 @@ def _be_first(
         libc.prctl(libc.PR_SET_PDEATHSIG, signal.SIGKILL)
         if os.getppid() != 1:
             os._exit(EXIT_NOT_STARTED)
-        _be_program(of, policy, granted, status, "full")
+        _exec_program(of, policy, granted, status, "full")
     libc.prctl(libc.PR_SET_NO_NEW_PRIVS, 1)
     confine.drop_capabilities()
-    _let_go(os.open("/dev/null", os.O_RDWR | os.O_CLOEXEC), status, policy)
+    _close_pipes(os.open("/dev/null", os.O_RDWR | os.O_CLOEXEC), status, policy)
     while True:
         pid, how = os.wait()
         if pid == program:
             os._exit(exit_code(how))
 
 
-def _be_program(
+def _exec_program(
     of: seccomp.Table, policy: JailPolicy, granted: list[PathGrant], status: int, level: Level
 ) -> NoReturn:
     """Enter the jail, and execute the program."""
@@ -353,15 +355,15 @@ def _limit(policy: JailPolicy, level: Level) -> None:
         resource.setrlimit(kind, (min(limit, hard_limit), hard_limit))
 
 
-def _let_go(nothing: int, status: int, policy: JailPolicy) -> None:
+def _close_pipes(dev_null: int, status: int, policy: JailPolicy) -> None:
     """Close our copies of the program's pipes, so that readers see EOF when it exits."""
     for descriptor in (0, 1, 2):
-        os.dup2(nothing, descriptor)
-    for descriptor in (nothing, status, *policy.channels):
+        os.dup2(dev_null, descriptor)
+    for descriptor in (dev_null, status, *policy.channels):
         os.close(descriptor)
 
 
-def _outlive(
+def _supervise(
     child: int, lifeline: int, memory: TreeMemory | None, policy: JailPolicy, *, kill_orphans: bool
 ) -> int:
     """Wait until `child` or the node exits, kill all remaining processes, and return the code.
@@ -380,11 +382,11 @@ def _outlive(
         libc.pidfd_send_signal(ended, signal.SIGKILL)
     _, how = os.waitpid(child, 0)
     if kill_orphans:
-        _kill_below(os.getpid())
+        _kill_descendants(os.getpid())
     return EXIT_MEMORY if is_over else exit_code(how)
 
 
-def _kill_below(me: int) -> None:
+def _kill_descendants(me: int) -> None:
     for _ in range(_ROUNDS_MAX):
         below = _descendants(me)
         if not below:
