@@ -1,14 +1,13 @@
-"""The ports of `sandbox`: the interfaces that the node implements, as protocols.
+"""Ports: the interfaces through which the sandbox uses the rest of the node.
 
-The file of each capability declares its port. A method that is not `async` runs on the loop and
-must not block. A method that fails raises `PortRefused(code, why)`; then it has changed and sent
-nothing, unless the code is `unknown`, and the guest gets the reason. `still_allowed` is called
-before bytes are sent and while they arrive; if it returns a text, this is the reason to stop
-immediately.
+Each capability module declares its own port. Synchronous methods run on the event loop and must not
+block. A failing method raises `PortRefused(code, why)`, and the guest receives the reason. Unless
+the code is `unknown`, that guarantees that nothing was changed or sent. `still_allowed` is called
+before sending and while receiving; if it returns a reason, stop immediately.
 
-*In the open transaction* means that the sandbox has entered `CallMemory.transaction()`: the changes
-of the method are committed or rolled back together with the stored answer and the audit record of
-the call. Messages to other nodes leave after the commit.
+*In the open transaction* means that the sandbox has entered `CallMemory.transaction()`. The
+method's changes are committed or rolled back together with the call's stored result and audit
+record. Messages to other nodes are sent after the commit.
 """
 
 from collections.abc import Callable, Iterable
@@ -47,14 +46,14 @@ if TYPE_CHECKING:
 
 
 def _open_acts() -> "OpenActs":
-    from sandbox.pacing.drain import OpenActs  # it loads trio, which commands do without
+    from sandbox.pacing.drain import OpenActs  # lazy, so that commands need not load trio
 
     return OpenActs()
 
 
 @dataclass(frozen=True, slots=True)
 class RememberedAnswer:
-    """The stored answer to a host call. The port does not interpret its fields."""
+    """A host call's stored result, for replay. Its fields are opaque to the port."""
 
     request_hash: bytes
     answer: bytes
@@ -62,18 +61,17 @@ class RememberedAnswer:
 
 @dataclass(frozen=True, slots=True)
 class TaskRun:
-    """A task that the node has accepted and that an agent will run.
+    """An accepted task that an agent will run.
 
     Attributes:
-        id: the 32 bytes of the task's envelope.
-        sender: the direct sender, `did:key:…` or `did:key:…/agent`.
-        originator: the DID (or DID/agent) at the start of the chain; a worker is
-            not shared between originators.
-        chain: hops `did:key:…/agent`, oldest first, without the agent that runs it now.
-        message_json: the A2A Message.
-        expires_ms: wall clock; the task neither runs nor waits after this time.
-        scope: the most that it may use, according to its sender; None: no limit.
-        principal: whom the task is for, as `principal_of` returns it; empty: for the sender.
+        id: The 32-byte ID of the task's envelope.
+        sender: The direct sender, `did:key:…` or `did:key:…/agent`.
+        originator: The DID (or DID/agent) that started the chain. Originators do not share workers.
+        chain: The delegation hops (`did:key:…/agent`), oldest first, excluding this agent.
+        message_json: The A2A Message.
+        expires_ms: The Unix time after which the task may neither run nor wait.
+        scope: The sender's limit on what the task may use, or None.
+        principal: Who the task is for (see `principal_of`). Empty means the sender.
     """
 
     id: bytes
@@ -89,7 +87,7 @@ class TaskRun:
 
 @dataclass(frozen=True, slots=True)
 class AttemptCompleted:
-    """The guest returned a JSON array of A2A parts. `trace` is as in `sandbox.gate`, or None."""
+    """The guest returned a result. `trace` optionally records its host calls."""
 
     parts_json: str
     trace: bytes | None = field(default=None, compare=False, repr=False)
@@ -111,14 +109,14 @@ class AttemptCancelled:
 
 @dataclass(frozen=True, slots=True)
 class AttemptInterrupted:
-    """The node stops before the task has ended; another attempt follows after the next start."""
+    """The node stopped before the task finished. It will be retried after the next start."""
 
     why: str
 
 
 @dataclass(frozen=True, slots=True)
 class AttemptParked:
-    """The task waits as a row of the `ParkingPort`; another attempt follows when it is woken."""
+    """The task released its worker to wait. A new attempt starts when it is woken."""
 
 
 Outcome = AttemptCompleted | AttemptFailed | AttemptCancelled | AttemptInterrupted | AttemptParked
@@ -133,49 +131,49 @@ class EndedTask:
 
 
 class CallMemory(Protocol):
-    """The stored answers to host calls of unfinished tasks. The node deletes them with the task."""
+    """Stores the host call results of unfinished tasks, for replay. They end with the task."""
 
     def transaction(self, *, durable: bool = False) -> AbstractContextManager[None]:
-        """Commit all changes in the block together; `durable`: the caller then calls `flushed`."""
+        """Commit the block's changes atomically. If `durable`, the caller then awaits `flushed`."""
 
     async def flushed(self) -> None:
-        """Return when all commits so far survive a power cut."""
+        """Wait until all commits so far have been fsynced."""
 
     def recall(self, task_id: bytes, number: int) -> RememberedAnswer | None: ...
 
     def remember(self, task_id: bytes, number: int, request_hash: bytes, answer: bytes) -> None:
-        """Store an answer in the open transaction, at most once for each call number of a task."""
+        """Store a call's result in the open transaction, at most once per call number."""
 
     def conclude(self, task_id: bytes, number: int, answer: bytes) -> None:
-        """Replace the stored answer by `answer`, in the open transaction."""
+        """Replace a call's stored result, in the open transaction."""
 
     @property
     def has_suspects(self) -> bool:
-        """Return True if the node crashed during a task that has not ended yet."""
+        """Whether any unfinished task was running when the node crashed."""
 
     def began(self, task_id: bytes) -> None:
-        """Store that an attempt begins, in a separate transaction.
+        """Record the start of an attempt, in its own transaction.
 
-        If the node dies repeatedly during a task, the task waits for a person.
+        If the node crashes repeatedly during a task, the task is paused for the operator.
         """
 
 
 class ParkingPort(Protocol):
-    """The tasks that wait long. Each method writes in the open transaction."""
+    """Stores tasks that wait without a worker. Each method writes in the open transaction."""
 
     def park(
         self, task_id: bytes, *, keys: Iterable[bytes], until_ms: int | None, why: str
     ) -> None:
-        """Store that the task runs again when a key is woken, or at `until_ms`."""
+        """Schedule the task to run again when one of `keys` is woken, or at `until_ms`."""
 
     def rest(self, task_id: bytes, *, is_for_person: bool) -> None:
-        """Store that the task only waits: until `CallMemory.began`, no crash counts against it.
+        """Mark the task as only waiting, so that crashes are not blamed on it until it resumes.
 
-        `akshi-node stop` holds it like a running task, unless it waits for a person.
+        `akshi-node stop` pauses it like a running task, unless it is waiting for a user.
         """
 
     def note_turn(self, agent: str, task_id: bytes) -> None:
-        """Store that the task has read the agent's data, and runs first after a restart."""
+        """Record that the task has read the agent's data, so it must run first after a restart."""
 
 
 class AuditPort(Protocol):
@@ -185,33 +183,33 @@ class AuditPort(Protocol):
         """Store `record`, in the open transaction if there is one.
 
         Raises:
-            AuditUnavailable: the record was not stored, so its act must not happen.
+            AuditUnavailable: The record was not stored, so the action must not proceed.
         """
 
 
 @dataclass(frozen=True, slots=True)
 class ModuleProblem:
-    """The reason why a component may not run as an agent, and a command that helps."""
+    """Why a component may not run as an agent, with a hint on how to fix it."""
 
     why: str
     hint: str = ""
 
 
 class ModulePort(Protocol):
-    """The approved component of each agent."""
+    """Tracks which component the owner has approved for each agent."""
 
     def changed(self, spec: AgentSpec, cid: str) -> ModuleProblem | None:
-        """Return the reason to refuse this component; None if it is approved, or the first one.
+        """Return why `cid` must be refused, or None if it is approved or the agent is new.
 
         Raises:
-            AuditUnavailable: the approvals cannot be read.
+            AuditUnavailable: The approvals cannot be read.
         """
 
     def problem(self, spec: AgentSpec, cid: str) -> ModuleProblem | None:
-        """Do as `changed`, but also approve the component if it is the first of its name.
+        """Like `changed`, but also approve the component if the agent is new.
 
         Raises:
-            AuditUnavailable: it is new, and its approval could not be recorded.
+            AuditUnavailable: The new approval could not be recorded.
         """
 
     def approve(self, agent: str, cid: str) -> None:
@@ -223,17 +221,17 @@ class ModulePort(Protocol):
 
 
 class GuestLog(Protocol):
-    """The node's structured log, for lines of agents."""
+    """The node's structured log, as used for agents' output and activity."""
 
     def log_guest_line(self, *, agent: str, task_id: bytes, level: str, text: str) -> None: ...
 
     def guest_called(
         self, *, agent: str, task_id: bytes, function: str, target: str, fault: Fault | None
     ) -> None:
-        """Keep a host call that needed a capability, with what was refused."""
+        """Log a host call that needed a capability, with its fault if it failed."""
 
     def note(self, event: str, **facts: object) -> None:
-        """Log an event of the supervisor for the operator, such as `agent.violation`."""
+        """Log a supervisor event for the operator, such as `agent.violation`."""
 
 
 Grants = tuple[tuple[str, Money | None], ...]
@@ -241,91 +239,91 @@ StillAllowed = Callable[[], str | None]
 
 
 class ApprovalPort(Protocol):
-    """Approvals by people."""
+    """Requests and tracks human approval of host calls."""
 
     async def ask(self, question: Question) -> Decision:
-        """Wait for the answer. If this is cancelled, the question stays open."""
+        """Request approval and wait for the decision. Cancelling leaves the request open."""
 
     def has_asked(self, task_id: bytes, number: int) -> bool:
-        """Return whether a call has a question that waits, or an answer that it has not used."""
+        """Return whether a call has a pending approval request or an unused decision."""
 
     def consume(self, approval: str, subject: bytes, *, now_ms: int) -> None:
-        """Mark `approval` as used, in the open transaction.
+        """Mark an approval as used, in the open transaction.
 
         Args:
-            approval: its id.
-            subject: the hash of the act that would happen now.
-            now_ms: the wall clock.
+            approval: The approval's ID.
+            subject: The hash of the action that is about to run.
+            now_ms: The current Unix time.
 
         Raises:
-            PortRefused: not approved, expired, used already, or another subject.
+            PortRefused: It is not approved, expired, already used, or for a different action.
         """
 
     def withdraw(self, task_id: bytes, why: str) -> None:
-        """Withdraw the open questions of a task."""
+        """Withdraw a task's pending approval requests."""
 
 
 class SecretsPort(Protocol):
     """Credentials: bound to endpoints, injected at the last moment, never shown to guests."""
 
     def names_for(self, agent: str, url: Url, method: str) -> tuple[str, ...]:
-        """Return the names of the secrets for such a request."""
+        """Return the names of the secrets that would be injected into this request."""
 
     def injections(self, agent: str, url: Url, method: str) -> tuple[Injection, ...]:
         """Return the headers to inject into a request that has passed all checks."""
 
     async def leaks(self, agent: str, *texts: bytes, are_sent: bool = True) -> str | None:
-        """Return the name of a secret in the guest's texts, or None. Yields only in long texts.
+        """Return the name of a secret found in `texts`, or None. Only yields for long input.
 
-        Secrets that can be guessed are not reported, because a refusal would confirm the guess.
-        They are only recorded, and only if the texts `are_sent` to a server.
+        Guessable secrets are not reported, because a refusal would confirm the guess. They are only
+        audited, and only if the data is being sent to a server (`are_sent`).
         """
 
     def are_known_to(self, url: Url) -> bool:
-        """Return whether the server of `url` gets a secret, in this or in another request.
+        """Return whether any request to the server at `url` carries a secret.
 
-        The server may store the secret, and return it for another path, method or agent.
+        Such a server could store the secret, and return it for another path, method or agent.
         """
 
     def redactor(self, agent: str, *urls: Url) -> Redactor:
-        """Return a redactor that removes secrets from one answer of `urls`.
+        """Return a redactor that removes secrets from one response from `urls`.
 
         Raises:
-            PortRefused: too many answers for this agent contained secrets; this one is withheld.
+            PortRefused: Too many responses to this agent contained secrets, so this is withheld.
         """
 
 
 class PermissionsPort(Protocol):
-    """The permissions of the nodes that a task is for."""
+    """Looks up the permissions of the nodes that requested a task."""
 
     def permissions(self, run: TaskRun) -> tuple[Permissions, ...]:
         """Return the permissions of each node in the task's origin; () for the owner's own work."""
 
 
 class OpenWorkspace(Protocol):
-    """The workspace of a conversation, while a task works in it."""
+    """A conversation's workspace, while a task is using it."""
 
     @property
     def label(self) -> Label | None:
-        """What its earlier tasks have read; None if one of them had no label."""
+        """The combined label of the workspace's earlier tasks, or None if any was unlabeled."""
 
     def keep_label(self, label: Label | None) -> None:
-        """Replace `label`, on disk."""
+        """Replace the workspace's label, and persist it."""
 
 
 class WorkspacePort(Protocol):
-    """The directories of the conversations with agents that have a `workspace`."""
+    """Manages the per-conversation directories of agents that have a `workspace`."""
 
     def find(self, task: TaskRun) -> tuple[Path, int]:
         """Return the directory of the task's conversation, and a number that orders its tasks."""
 
     def open(self, task: TaskRun, spec: AgentSpec) -> AbstractAsyncContextManager[OpenWorkspace]:
-        """Make that directory if it is new. Nobody removes it within the block."""
+        """Create the task's workspace if needed, and protect it from removal during the block."""
 
 
 @dataclass(slots=True)
 class Ports:
-    """The parts of the node that host calls can use. A missing one answers `unavailable`."""
+    """The node services that host calls can use. Calls to a missing one fail as `unavailable`."""
 
     memory: CallMemory
     tasks: TaskPort

@@ -1,9 +1,9 @@
-"""The APIs of language models: as programs ask in them, and as providers answer.
+"""Sans-I/O translation between language model APIs. Start with `programs.py`.
 
-    programs.py                  a program's request, in both of its forms
-    openai, responses, anthropic translate it to `inference.prompt`, and the answer back
-    passed_*.py                  check it for a route of the same API, and read that answer
-    provider_*.py                write a prompt for a provider, and read its answer
+    programs.py                    a client's request, in translated and passthrough form
+    openai, responses, anthropic   translate a client's request to `inference.prompt`, and back
+    passed_*.py                    passthrough, for a provider with the same API as the client
+    provider_*.py                  encode a prompt for a provider, and decode its response
 
-Nothing here knows who asks, or how the bytes travel.
+Nothing here knows about callers' identities or about transport.
 """

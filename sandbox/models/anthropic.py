@@ -1,7 +1,7 @@
-"""The Messages API of Anthropic.
+"""Serve Anthropic's Messages API by translating it to `inference.prompt`.
 
-What a model may do without (`top_p`, `top_k`, `cache_control` …) is ignored. Tools that run at
-Anthropic are refused: they would act outside the gate.
+Optional hints (`top_p`, `top_k`, `cache_control` …) are ignored. Server-side tools are refused,
+because they would bypass the gate.
 """
 
 from collections.abc import Iterator
@@ -33,10 +33,10 @@ from sandbox.models.protocol import (
 )
 from sandbox.models.provider_refusals import TOO_LONG
 
-_TOO_LONG: Final = "prompt is too long"  # on these words, programs shorten their history
-_EFFORTS: Final = ((4_096, "low"), (16_384, "medium"))  # below these budgets of tokens; else high
+_TOO_LONG: Final = "prompt is too long"  # clients match this phrase to compact their history
+_EFFORTS: Final = ((4_096, "low"), (16_384, "medium"))  # thinking budget thresholds; above is high
 _BYTES_A_TOKEN: Final = 3  # English has about 4, code and other languages fewer
-_TOKENS_AN_IMAGE: Final = 1_600  # by Anthropic's documentation, of a photo that it has scaled down
+_TOKENS_AN_IMAGE: Final = 1_600  # for a downscaled photo, per Anthropic's documentation
 _CHOICES: Final = {"auto": "auto", "any": "required", "none": "none"}
 _KINDS: Final = {
     400: "invalid_request_error",
@@ -52,17 +52,19 @@ _KINDS: Final = {
 
 
 def read_messages(body: object) -> ModelRequest:
-    """Return the request in the body of `POST /messages`.
+    """Parse the body of `POST /messages`.
 
-    Only the form of the protocol is checked here. `read_prompt` checks the values.
+    This checks the structure; `read_prompt` checks values.
 
     Raises:
-        MalformedInput: it wants something that this node does not offer, or is malformed.
+        MalformedInput: The request is malformed, or uses an unsupported feature.
     """
     body = table_of(body, "body")
     refuse_keys(body, "mcp_servers", "container")
     reader = ArgumentReader()
-    messages = [one for item in list_of(body, "messages") for one in _messages(item, reader)]
+    messages = [
+        message for item in list_of(body, "messages") for message in _messages(item, reader)
+    ]
     system, _ = _content(body.get("system"))
     if system:
         messages.insert(0, {"role": "system", "content": system})
@@ -75,7 +77,7 @@ def read_messages(body: object) -> ModelRequest:
         "max_tokens": body.get("max_tokens"),
         "temperature": body.get("temperature"),
         "stop": body.get("stop_sequences") or None,
-        "tools": [_tool(table_of(one, "tools")) for one in list_of(body, "tools")] or None,
+        "tools": [_tool(table_of(tool, "tools")) for tool in list_of(body, "tools")] or None,
         "tool_choice": _choice(choice) if choice else None,
         "parallel_tool_calls": False if choice.get("disable_parallel_tool_use") else None,
         "reasoning_effort": output.get("effort") or _effort(body.get("thinking")),
@@ -85,25 +87,23 @@ def read_messages(body: object) -> ModelRequest:
 
 
 def count_tokens(body: object) -> tuple[str, Json]:
-    """Return the model in the body of `POST /messages/count_tokens`, and the answer.
+    """Handle `POST /messages/count_tokens`, and return the model name and the response body.
 
-    The count is an estimate from the size. No provider is asked: it would get the prompt.
-
-    Raises:
-        MalformedInput: as for a request with this body.
+    The count is estimated from the size, since asking a provider would disclose the prompt. Raises
+    `MalformedInput`, like `read_messages`.
     """
     request = read_messages(body)
     argument = json_cbor.dumps(request.prompt, is_long=True)
     prompt = read_prompt(request.prompt)
     text_bytes = len(argument) - prompt.images_bytes
     if text_bytes > PROMPT_BYTES_MAX:
-        raise MalformedInput(f"JSON over {PROMPT_BYTES_MAX} bytes, without its images")
+        raise MalformedInput(f"JSON exceeds {PROMPT_BYTES_MAX} bytes, excluding images")
     images = sum(len(message.images) for message in prompt.messages)
     return request.model, {"input_tokens": text_bytes // _BYTES_A_TOKEN + images * _TOKENS_AN_IMAGE}
 
 
 def _effort(thinking: object) -> str | None:
-    """Return the effort that is nearest to a setting of `thinking`, or None for the model's own."""
+    """Map a `thinking` setting to the nearest reasoning effort, or None for the default."""
     thinking = table_of(thinking or {}, "thinking")
     if thinking.get("type") == "disabled":
         return "none"
@@ -114,7 +114,7 @@ def _effort(thinking: object) -> str | None:
 
 
 def _messages(item: object, reader: ArgumentReader) -> Iterator[Json]:
-    """Yield a message of the node for each result of a tool in a message, and one for the rest."""
+    """Split an Anthropic message into one message per tool result, plus one for the rest."""
     item = table_of(item, "messages")
     role = item.get("role")
     content = item.get("content")
@@ -130,7 +130,7 @@ def _messages(item: object, reader: ArgumentReader) -> Iterator[Json]:
                 calls.append({**call, "arguments": block.get("input")})
             case "redacted_thinking":
                 state = block.get("data")
-            case kind if kind != "thinking":  # only its own provider can read that
+            case kind if kind != "thinking":  # only the original provider can use thinking blocks
                 rest.append(block)
     text, images = _content(rest if isinstance(content, list) else content)
     message: Json = {"role": role, "content": text}
@@ -156,7 +156,7 @@ def _content(content: object) -> tuple[str, list[Json]]:
     if content is None or isinstance(content, str):
         return content or "", []
     if not isinstance(content, list):
-        raise MalformedInput("content: expected a text, or an array of blocks")
+        raise MalformedInput("content: expected a string, or an array of blocks")
     texts = []
     images = []
     for block in content:
@@ -171,14 +171,14 @@ def _content(content: object) -> tuple[str, list[Json]]:
             images.append({"raw": source.get("data"), "mediaType": source.get("media_type")})
         else:
             known = "text, image, tool_use or tool_result"
-            raise MalformedInput(f"content: a block is {known}, not {str(kind)[:40]}")
+            raise MalformedInput(f"content: a block must be {known}, not {str(kind)[:40]}")
     return "\n\n".join(texts), images
 
 
 def _tool(item: Json) -> Json:
     if item.get("type", "custom") != "custom":
         raise MalformedInput(
-            f"tools: {str(item['type'])[:40]}: this node offers none of the provider's"
+            f"tools: {str(item['type'])[:40]}: provider-side tools are not supported"
         )
     return {
         "name": item.get("name"),
@@ -195,7 +195,7 @@ def _choice(choice: Json) -> object:
 
 
 class MessageWriter(ModelWriter):
-    """Writes a message."""
+    """Formats a model's response for the Anthropic Messages API."""
 
     def whole(self, answer: Answer) -> Json:
         blocks: list[Json] = [{"type": "text", "text": answer["text"]}] if answer["text"] else []
@@ -260,7 +260,7 @@ def _blocks_after_the_text(answer: Answer) -> Iterator[Json]:
 
 
 def _input(arguments: str) -> Json:
-    """Return the arguments that a model has written, which may be no JSON."""
+    """Parse a model's tool arguments. If not a JSON object, wrap the raw string in one."""
     try:
         found = ArgumentReader().read(arguments)
     except MalformedInput:
@@ -269,7 +269,7 @@ def _input(arguments: str) -> Json:
 
 
 def _end(answer: Answer) -> Json:
-    """Return the reason for the end in the words of Anthropic; providers have others."""
+    """Map any provider's finish reason to Anthropic's `stop_reason`."""
     reason = "tool_use" if answer.get("tool_calls") else "end_turn"
     if answer["finish"] in CUT_OFF:
         reason = "max_tokens"
@@ -280,14 +280,14 @@ def _end(answer: Answer) -> Json:
 
 def _usage(answer: Answer) -> Json:
     usage = answer["usage"]
-    cached = usage.get("tokens_cached", 0)  # Anthropic counts these apart
+    cached = usage.get("tokens_cached", 0)  # Anthropic excludes these from input_tokens
     tokens_in = max(0, (usage["tokens_in"] or 0) - cached)
     counts = {"input_tokens": tokens_in, "output_tokens": usage["tokens_out"] or 0}
     return counts | ({"cache_read_input_tokens": cached} if cached else {})
 
 
 def write_error(refusal: ModelRefusal) -> Json:
-    """Return the body of a refusal. Anthropic has no `code`, and its clients ignore it."""
+    """Build an Anthropic-style error body. We add `code`, which Anthropic clients ignore."""
     code = refusal.provider.code if refusal.provider else ""
     message = refusal.message
     if code == TOO_LONG and _TOO_LONG not in message:

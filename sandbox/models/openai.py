@@ -1,7 +1,7 @@
-"""The API of OpenAI: chat completions, embeddings and the list of models.
+"""Serve OpenAI's chat completions, embeddings and model list APIs.
 
-What a model may do without (`top_p`, `seed`, `user` …) is ignored, and what would change the form
-of the answer is refused.
+Optional hints (`top_p`, `seed`, `user` …) are ignored. Options that would change the shape of the
+response are refused.
 """
 
 import base64
@@ -35,13 +35,13 @@ from sandbox.models.protocol import (
 from sandbox.models.restrictions import split_restrictions
 
 OWNER: Final = "akshi"
-INPUTS_MAX: Final = 2_048  # of one request for embeddings, as at OpenAI
+INPUTS_MAX: Final = 2_048  # per embeddings request, matching OpenAI
 ROLES: Final = {"developer": "system"}  # the same under a newer name
 _EMPTY_ANSWER: Final = {"role": "assistant", "content": EMPTY}  # providers refuse it
 _DATA_URL: Final = "data:"
 _REASONING_KEYS: Final = ("reasoning_content", "reasoning", "thinking")  # by their providers
-# The `extra_content` of a message travels in that of its first tool call, under this key: many
-# programs make the next message from the text and the calls alone.
+# A message's `extra_content` is carried in its first tool call under this key, because many clients
+# rebuild the message from only its text and tool calls.
 OF_MESSAGE: Final = "akshi_message"
 _CUSTOM_SCHEMA: Final = {
     "type": "object",
@@ -58,7 +58,7 @@ _KINDS: Final[Mapping[str, tuple[str, str | None]]] = {  # the type and the code
     FaultCode.CANCELLED: ("server_error", None),
     FaultCode.UNKNOWN: ("server_error", None),
 }
-_KINDS_OF_PROVIDERS: Final[Mapping[int, tuple[str, str | None]]] = {  # the same, by a status
+_KINDS_OF_PROVIDERS: Final[Mapping[int, tuple[str, str | None]]] = {  # the same, by HTTP status
     401: ("authentication_error", None),
     402: _KINDS[FaultCode.BUDGET_EXCEEDED],
     403: ("permission_error", None),
@@ -68,27 +68,27 @@ _KINDS_OF_PROVIDERS: Final[Mapping[int, tuple[str, str | None]]] = {  # the same
 
 
 def read_chat(body: object) -> ModelRequest:
-    """Return the request in the body of `POST /chat/completions`.
-
-    Only the form of the protocol is checked here. `read_prompt` checks the values.
+    """Parse the body of `POST /chat/completions`. `read_prompt` validates the values later.
 
     Raises:
-        MalformedInput: it wants something that this node does not offer, or is malformed.
+        MalformedInput: The request is malformed, or uses an unsupported feature.
     """
     body = table_of(body, "body")
     _refuse_unknown_forms(body)
     arguments = ArgumentReader()
-    messages = [_message(table_of(one, "messages"), arguments) for one in list_of(body, "messages")]
+    messages = [
+        _message(table_of(item, "messages"), arguments) for item in list_of(body, "messages")
+    ]
     stop = body.get("stop")
     options = body.get("stream_options")
-    tools = [table_of(one, "tools") for one in list_of(body, "tools")]
+    tools = [table_of(item, "tools") for item in list_of(body, "tools")]
     prompt: Json = {
-        "messages": [one for one in messages if one != _EMPTY_ANSWER],
+        "messages": [message for message in messages if message != _EMPTY_ANSWER],
         "model": model_of(body),
         "max_tokens": without_none(body).get("max_completion_tokens", body.get("max_tokens")),
         "temperature": body.get("temperature"),
         "stop": [stop] if isinstance(stop, str) else stop or None,
-        "tools": [_tool(one) for one in tools] or None,
+        "tools": [_tool(tool) for tool in tools] or None,
         "tool_choice": _choice(body.get("tool_choice")) if tools else None,
         "parallel_tool_calls": body.get("parallel_tool_calls") if tools else None,
         "reasoning_effort": body.get("reasoning_effort") or effort_of(body),
@@ -103,20 +103,20 @@ def read_chat(body: object) -> ModelRequest:
 
 
 def effort_of(body: Json) -> object:
-    """Return the effort in `reasoning`, as the Responses API and OpenRouter write it."""
+    """Return `reasoning.effort`, as used by the Responses API and OpenRouter."""
     return table_of(body.get("reasoning") or {}, "reasoning").get("effort")
 
 
 def _refuse_unknown_forms(body: Json) -> None:
     if body.get("n") not in (None, 1):
-        raise MalformedInput("n: this node gives one answer")
+        raise MalformedInput("n: only one choice per request is supported")
     refuse_keys(body, "logprobs")
     if body.get("web_search_options") is not None:
-        raise MalformedInput("web_search_options: this node offers no tools of the provider")
+        raise MalformedInput("web_search_options: provider-side tools are not supported")
     if "audio" in list_of(body, "modalities"):
-        raise MalformedInput("modalities: this node has only text")
+        raise MalformedInput("modalities: only text is supported")
     if body.get("functions"):
-        raise MalformedInput("functions: use tools")
+        raise MalformedInput("functions: not supported; use tools")
 
 
 def _message(item: Json, arguments: ArgumentReader) -> Json:
@@ -125,7 +125,7 @@ def _message(item: Json, arguments: ArgumentReader) -> Json:
     text, images = _content(item.get("content"))
     if not text and isinstance(item.get("refusal"), str):
         text = item["refusal"]
-    calls = [_call(table_of(one, "tool_calls"), arguments) for one in list_of(item, "tool_calls")]
+    calls = [_call(table_of(call, "tool_calls"), arguments) for call in list_of(item, "tool_calls")]
     message: Json = {"role": role, "content": text or ("" if calls else EMPTY)}
     if images:
         message["images"] = images
@@ -137,7 +137,7 @@ def _message(item: Json, arguments: ArgumentReader) -> Json:
 
 
 def _state_in(item: Json, calls: list[Json]) -> Json:
-    """Return the state of reasoning in a message, and take it out of the first of its `calls`."""
+    """Extract a message's reasoning state, removing it from the first of `calls` if it is there."""
     extra = item.get("extra_content")
     carrier = calls[0].get("extra_content") if calls else None
     if isinstance(carrier, dict) and OF_MESSAGE in carrier:
@@ -145,7 +145,7 @@ def _state_in(item: Json, calls: list[Json]) -> Json:
         extra = rest.pop(OF_MESSAGE)
         calls[0] = without_none(calls[0] | {"extra_content": rest or None})
     thoughts = (item.get(key) for key in _REASONING_KEYS)
-    thought = next((one for one in thoughts if one and isinstance(one, str)), None)
+    thought = next((text for text in thoughts if text and isinstance(text, str)), None)
     return without_none({"reasoning_content": thought, "extra_content": extra})
 
 
@@ -154,7 +154,7 @@ def _content(content: object) -> tuple[str, list[Json]]:
     if content is None or isinstance(content, str):
         return content or "", []
     if not isinstance(content, list):
-        raise MalformedInput("content: expected a text, or an array of parts")
+        raise MalformedInput("content: expected a string, or an array of parts")
     texts = []
     images = []
     for part in content:
@@ -165,7 +165,7 @@ def _content(content: object) -> tuple[str, list[Json]]:
             image = part.get("image_url")
             images.append(image_in(image.get("url") if isinstance(image, dict) else None))
         else:
-            raise MalformedInput(f"content: a part is text or image_url, not {str(kind)[:40]}")
+            raise MalformedInput(f"content: a part must be text or image_url, not {str(kind)[:40]}")
     return "\n\n".join(texts), images
 
 
@@ -183,7 +183,7 @@ def _call(item: Json, arguments: ArgumentReader) -> Json:
     function = table_of(item.get(kind), f"{kind} of a tool call")
     text = function.get("input" if kind == "custom" else "arguments")
     if not isinstance(text, str):
-        raise MalformedInput("tool_calls: arguments are JSON as text")
+        raise MalformedInput("tool_calls: arguments must be a JSON string")
     call = {
         "id": item.get("id"),
         "name": function.get("name"),
@@ -199,10 +199,12 @@ def _tool(item: Json) -> Json:
 
 
 def tool_of(kind: object, tool: Json) -> Json:
-    """Return a tool as `inference.prompt` has it. A custom one gets the only argument `input`.
+    """Convert a tool definition for `inference.prompt`.
+
+    A custom tool gets one argument, `input`.
 
     Raises:
-        MalformedInput: it is of a kind that runs at the provider, outside the gate.
+        MalformedInput: It is a provider-side tool, which would bypass the gate.
     """
     name = tool.get("name")
     described = {"name": name, "description": tool.get("description") or name}
@@ -210,26 +212,26 @@ def tool_of(kind: object, tool: Json) -> Json:
         schema = tool.get("parameters") or {"type": "object", "properties": {}}
         return described | without_none({"inputSchema": schema, "strict": tool.get("strict")})
     if kind != "custom":
-        raise MalformedInput(f"tools: this node has no {str(kind)[:40]}")
+        raise MalformedInput(f"tools: this node does not support {str(kind)[:40]}")
     form = table_of(tool.get("format") or {}, "format of a tool")
     grammar = table_of(form.get("grammar", form), "grammar of a tool")
     if grammar.get("definition"):
-        told = (described["description"], grammar.get("syntax"), grammar["definition"])
-        if not all(isinstance(text, str) and len(text) <= BODY_BYTES_MAX for text in told):
+        fields = (described["description"], grammar.get("syntax"), grammar["definition"])
+        if not all(isinstance(text, str) and len(text) <= BODY_BYTES_MAX for text in fields):
             raise MalformedInput("format of a tool: expected a syntax and a definition")
-        described["description"] = "{}\n\n`input` follows this {} grammar:\n{}".format(*told)
+        described["description"] = "{}\n\n`input` follows this {} grammar:\n{}".format(*fields)
     return described | {"inputSchema": _CUSTOM_SCHEMA}
 
 
 def custom_names(asked: Sequence[Json], tools: Sequence[Json]) -> frozenset[str]:
-    """Return the names of those `tools` that were `asked` for as custom ones."""
+    """Return the names of the `tools` whose original definition in `asked` has type `custom`."""
     pairs = zip(asked, tools, strict=True)
-    names = (tool["name"] for one, tool in pairs if one.get("type") == "custom")
+    names = (tool["name"] for original, tool in pairs if original.get("type") == "custom")
     return frozenset(name for name in names if isinstance(name, str))
 
 
 def custom_input(arguments: str) -> str:
-    """Return the text for a custom tool; a model may have written it without the JSON around it."""
+    """Extract a custom tool's `input` string, tolerating a model that omits the JSON wrapper."""
     try:
         found = ArgumentReader().read(arguments)
     except MalformedInput:
@@ -246,9 +248,9 @@ def _choice(choice: object) -> object:
 
 
 def choice_of(kind: object, tool: Json) -> Json:
-    """Return the choice of one tool, or raise MalformedInput."""
+    """Convert a `tool_choice` that forces a specific tool. Raises `MalformedInput`."""
     if kind not in ("function", "custom"):
-        raise MalformedInput(f"tool_choice: this node has no {str(kind)[:40]}")
+        raise MalformedInput(f"tool_choice: this node does not support {str(kind)[:40]}")
     return {"name": tool.get("name")}
 
 
@@ -261,7 +263,7 @@ def _form(form: object) -> Json:
 
 
 def form_of(kind: object, described: Json, name: str) -> Json:
-    """Return the keys of a prompt that say the form of its answer, or raise MalformedInput."""
+    """Convert a response format to the matching prompt keys. Raises `MalformedInput`."""
     match kind:
         case "text":
             return {}
@@ -274,7 +276,7 @@ def form_of(kind: object, described: Json, name: str) -> Json:
 
 
 class ChatWriter(ModelWriter):
-    """Writes a chat completion."""
+    """Formats a model's response as an OpenAI chat completion."""
 
     def whole(self, answer: Answer) -> Json:
         message = {
@@ -292,7 +294,7 @@ class ChatWriter(ModelWriter):
         }
 
     def aside(self, text: str) -> Iterator[Event]:
-        """Yield `text` as a thought: chat programs show those, and keep them out of the answer."""
+        """Emit `text` as reasoning, which chat clients display separately from the response."""
         yield self._chunk({"reasoning_content": f"{text}\n"})
 
     def _begin(self) -> Iterator[Event]:
@@ -315,7 +317,7 @@ class ChatWriter(ModelWriter):
         yield "", None
 
     def _beside_the_text(self, answer: Answer) -> Json:
-        """Return the refusal or the tool calls, and what the next request repeats with these."""
+        """Return the message's non-text fields: refusal, tool calls and reasoning state."""
         calls = [self._call(call) for call in answer.get("tool_calls", ())]
         if calls and "extra_content" in answer:
             extra = calls[0].get("extra_content", {})
@@ -346,7 +348,7 @@ class ChatWriter(ModelWriter):
 
 
 def _finish(answer: Answer) -> str:
-    """Return the reason for the end in the words of OpenAI; providers have others."""
+    """Map any provider's finish reason to OpenAI's `finish_reason`."""
     if answer["finish"] in CUT_OFF:
         return "length"
     if answer["finish"] in FILTERED:
@@ -368,13 +370,13 @@ def _usage(answer: Answer) -> Json | None:
 
 
 def write_error(refusal: ModelRefusal) -> Json:
-    """Return the body of a refusal."""
+    """Build an OpenAI-style error body."""
     kind, code = _KINDS.get(refusal.code, ("permission_error", None))
     param = None
-    if (said := refusal.provider) is not None and refusal.status == said.status:
-        kind, code = _KINDS_OF_PROVIDERS.get(said.status, (kind, None))
-        code = said.code or code
-        param = said.param or None
+    if (upstream := refusal.provider) is not None and refusal.status == upstream.status:
+        kind, code = _KINDS_OF_PROVIDERS.get(upstream.status, (kind, None))
+        code = upstream.code or code
+        param = upstream.param or None
     return {"error": {"message": refusal.message, "type": kind, "param": param, "code": code}}
 
 
@@ -393,7 +395,7 @@ def written_model(name: str) -> Json:
 
 @dataclass(frozen=True, slots=True)
 class EmbeddingsRequest:
-    """A request for the vectors of texts; `is_base64` is the form in which they are wanted."""
+    """An embeddings request. `is_base64` selects base64 instead of float arrays in the response."""
 
     model: str
     texts: tuple[str, ...]
@@ -402,7 +404,7 @@ class EmbeddingsRequest:
 
     @property
     def prompts(self) -> Iterator[Json]:
-        """Yield the arguments of `inference.prompt`, each with as many texts as one may have."""
+        """The inputs, batched into `inference.prompt` requests of at most TEXTS_MAX each."""
         for start in range(0, len(self.texts), TEXTS_MAX):
             embed = list(self.texts[start : start + TEXTS_MAX])
             yield without_none({"embed": embed, "model": self.model, "dimensions": self.dimensions})
@@ -413,35 +415,36 @@ class EmbeddingsRequest:
             return
         length = len(base64.b64decode(answer["embeddings"][0])) // 4
         if length != self.dimensions:
-            raise MalformedInput(f"dimensions: the vectors of this model have {length} numbers")
+            raise MalformedInput(f"dimensions: this model's embeddings have {length} numbers")
 
 
 def read_embeddings(body: object) -> EmbeddingsRequest:
-    """Return the request in the body of `POST /embeddings`.
+    """Parse the body of `POST /embeddings`.
 
     Raises:
-        MalformedInput: it has tokens instead of texts, or is malformed.
+        MalformedInput: The request is malformed, or its input is token IDs.
     """
     body = table_of(body, "body")
     for key in split_restrictions(body)[0]:
-        raise MalformedInput(f"{key}: this node cannot pass this limit on with texts to embed")
+        raise MalformedInput(f"{key}: this routing restriction is not supported for embeddings")
     texts = body.get("input")
     texts = [texts] if isinstance(texts, str) else texts
     if isinstance(texts, list) and texts and isinstance(texts[0], int | list):
-        # Tokens mean other words to each model, and no search finds a secret in them.
+        # Token IDs are model-specific, and cannot be scanned for secrets.
         raise MalformedInput(
-            "input: expected texts, not tokens; in LangChain, set check_embedding_ctx_length=False"
+            "input: expected strings, not tokens; in LangChain, set "
+            "check_embedding_ctx_length=False"
         )
     if not isinstance(texts, list) or not all(isinstance(text, str) for text in texts):
-        raise MalformedInput("input: expected a text, or an array of texts")
+        raise MalformedInput("input: expected a string, or an array of strings")
     if not 1 <= len(texts) <= INPUTS_MAX:
-        raise MalformedInput(f"input: expected 1 to {INPUTS_MAX} texts")
+        raise MalformedInput(f"input: expected 1 to {INPUTS_MAX} strings")
     is_base64 = body.get("encoding_format") == "base64"
     return EmbeddingsRequest(model_of(body), tuple(texts), is_base64, body.get("dimensions"))
 
 
 def write_embeddings(request: EmbeddingsRequest, answers: Sequence[Answer]) -> Json:
-    """Return the body for the answers to all `prompts` of a request."""
+    """Combine the results of all of a request's batches into one response body."""
     vectors = [vector for answer in answers for vector in answer["embeddings"]]
     counts = [answer["usage"]["tokens_in"] for answer in answers]
     tokens = sum(count or 0 for count in counts)
@@ -458,6 +461,6 @@ def write_embeddings(request: EmbeddingsRequest, answers: Sequence[Answer]) -> J
 
 
 def numbers_of(vector: str) -> list[float]:
-    """Return the numbers of a vector in base64."""
+    """Decode a base64 embedding into a list of floats."""
     data = base64.b64decode(vector)
     return list(struct.unpack(f"<{len(data) // 4}f", data))

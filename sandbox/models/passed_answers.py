@@ -1,8 +1,6 @@
-"""Put the events of a provider together to its whole answer, with all fields that they have.
+"""Assemble a provider's stream events into a complete response, preserving all fields.
 
-    head … ── body … ── end …        the stages of a stream
-
-The node asks for a stream in any case: so it sees that the model works, and can cut it off.
+The node always requests a stream, so that it can see progress and abort early.
 """
 
 from abc import ABC, abstractmethod
@@ -20,10 +18,10 @@ from sandbox.models.openai import OF_MESSAGE
 from sandbox.models.protocol import CUT_OFF, FILTERED, ArgumentReader, Json
 
 BLOCKS_MAX: Final = 1_024
-# Texts of a delta that are whole, and that some servers repeat.
+# Delta fields that are complete values rather than fragments. Some servers repeat them.
 _WHOLE: Final = frozenset({"role", "id", "type", "name", "format", "extra_content"})
 _ENDS: Final = ("response.completed", "response.incomplete")
-# Servers have words of their own for the end of an answer, such as "eos". Typed clients throw.
+# Some servers use nonstandard finish reasons such as "eos", which make typed clients throw.
 _FINISH_REASONS: Final = ("length", "tool_calls", "content_filter", "function_call")
 _ENDS_OF_OTHERS: Final = {
     "tool_calls": "tool_use",
@@ -41,18 +39,18 @@ _PROVIDER_TOOLS: Final = (
 
 
 class Stage(Enum):
-    """The place of an event in its stream."""
+    """The role of an event within a streamed response."""
 
-    HEAD = auto()  # the model may still refuse to begin
-    TEXT = auto()  # it continues what has begun
-    TURN = auto()  # all texts before it are complete
+    HEAD = auto()  # no output yet, so the provider may still refuse
+    TEXT = auto()  # continues the current text
+    TURN = auto()  # all earlier text is complete
     END = auto()
-    NONE = auto()  # the program does not get it
+    NONE = auto()  # not forwarded to the client
 
 
 @dataclass(frozen=True, slots=True)
 class Piece:
-    """The next piece of a text, at `holder[key]`. `event_with` makes an event for one more."""
+    """A text delta at `holder[key]`. `event_with` builds another event for the same channel."""
 
     channel: tuple[object, ...]
     holder: Json
@@ -61,15 +59,15 @@ class Piece:
 
 
 class _Text(list[str]):
-    """The pieces of a text that grows."""
+    """A growing string, stored as a list of fragments."""
 
 
 class Assembly(ABC):
-    """One answer. `feed` and `whole` raise RequestFailed.
+    """Assembles one response from its stream events. `feed` and `whole` raise `RequestFailed`.
 
     Args:
-        route: the name of the model in the answer.
-        head: `id` and `created`, for a server that sends none.
+        route: The model name to put in the response.
+        head: Fallback values for `id` and `created`.
     """
 
     def __init__(self, route: str, head: Json) -> None:
@@ -81,14 +79,14 @@ class Assembly(ABC):
 
     @abstractmethod
     def feed(self, event: Json) -> Stage:
-        """Add an event, and change it as the program must get it."""
+        """Add an event to the response, and normalize it in place for the client."""
 
     @abstractmethod
     def pieces(self, event: Json) -> Iterator[Piece]:
-        """Yield the pieces of texts in an event that was fed."""
+        """Yield the text deltas in an event that was already passed to `feed`."""
 
     def before_the_end(self) -> Iterator[Json]:
-        """Yield further events that the program needs."""
+        """Yield any extra events to send to the client before the final one."""
         yield from ()
 
     def whole(self) -> Json:
@@ -96,7 +94,7 @@ class Assembly(ABC):
         return found
 
     def _merge(self, table: Json, delta: Mapping[str, Any]) -> None:
-        """Add `delta` to `table`: texts and arrays grow. Nothing of `delta` is changed later."""
+        """Merge `delta` into `table`, appending to strings and arrays. Never mutates `delta`."""
         for key, value in delta.items():
             before = table.get(key)
             if isinstance(value, str) and key not in _WHOLE:
@@ -115,19 +113,19 @@ class Assembly(ABC):
 
     def _count(self, chars: int) -> None:
         self._chars += chars
-        if self._chars > 2 * ANSWER_CHARS_MAX:  # with its thinking
+        if self._chars > 2 * ANSWER_CHARS_MAX:  # doubled to allow for reasoning
             raise RequestFailed(f"more than {2 * ANSWER_CHARS_MAX} characters")
 
 
 class _Chat(Assembly):
-    """Chat completions. Many servers leave out what clients need, such as the index of a call."""
+    """Assembles a chat completion, filling in fields that servers omit, such as call indices."""
 
     def __init__(self, route: str, head: Json) -> None:
         super().__init__(route, head)
         self._choice: Json = {}
         self._message: Json = {"role": "assistant", "content": None}
         self._calls: list[Json] = []
-        self._places: dict[int, int] = {}  # of the call that the provider's index means now
+        self._places: dict[int, int] = {}  # the provider's index -> position in `_calls`
         self._details: list[Json] = []
         self._has_begun = False
 
@@ -137,7 +135,7 @@ class _Chat(Assembly):
         event |= {"object": "chat.completion.chunk", "model": self._route}
         usage = _table(event.get("usage"))
         counts = [usage.get(key) for key in ("prompt_tokens", "completion_tokens")]
-        if all(type(one) is int for one in counts):
+        if all(type(count) is int for count in counts):
             usage.setdefault("total_tokens", sum(filter(None, counts)))
         if choices or usage:
             self._whole |= {key: value for key, value in event.items() if value is not None}
@@ -145,10 +143,10 @@ class _Chat(Assembly):
             return Stage.NONE
         choice, *others = choices
         if others or choice.get("index"):
-            raise RequestFailed("more than one answer")
+            raise RequestFailed("more than one choice")
         delta = _table(choice.get("delta"))
         message = _table(choice.pop("message", None))
-        delta = delta if delta or self._chars else message  # a whole answer, not a stream
+        delta = delta if delta or self._chars else message  # a non-streamed response
         finish = choice.get("finish_reason") or delta.get("finish_reason")
         calls = len(self._calls)
         self._add(delta)
@@ -171,7 +169,7 @@ class _Chat(Assembly):
     def _add(self, delta: Json) -> None:
         if isinstance(delta.get("content"), list):  # parts, as in a prompt
             delta["content"] = "".join(
-                str(one.get("text", "")) for one in _tables(delta, "content")
+                str(part.get("text", "")) for part in _tables(delta, "content")
             )
         apart = ("tool_calls", "reasoning_details")
         self._merge(self._message, {key: delta[key] for key in delta if key not in apart})
@@ -184,7 +182,7 @@ class _Chat(Assembly):
             self._merge(self._details[-1], detail)
 
     def _add_call(self, part: Json) -> None:
-        """A new call has another index, another id, or, where there is neither, a name."""
+        """Merge a tool call delta. A new index, a new ID, or else a name starts a new call."""
         index = part.get("index")
         id = part.get("id")
         function = _table(part.get("function"))
@@ -212,11 +210,11 @@ class _Chat(Assembly):
         delta = event["choices"][0]["delta"]
         yield from self._pieces_in((), delta, lambda part: part)
         for key in ("tool_calls", "reasoning_details"):
-            for one in _tables(delta, key):
-                fixed = {name: one[name] for name in ("index", "type") if name in one}
-                fixed = fixed if key != "tool_calls" else {"index": one["index"]}
-                channel = (key, str(one.get("index")))
-                yield from self._pieces_in(channel, one, lambda p, k=key, f=fixed: {k: [f | p]})
+            for item in _tables(delta, key):
+                fixed = {name: item[name] for name in ("index", "type") if name in item}
+                fixed = fixed if key != "tool_calls" else {"index": item["index"]}
+                channel = (key, str(item.get("index")))
+                yield from self._pieces_in(channel, item, lambda p, k=key, f=fixed: {k: [f | p]})
 
     def _pieces_in(
         self, channel: tuple[object, ...], table: Json, delta_with: Callable[..., Json]
@@ -234,7 +232,7 @@ class _Chat(Assembly):
             yield self._chunk({"tool_calls": [{"index": 0, "extra_content": extra}]})
 
     def _carried(self) -> Json | None:
-        """Many programs repeat only the text and the calls, so the first call carries the state."""
+        """Return the reasoning state to attach to the first tool call, so clients send it back."""
         return (
             {OF_MESSAGE: {"reasoning_details": _joined(self._details)}}
             if (self._details and self._calls)
@@ -247,7 +245,7 @@ class _Chat(Assembly):
 
     def whole(self) -> Json:
         lists = {"tool_calls": self._calls, "reasoning_details": self._details}
-        message = _joined(self._message | {key: one for key, one in lists.items() if one})
+        message = _joined(self._message | {key: items for key, items in lists.items() if items})
         message["content"] = message["content"] or None
         for call in message.get("tool_calls", ()):
             if function := _table(call.get("function")):
@@ -258,12 +256,12 @@ class _Chat(Assembly):
         finish = {"index": 0, "finish_reason": "tool_calls" if self._calls else "stop"}
         choice = finish | _joined(self._choice) | {"message": message}
         head = self._head | {"model": self._route} | self._whole
-        head.pop("obfuscation", None)  # it pads one event
+        head.pop("obfuscation", None)  # per-event padding
         return head | {"object": "chat.completion", "choices": [choice]}
 
 
 class _Messages(Assembly):
-    """The Messages API of Anthropic."""
+    """Assembles a response from Anthropic's Messages API."""
 
     def __init__(self, route: str, head: Json) -> None:
         super().__init__(route, head)
@@ -292,7 +290,9 @@ class _Messages(Assembly):
                 return Stage.TEXT
             case "message_delta":
                 if delta.get("stop_reason") not in (None, "", *_STOP_REASONS):
-                    has_calls = any(one.get("type") == "tool_use" for one in self._blocks.values())
+                    has_calls = any(
+                        block.get("type") == "tool_use" for block in self._blocks.values()
+                    )
                     reason = _finish_reason(delta["stop_reason"], has_calls=has_calls)
                     delta["stop_reason"] = _ENDS_OF_OTHERS.get(reason, "end_turn")
                 counts = {k: v for k, v in _table(event.get("usage")).items() if v is not None}
@@ -322,14 +322,14 @@ class _Messages(Assembly):
         blocks = _joined(list(self._blocks.values()))
         for block in blocks:
             if text := block.pop("partial_json", None):
-                block["input"] = {"arguments": text}  # if the model has written no JSON
+                block["input"] = {"arguments": text}  # the fallback for invalid JSON
                 with suppress(MalformedInput):
                     block["input"] = ArgumentReader().read(str(text))
         return self._whole | {"content": blocks}
 
 
 class _Responses(Assembly):
-    """The Responses API of OpenAI, whose last event has the whole answer."""
+    """Assembles a response from OpenAI's Responses API, whose last event contains all of it."""
 
     def __init__(self, route: str, head: Json) -> None:
         super().__init__(route, head)
@@ -368,7 +368,7 @@ ASSEMBLIES: Final[Mapping[ModelApi, Callable[[str, Json], Assembly]]] = {
 
 
 def _finish_reason(finish: object, *, has_calls: bool) -> str:
-    """Return OpenAI's word for any server's reason to end an answer."""
+    """Map any server's finish reason to OpenAI's `finish_reason`."""
     word = str(finish).lower()
     if word in _FINISH_REASONS:
         return word
@@ -387,9 +387,9 @@ def _within(
 
 
 def _refuse_provider_tool(item: Json) -> None:
-    """End an answer that uses a tool of the provider, in whatever way the request has got it."""
+    """Abort a response that uses a provider-side tool, in case the request check missed it."""
     if str(item.get("type")).startswith(_PROVIDER_TOOLS):
-        raise RequestFailed("an answer that uses a tool of the provider")
+        raise RequestFailed("a response that uses a provider-side tool")
 
 
 def _joined(value: Any) -> Any:
@@ -406,6 +406,6 @@ def _table(value: object) -> Json:
 
 def _tables(holder: Json, key: str) -> list[Json]:
     found = holder.get(key) or []
-    if not isinstance(found, list) or not all(isinstance(one, dict) for one in found):
-        raise RequestFailed(f"an answer with odd {key}")
+    if not isinstance(found, list) or not all(isinstance(item, dict) for item in found):
+        raise RequestFailed(f"a response with malformed {key}")
     return found

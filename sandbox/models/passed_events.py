@@ -1,6 +1,6 @@
-"""Write a whole answer of a provider as its stream.
+"""Convert a complete provider response into stream events.
 
-That is needed for a stored answer, and for a server that sends no stream although it is asked to.
+This is needed for replayed responses, and for servers that ignore the request to stream.
 """
 
 from collections.abc import Iterator
@@ -12,12 +12,12 @@ from sandbox.models.protocol import Json
 
 
 def is_whole(event: Json) -> bool:
-    """Return True for a whole message or response. `passed_answers` reads a whole completion."""
+    """Return whether `event` is a complete, non-streamed Messages or Responses API result."""
     return event.get("type") == "message" or event.get("object") == "response"
 
 
 def events_of(api: ModelApi, body: Json) -> Iterator[Json]:
-    """Yield the events of an answer; for chat completions, without that of the usage."""
+    """Yield the stream events for a complete response, except for chat's usage chunk."""
     if api == "messages":
         yield from _of_message(body)
     elif api == "responses":
@@ -84,4 +84,4 @@ def _of_part(part: Json, at: Json) -> Iterator[Json]:
 
 
 def _objects(value: Any) -> list[Json]:
-    return [one for one in value if isinstance(one, dict)] if isinstance(value, list) else []
+    return [item for item in value if isinstance(item, dict)] if isinstance(value, list) else []

@@ -1,11 +1,11 @@
-"""The fields that a passed request may have, and the judgement of unknown ones.
+"""The known fields of passthrough requests, and a heuristic for unknown ones.
 
-A field that is listed here is harmless, or `passed_requests` checks its value. Any other passes
-unless it is suspect: its name, or a name within it, speaks of tools, of other models, of stored
-things or of amounts; or it holds an address.
+Each field listed here is either harmless or validated by `passed_requests`. Any other field is
+forwarded unless it is suspect: it contains a URL, or a name in it suggests tools, other models,
+stored data or cost.
 
-Sources: the types of requests in the SDKs `openai` and `anthropic`; for the words also the
-parameters of OpenRouter, xAI, Gemini, vLLM, llama.cpp and LiteLLM, as far as we know them.
+Sources: the request types in the `openai` and `anthropic` SDKs. The word list also draws on the
+known parameters of OpenRouter, xAI, Gemini, vLLM, llama.cpp and LiteLLM.
 """
 
 import re
@@ -41,7 +41,7 @@ OF_BODIES: Final[Mapping[ModelApi, frozenset[str]]] = {
         context_management"""
     ),
 }
-# Of the objects that hold settings: `reasoning`, `thinking`, `text` and the like.
+# Keys of settings objects such as `reasoning`, `thinking` and `text`.
 OF_SETTINGS: Final = _set(
     """type effort summary context format verbosity budget_tokens max_tokens task_budget mode ttl
     include_usage"""
@@ -71,7 +71,7 @@ PARTS: Final = _set(
 )
 ROLES: Final = _set("system developer user assistant tool function")
 CHOICES: Final = _set("auto none required any tool function custom allowed_tools apply_patch shell")
-# The program runs these tools, but the provider describes them to the model.
+# The client runs these tools, but the provider supplies their descriptions.
 PROGRAM_TOOLS: Final = re.compile(
     r"local_shell|apply_patch|(bash|text_editor|memory|computer)_[0-9]{8}"
 )
@@ -94,7 +94,7 @@ _SUSPECT_WORDS: Final = _set(
     reference previous conversation thread store stored storage background persistent resumption
     webhook callback prompt template program extra options google"""
 )
-# Fields that a server may also know without their underscores, when no word of them is found.
+# Suspect substrings, for keys without separators that cannot be split into words.
 _RUN_TOGETHER: Final = re.compile(
     "search|tool|mcp|token|fallback|bestof|previous|url$|fileid|predict|cache|inferencegeo"
 )
@@ -113,29 +113,30 @@ _FOLDED: Final = frozenset(map(_folded, _KNOWN))
 
 
 def is_suspect(key: str, value: object) -> bool:
-    """Return True if an unknown field might make a provider act, or cost more.
+    """Return whether an unknown field might trigger a provider-side action or raise the cost.
 
     >>> is_suspect("min_p", 0.1), is_suspect("enableSearch", True), is_suspect("Stream", False)
     (False, True, True)
     """
     if not _PLAIN_KEY.fullmatch(key):
         return True
-    # Some servers read keys in any case, or with and without underscores.
+    # Some servers ignore case or underscores in keys, so a lookalike could override a checked
+    # field.
     folded = _folded(key)
     is_lookalike = folded in _FOLDED and key not in _KNOWN
     return is_lookalike or bool(_RUN_TOGETHER.search(folded)) or _holds_suspect({key: value})
 
 
 def has_suspect_word(name: str) -> bool:
-    """Return True if `name` is odd, or has a word that makes a field suspect."""
+    """Return whether `name` has unusual characters or contains a word from _SUSPECT_WORDS."""
     if not _PLAIN_KEY.fullmatch(name):
         return True
     words = {word.lower() for word in _WORDS.findall(name)} | set(name.lower().split("_"))
-    return any(one in _SUSPECT_WORDS or one.removesuffix("s") in _SUSPECT_WORDS for one in words)
+    return any(word in _SUSPECT_WORDS or word.removesuffix("s") in _SUSPECT_WORDS for word in words)
 
 
 def is_harmless_beta(name: str) -> bool:
-    """Return True if this name in the header `anthropic-beta` may pass."""
+    """Return whether this `anthropic-beta` header value may be forwarded."""
     return bool(_BETAS.fullmatch(name)) or not has_suspect_word(name)
 
 

@@ -1,9 +1,9 @@
-"""Check a program's request for a provider that speaks the same API.
+"""Sanitize a client's request for passthrough to a provider with the same API.
 
     body ── examine ──▶ PassedRequest ── the gate ──▶ body_for ──▶ the provider
 
-The provider gets a body that the node has written anew, so it cannot read a key that came twice in
-another way than the node. docs/reference/passed-requests.md lists all that changes.
+The node re-serializes the body, so the provider cannot interpret a duplicate key differently than
+we did. docs/reference/passed-requests.md lists every change that is made.
 """
 
 import hashlib
@@ -30,10 +30,10 @@ from sandbox.models.protocol import STATE, Json, list_of, refuse_keys, table_of,
 from sandbox.models.provider_bodies import LIMITS
 from sandbox.models.responses import optional_tools
 
-LEFT_OUT_MAX: Final = 16  # names that are reported
-THINKING_TOKENS_MIN: Final = 1_024  # the least `budget_tokens` of Anthropic
+LEFT_OUT_MAX: Final = 16  # how many removed names to report
+THINKING_TOKENS_MIN: Final = 1_024  # Anthropic's minimum `budget_tokens`
 _TOKENS_A_PROGRAM_TOOL: Final = 2_048  # Anthropic documents up to 735 for its description
-# The answer would be wrong without these, so they are refused and not left out.
+# Dropping these would silently change the response, so they are refused instead.
 _REFUSED: Final = (
     *("previous_response_id", "conversation", "background", "prompt", "mcp_servers", "container"),
     "thread",
@@ -48,7 +48,7 @@ _RISKS: Final = {
     "schema": ("response_format", "output_format", "output_config", "text"),
     "max_tokens": LIMITS,
 }
-# These may differ between two steps of a conversation, and change no count of its tokens.
+# These may change between turns of a conversation without affecting its token count.
 _LOOSE: Final = (
     *("model", "stream", "stream_options", "temperature", "top_p", "seed", "metadata", "user"),
     *("client_metadata", "safety_identifier", "prompt_cache_key", *LIMITS),
@@ -58,14 +58,14 @@ _BETAS_MAX: Final = 32
 
 
 def examine(api: ModelApi, body: Json, headers: Iterable[tuple[str, str]]) -> PassedRequest:
-    """Return what may pass of a request; `body` stays as it is.
+    """Return a sanitized copy of a client's request, without modifying `body`.
+
+    This takes time linear in the size of `body`, so use a thread for large requests.
 
     Raises:
-        MalformedInput: it needs a tool or a stored thing of the provider, or is malformed.
-
-    Cost: linear in the size of `body`; call it in a thread if that is long.
+        MalformedInput: The request is malformed, or needs provider-side tools or storage.
     """
-    for _ in _leaves(body):  # before any recursion
+    for _ in _leaves(body):  # check the nesting depth before recursing
         pass
     check = _Check(api)
     passed = check.body(body)
@@ -74,7 +74,7 @@ def examine(api: ModelApi, body: Json, headers: Iterable[tuple[str, str]]) -> Pa
     text = b"\0".join(leaf.encode(errors="surrogatepass") for leaf in leaves)
     images = [image.encode() for _, _, image in check.images]
     if len(text) > PROMPT_BYTES_MAX or sum(map(len, images)) > IMAGES_BYTES_MAX:
-        raise MalformedInput(f"JSON over {PROMPT_BYTES_MAX} bytes, without its images")
+        raise MalformedInput(f"JSON exceeds {PROMPT_BYTES_MAX} bytes, excluding images")
     is_long = len(text) > LONG_BYTES
     shown = passed | ({"headers": allowed} if allowed else {})
     written = guest_json.write(shown, is_long=is_long)
@@ -82,6 +82,7 @@ def examine(api: ModelApi, body: Json, headers: Iterable[tuple[str, str]]) -> Pa
     risks = [name for name, keys in _RISKS.items() if any(passed.get(key) for key in keys)]
     risks += ["images"] * bool(images) + ["tools"] * check.has_tools
     size = check.size(passed, allowed, has_schema="schema" in risks, leaves=len(leaves))
+    # Restore the images, which were replaced by hashes for measuring and display.
     for holder, key, image in check.images:
         holder[key] = image
     return PassedRequest(
@@ -101,22 +102,24 @@ def examine(api: ModelApi, body: Json, headers: Iterable[tuple[str, str]]) -> Pa
 
 
 def body_for(request: PassedRequest, route: Route, *, effort: str | None, is_openai: bool) -> Json:
-    """Return the body for the provider of `route`.
+    """Build the final passthrough body for the provider of `route`.
 
     Args:
-        request: as examined.
-        route: has the model and the limit.
-        effort: of the route, for a request that names none.
-        is_openai: the server knows OpenAI's newer forms. Many others ignore them without an error:
-            `max_completion_tokens`, the role `developer`, and a text in parts.
+        request: The result of `examine`.
+        route: Supplies the model name and the output limit.
+        effort: The route's reasoning effort, used if the request has none.
+        is_openai: Whether the server supports OpenAI's newer forms, which many silently ignore:
+            `max_completion_tokens`, the `developer` role, and text split into parts.
     """
     body = {key: value for key, value in request.body.items() if key not in LIMITS}
     body |= {"model": route.model, "stream": True}
     if request.api == "chat" and not is_openai:
-        body["messages"] = [_with_whole_text(_with_old_role(one)) for one in body["messages"]]
+        body["messages"] = [
+            _with_whole_text(_with_old_role(message)) for message in body["messages"]
+        ]
     if request.api == "responses":
         if not is_openai and isinstance(body["input"], list):
-            body["input"] = [_with_old_role(one) for one in body["input"]]
+            body["input"] = [_with_old_role(item) for item in body["input"]]
         if effort and "effort" not in (reasoning := body.get("reasoning") or {}):
             body["reasoning"] = reasoning | {"effort": effort}
         return body | {"max_output_tokens": route.max_tokens, "store": False}
@@ -135,17 +138,17 @@ def _with_old_role(item: Json) -> Json:
 
 
 def _with_whole_text(message: Json) -> Json:
-    """Return a message whose parts are joined, if they have nothing but texts."""
+    """Join a message's content parts into one string, if they are all plain text."""
     parts = message.get("content")
     if not isinstance(parts, list) or not parts:
         return message
-    texts = [one.get("text") for one in parts]
+    texts = [part.get("text") for part in parts]
     are_plain = parts == [{"type": "text", "text": str(text)} for text in texts]
     return message | {"content": "\n\n".join(texts)} if are_plain else message
 
 
 def _with_thinking(body: Json, max_tokens: int, effort: str | None) -> Json:
-    """Return a body for Anthropic, whose budget for thinking must be below the limit."""
+    """Apply the default effort to an Anthropic body, and fit its thinking budget to the limit."""
     thinking = body.get("thinking") or {}
     output = body.get("output_config") or {}
     budget = thinking.get("budget_tokens")
@@ -160,19 +163,19 @@ def _with_thinking(body: Json, max_tokens: int, effort: str | None) -> Json:
 
 
 def _cache_percent(leaves: list[str]) -> int:
-    """Return the price of a write to the cache. A gateway may read a mark at any place."""
+    """Return the worst-case cache write price, assuming that `cache_control` works anywhere."""
     return CACHE_PERCENTS["1h" if "1h" in leaves else "5m"] if "cache_control" in leaves else 0
 
 
 def _limit_in(body: Json) -> int | None:
     limits = [body[key] for key in reversed(LIMITS) if body.get(key) is not None]
-    if not all(type(one) is int and 1 <= one <= TOKENS_MAX for one in limits):
-        raise MalformedInput(f"max_tokens is a whole number from 1 to {TOKENS_MAX}")
+    if not all(type(limit) is int and 1 <= limit <= TOKENS_MAX for limit in limits):
+        raise MalformedInput(f"max_tokens must be an integer from 1 to {TOKENS_MAX}")
     return limits[0] if limits else None
 
 
 def _leaves(body: Json) -> Iterator[str]:
-    """Yield all keys and values as texts. Raises MalformedInput if `body` nests too deeply."""
+    """Yield all keys and values as strings. Raises `MalformedInput` if nested too deeply."""
     level: list[Any] = [body]
     for _ in range(guest_json.DEPTH_MAX + 1):
         below: list[Any] = []
@@ -190,10 +193,10 @@ def _leaves(body: Json) -> Iterator[str]:
 
 
 class _Check:
-    """Copies one body, as far as it may pass. Each method raises MalformedInput.
+    """Copies the forwardable parts of one request body. Methods raise `MalformedInput`.
 
     Attributes:
-        images: the object and the key of each image, and its text. A hash stands there meanwhile.
+        images: (object, key, data) for each image. The copy temporarily holds a hash instead.
     """
 
     def __init__(self, api: ModelApi) -> None:
@@ -202,17 +205,17 @@ class _Check:
         self.has_tools = False
         self._api = api
         self._key = "input" if api == "responses" else "messages"
-        self._optional: tuple[str, ...] = ()  # types of tools
-        self._hidden_tokens = 0  # those of images and tools that follow from no byte
+        self._optional: tuple[str, ...] = ()  # tool types that may be dropped
+        self._hidden_tokens = 0  # image and tool tokens that the byte count misses
         self._messages: list[tuple[object, int]] = []  # each with its hidden tokens
-        self._deferred: dict[str, int] = {}  # the bytes of tools that each reference repeats
+        self._deferred: dict[str, int] = {}  # deferred tools' sizes, charged per reference
 
     def body(self, given: Json) -> Json:
         refuse_keys(given, *_REFUSED)
         if given.get("n") not in (None, 1) or given.get("web_search_options") is not None:
-            raise MalformedInput("this node gives one answer, without tools of the provider")
-        if any(one != "text" for one in list_of(given, "modalities")):
-            raise MalformedInput("modalities: this node has only text")
+            raise MalformedInput("multiple choices and provider-side tools are not supported")
+        if any(modality != "text" for modality in list_of(given, "modalities")):
+            raise MalformedInput("modalities: only text is supported")
         self._optional = optional_tools(given) if self._api == "responses" else ()
         body = self._kept(given, known.OF_BODIES[self._api])
         self._leave_out(body, "service_tier", unless=(None, *known.TIERS))
@@ -236,15 +239,15 @@ class _Check:
         if not 1 <= len(list_of(body, key)) <= MESSAGES_MAX:
             raise MalformedInput(f"expected 1 to {MESSAGES_MAX} messages")
         of_head = self._hidden_tokens
-        for one in body[key]:
+        for item in body[key]:
             self._hidden_tokens = 0
-            if found := self._item(table_of(one, key)):
+            if found := self._item(table_of(item, key)):
                 self._messages.append((found, self._hidden_tokens))
         self._hidden_tokens = of_head
         return body | {key: [message for message, _ in self._messages]}
 
     def size(self, body: Json, headers: object, *, has_schema: bool, leaves: int) -> RequestSize:
-        """Return the size of what `body` has returned, while hashes stand for its images."""
+        """Return the token bound of a sanitized body. Call this before restoring its images."""
         has_many = leaves - len(self._messages) > guest_json.VALUES_MAX
         loose = {key: value for key, value in body.items() if key in _LOOSE}
         head = {key: value for key, value in body.items() if key not in {*_LOOSE, self._key}}
@@ -262,13 +265,13 @@ class _Check:
                 found[name] = value
             elif name == "anthropic-beta":
                 betas += filter(None, map(str.strip, value.split(",")))
-        kept = [one for one in betas if known.is_harmless_beta(one)][:_BETAS_MAX]
-        for one in sorted(set(betas).difference(kept)):
-            self._note(one)
+        kept = [beta for beta in betas if known.is_harmless_beta(beta)][:_BETAS_MAX]
+        for beta in sorted(set(betas).difference(kept)):
+            self._note(beta)
         return found | ({"anthropic-beta": ",".join(kept)} if kept else {})
 
     def _kept(self, table: Json, keys: Set[str]) -> Json:
-        """Return a copy of `table` with `keys`, and with the other fields that are not suspect."""
+        """Copy `table`, keeping the known `keys` and any other fields that are not suspect."""
         kept = {}
         for key, value in table.items():
             if key in keys or not known.is_suspect(key, value):
@@ -297,24 +300,24 @@ class _Check:
         return settings
 
     def _keep_clearing(self, body: Json) -> None:
-        """Keep the edits that shorten the context. Others let the model write more than once."""
+        """Keep only the `clear_*` context edits. Others make the model generate more than once."""
         edits = list_of(table_of(body["context_management"], "context_management"), "edits")
-        edits = [table_of(one, "edits") for one in edits]
-        kept = [one for one in edits if str(one.get("type")).startswith("clear_")]
+        edits = [table_of(edit, "edits") for edit in edits]
+        kept = [edit for edit in edits if str(edit.get("type")).startswith("clear_")]
         if len(kept) < len(edits):
             self._note("context_management")
         keys = {"type", "trigger", "keep", "clear_at_least", "clear_tool_inputs", "exclude_tools"}
-        body["context_management"] = {"edits": [self._kept(one, keys) for one in kept]}
+        body["context_management"] = {"edits": [self._kept(edit, keys) for edit in kept]}
 
     def _choice(self, choice: object) -> None:
         tools = list_of(choice, "tools") if isinstance(choice, dict) else []
-        for one in (choice, *tools) if choice is not None else ():
-            kind = one.get("type") if isinstance(one, dict) else one
+        for entry in (choice, *tools) if choice is not None else ():
+            kind = entry.get("type") if isinstance(entry, dict) else entry
             if not isinstance(kind, str) or kind not in known.CHOICES:
-                raise MalformedInput(f"tool_choice: this node has no {str(kind)[:40]}")
+                raise MalformedInput(f"tool_choice: this node does not support {str(kind)[:40]}")
 
     def _tools(self, given: list[Any]) -> list[Json]:
-        tools = [table_of(one, "tools") for one in given]
+        tools = [table_of(item, "tools") for item in given]
         kept = []
         for tool in tools:
             if tool.get("type") in self._optional and not _runs_at_program(tool):
@@ -327,7 +330,7 @@ class _Check:
     def _tool(self, given: Json) -> Json:
         kind = given.get("type")
         if not _runs_at_program(given):
-            raise MalformedInput(f"tools: this node has no {str(kind)[:40]}")
+            raise MalformedInput(f"tools: this node does not support {str(kind)[:40]}")
         if kind == "namespace":
             tool = self._kept(given, known.OF_TOOLS | {"tools"})
             return tool | {"tools": self._tools(list_of(given, "tools"))}
@@ -339,7 +342,7 @@ class _Check:
         return self._kept(given, known.OF_TOOLS | {"max_characters"})
 
     def _item(self, given: Json) -> Json | None:
-        """Return a message, or an item of `input`; None for one that is left out."""
+        """Sanitize one message or `input` item. Return None to drop it."""
         kind = str(given.get("type") or "message")
         if kind in known.ITEMS_WITH_TOOLS and self._api == "responses":
             item = self._kept(given, known.OF_ITEMS | {"tools"})
@@ -347,10 +350,10 @@ class _Check:
         if kind != "message" and kind not in known.ITEMS:
             return _unknown(given)
         if kind == "message" and str(given.get("role")) not in known.ROLES:
-            raise MalformedInput("the role of a message is system, user, assistant or tool")
+            raise MalformedInput("the role of a message must be system, user, assistant or tool")
         _refuse_own_state(given.get("encrypted_content"))
         if kind == "reasoning" and not (given.get("encrypted_content") or given.get("content")):
-            return None  # only an id, of something that the provider was told not to store
+            return None  # a bare ID, which refers to state that the provider was told not to store
         item = self._kept(given, known.OF_ITEMS)
         for key in ("content", "output"):
             if isinstance(item.get(key), list | dict) and kind != "shell_call_output":
@@ -358,10 +361,10 @@ class _Check:
         return self._with_state(item) if item.get("tool_calls") else item
 
     def _with_state(self, message: Json) -> Json:
-        """Return a message with the state of reasoning that its first call has carried."""
-        calls = [table_of(one, "tool_calls") for one in list_of(message, "tool_calls")]
-        if not all(one.get("type") in (None, "function", "custom") for one in calls):
-            raise MalformedInput("tool_calls: expected calls of functions")
+        """Move reasoning state from a message's first tool call back onto the message."""
+        calls = [table_of(call, "tool_calls") for call in list_of(message, "tool_calls")]
+        if not all(call.get("type") in (None, "function", "custom") for call in calls):
+            raise MalformedInput("tool_calls: expected function calls")
         extra = calls[0].get("extra_content")
         if not isinstance(extra, dict) or OF_MESSAGE not in extra:
             return message
@@ -374,8 +377,8 @@ class _Check:
 
     def _parts(self, given: object) -> list[Json]:
         if not isinstance(given, list):
-            raise MalformedInput("content: expected a text, or an array of parts")
-        return [self._part(table_of(one, "content")) for one in given]
+            raise MalformedInput("content: expected a string, or an array of parts")
+        return [self._part(table_of(part, "content")) for part in given]
 
     def _part(self, given: Json) -> Json:
         match given:
@@ -401,7 +404,7 @@ class _Check:
         return part
 
     def _image(self, holder: Json, key: str) -> Json:
-        """Return `holder`, with the size and the hash of its image under `key`."""
+        """Validate the image at `holder[key]`, and replace it with its size and hash."""
         text = holder.get(key)
         given = {"raw": text, "mediaType": holder.get("media_type")}
         image = given if key == "data" else image_in(text)
@@ -426,7 +429,7 @@ def _runs_at_program(tool: Mapping[str, Any]) -> bool:
 
 
 def _unknown(given: Json) -> Json:
-    """Return an item or a part of an unknown type, if nothing in it is suspect."""
+    """Accept an item or part of an unknown type, unless something in it is suspect."""
     kind = given.get("type")
     rest = {key: value for key, value in given.items() if key not in {"type", "role", "text"}}
     is_text = isinstance(given.get("text", ""), str)
@@ -435,11 +438,13 @@ def _unknown(given: Json) -> Json:
         or known.has_suspect_word(kind)
         or any(known.is_suspect(*field) for field in rest.items())
     ):
-        raise MalformedInput(f"this node has no {str(kind)[:40]}")
+        raise MalformedInput(f"this node does not support {str(kind)[:40]}")
     return given
 
 
 def _refuse_own_state(text: object) -> None:
-    """Raise MalformedInput for a state of reasoning from an answer that the node has translated."""
+    """Refuse passthrough of reasoning state that the node itself encoded during translation."""
     if isinstance(text, str) and text.startswith(STATE):
-        raise MalformedInput("only the node can read this state of reasoning")
+        raise MalformedInput(
+            "this reasoning state was created by the node, and cannot be passed to a provider"
+        )

@@ -1,9 +1,9 @@
-"""Read the request of a program in both of its forms, and write the answer to either.
+"""Parse a client's model request for both translation and passthrough, and format the response.
 
-    body ─┬─ protocol.read ──▶ prompt ────────┬─▶ the gate ─▶ a route of another API: the prompt
-          └─ examine ────────▶ passed request ┘               a route of this API: the request
+    body ─┬─ protocol.read ──▶ prompt ────────┬─▶ the gate ─▶ route with another API: the prompt
+          └─ examine ────────▶ passed request ┘               route with this API: the request
 
-A request needs only one of the two forms.
+A request only has to be valid in one of the two forms.
 """
 
 from collections.abc import Callable, Container, Iterable, Iterator
@@ -35,18 +35,18 @@ class ProgramPrompt(dict[str, Any]):
 
 
 class ProgramRequest:
-    """One request of a program, and the writer of its answer.
+    """One model request from an API client, with methods to format its response.
 
     Args:
-        protocol: that it speaks.
-        body: as parsed.
-        id: of an answer that the node writes: letters and digits.
-        created_s: seconds since 1970.
-        headers: with names in lower case.
-        routes: if given, any other model means the default route.
+        protocol: The client's API.
+        body: The parsed JSON body.
+        id: An alphanumeric ID for a translated response.
+        created_s: The Unix time in seconds.
+        headers: The request headers, with lowercase names.
+        routes: The known route names. If given, any other model selects the default route.
 
     Raises:
-        MalformedInput: it has neither form.
+        MalformedInput: The request can be neither translated nor passed through.
     """
 
     def __init__(
@@ -66,7 +66,7 @@ class ProgramRequest:
         try:
             passed = examine(protocol.api, body, headers)
         except MalformedInput:
-            asked = protocol.read(body)  # its words name the field
+            asked = protocol.read(body)  # if this fails too, its error is more specific
         else:
             try:
                 asked = protocol.read(body)
@@ -87,7 +87,7 @@ class ProgramRequest:
         self._writer = protocol.write(id, created_s, asked)
 
     def headers(self) -> dict[str, str]:
-        """Return the headers of the answer, which tell what the node has changed."""
+        """Return the response headers that report how the node changed the request."""
         found = {}
         original = self.original
         if original.lowered_to is not None:
@@ -97,40 +97,40 @@ class ProgramRequest:
         return found
 
     def whole(self, answer: Answer) -> Json:
-        """Return the body of an answer that is not streamed."""
-        self.original.lowered_to = answer.get("max_tokens")  # a stored answer has it, too
+        """Return the body of a non-streamed response."""
+        self.original.lowered_to = answer.get("max_tokens")  # also set on replay
         if "passed" not in answer:
             return self._writer.whole(answer)
         cost = {"cost": answer["cost"]} if self.protocol.api == "chat" else {}
         return {**answer["passed"], **cost}
 
     def text(self, part: str, encode: Callable[[object], bytes]) -> bytes:
-        """Return the lines of the stream for a part that has arrived."""
+        """Encode a newly received chunk as server-sent events."""
         if self.original.is_relayed:
             return part.encode()
         return b"".join(line_of(event, encode) for event in self._writer.text(part))
 
     def aside(self, text: str, encode: Callable[[object], bytes]) -> bytes:
-        """Return the lines for words that are no part of the answer; at least a comment."""
+        """Encode a status note as stream events, or as an SSE comment if the API has none."""
         line = " ".join(text.split())
         events = b"".join(line_of(event, encode) for event in self._writer.aside(line))
         return events or b": " + encode(line) + b"\n\n"
 
     def end(self, answer: Answer, encode: Callable[[object], bytes]) -> bytes:
-        """Return the lines of the stream for all of the answer that was not told yet."""
+        """Encode the unsent remainder of the response as server-sent events."""
         events = self._last_events(answer) if "passed" in answer else self._writer.end(answer)
         own = "".join(self.original.last_events if "passed" in answer else ())
         return own.encode() + b"".join(line_of(event, encode) for event in events)
 
     def refusal_events(self, refusal: ModelRefusal) -> bytes:
-        """Return the lines with which the provider has said that the prompt is too long, if any."""
+        """Return the provider's own error events if the prompt was too long, else b""."""
         is_too_long = refusal.provider is not None and refusal.provider.code == TOO_LONG
         return "".join(self.original.last_events).encode() if is_too_long else b""
 
     def _last_events(self, answer: Answer) -> Iterator[Event]:
         body = self.whole(answer)
         api = self.protocol.api
-        if not self.original.is_relayed:  # it was stored
+        if not self.original.is_relayed:  # a replayed response
             yield from ((event.get("type", ""), event) for event in events_of(api, body))
         if api == "chat":
             if self._has_usage:

@@ -1,8 +1,8 @@
-"""The form of a protocol in which programs ask models, and what all of them share.
+"""The interface and shared helpers for the model APIs that the node serves to clients.
 
-    body ── read ──▶ ModelRequest.prompt ── the gate ──▶ answer ── ModelWriter ──▶ body or events
+    body ── read ──▶ ModelRequest.prompt ── the gate ──▶ result ── ModelWriter ──▶ body or events
 
-`docs/spec/agent-abi.md` has the prompt and the answer in the middle.
+docs/spec/agent-abi.md specifies the intermediate prompt and result formats.
 """
 
 import math
@@ -21,31 +21,31 @@ from sandbox.hostcall import IMAGES_BYTES_MAX, PROMPT_BYTES_MAX
 from sandbox.pacing.threads import in_thread, in_thread_if
 
 Json = dict[str, Any]
-Answer = Mapping[str, Any]  # of `inference.prompt`
+Answer = Mapping[str, Any]  # the result of `inference.prompt`
 Event = tuple[str, Json | None]  # the name of a server-sent event or "", and its data
 RequestT = TypeVar("RequestT")
 
-BODY_BYTES_MAX: Final = 1 << 20  # of a request that needs no turn
+BODY_BYTES_MAX: Final = 1 << 20  # larger requests take the slow path
 LONG_BODY_BYTES_MAX: Final = BODY_BYTES_MAX + PROMPT_BYTES_MAX + IMAGES_BYTES_MAX
-STATE: Final = "akshi:"  # begins the state of a model in a block or an item of reasoning
-NO_MODEL: Final = "no-model"  # beside the codes of faults: the caller may use no such model
-EMPTY: Final = " "  # the node takes no empty text, but a tool may have printed nothing
-CUT_OFF: Final = {"length", "max_tokens", "model_context_window_exceeded"}  # ends of an answer
+STATE: Final = "akshi:"  # the prefix of reasoning state that the node has encoded
+NO_MODEL: Final = "no-model"  # an extra error code: the model is not available to the caller
+EMPTY: Final = " "  # a placeholder, since content cannot be empty but tool output can
+CUT_OFF: Final = {"length", "max_tokens", "model_context_window_exceeded"}  # finish reasons
 FILTERED: Final = {"content_filter", "refusal", "SAFETY", "safety"}
 STATUSES: Final[Mapping[str, int]] = {NO_MODEL: 404, **STATUS_OF}
-_STATE_KEYS: Final = ("reasoning_content", "extra_content")  # of an answer, and of its message
+_STATE_KEYS: Final = ("reasoning_content", "extra_content")  # in both results and messages
 
 
 @dataclass(frozen=True, slots=True)
 class ModelRequest:
-    """A request for an answer of a model.
+    """A client's request, translated for `inference.prompt`.
 
     Attributes:
-        prompt: the argument of `inference.prompt`.
-        is_streamed: whether the answer is sent as events.
-        has_usage: whether the last event has the number of tokens.
-        custom_tools: the names of the tools whose argument is one text for the program.
-        grouped_tools: `namespace` and `name` as the program has them, by the name in `prompt`.
+        prompt: The argument for `inference.prompt`.
+        is_streamed: Whether to stream the response.
+        has_usage: Whether the last event should include token counts.
+        custom_tools: The names of tools that take a single free-form string.
+        grouped_tools: The client's `namespace` and `name` for each flattened tool name.
     """
 
     prompt: Json
@@ -61,7 +61,7 @@ class ModelRequest:
 
 @dataclass(frozen=True, slots=True)
 class ModelRefusal:
-    """The reason why a request gets no answer. `code` is one of STATUSES."""
+    """Why a model request failed. `code` is a key of STATUSES."""
 
     code: str
     why: str
@@ -69,13 +69,13 @@ class ModelRefusal:
 
     @property
     def status(self) -> int:
-        """The status of the provider, unless it invites the program to pay twice; else ours."""
-        said = self.provider.status if self.provider and self.code != FaultCode.UNKNOWN else 0
-        return said if 400 <= said < 600 else STATUSES[self.code]
+        """The HTTP status: the provider's, unless a retry could be billed twice."""
+        upstream = self.provider.status if self.provider and self.code != FaultCode.UNKNOWN else 0
+        return upstream if 400 <= upstream < 600 else STATUSES[self.code]
 
     @property
     def message(self) -> str:
-        """The words of the provider, if a program may act on them; else ours."""
+        """The provider's sanitized message if there is one, else the node's."""
         return self.provider.words if self.provider and self.provider.words else self.why
 
     @property
@@ -85,26 +85,26 @@ class ModelRefusal:
 
 
 class ModelWriter(ABC):
-    """Writes one answer. A stream is `text` for each part that has arrived, then `end`.
+    """Formats one response. To stream it, call `text` for each chunk, then `end`.
 
     Args:
-        id: of the answer: letters and digits.
-        created_s: seconds since 1970.
-        request: what was asked.
+        id: An alphanumeric response ID.
+        created_s: The Unix time in seconds.
+        request: The request being answered.
     """
 
     def __init__(self, id: str, created_s: int, request: ModelRequest) -> None:
         self._id = id
         self._created_s = created_s
         self._request = request
-        self._sent_chars = 0  # characters of the text
+        self._sent_chars = 0
 
     @abstractmethod
     def whole(self, answer: Answer) -> Json:
-        """Return the body of an answer that is not streamed."""
+        """Return the body of a non-streamed response."""
 
     def text(self, part: str) -> Iterator[Event]:
-        """Yield the events for the next part of the text."""
+        """Yield the events for the next chunk of text."""
         if not self._sent_chars:
             yield from self._begin()
             yield from self._begin_text()
@@ -112,11 +112,11 @@ class ModelWriter(ABC):
         yield self._text(part)
 
     def aside(self, text: str) -> Iterator[Event]:  # noqa: ARG002 - for those that have such events
-        """Yield the events that show `text` beside the answer, if the protocol has any."""
+        """Yield events that display a status note outside the response, if the API has any."""
         return iter(())
 
     def end(self, answer: Answer) -> Iterator[Event]:
-        """Yield the events for all of the answer that was not told yet."""
+        """Yield the events for the unsent remainder of the response."""
         rest = answer["text"][self._sent_chars :]
         if rest:
             yield from self.text(rest)
@@ -139,13 +139,13 @@ class ModelWriter(ABC):
 
 @dataclass(frozen=True, slots=True)
 class ModelProtocol:
-    """One protocol.
+    """A model API that the node serves to clients.
 
     Attributes:
-        api: its name.
-        read: returns the request in a body; raises MalformedInput.
-        write: makes the writer of an answer.
-        refuse: returns the body for a refusal.
+        api: Its name.
+        read: Parses a request body. Raises `MalformedInput`.
+        write: Creates a response writer.
+        refuse: Builds an error body.
     """
 
     api: ModelApi
@@ -155,7 +155,7 @@ class ModelProtocol:
 
 
 def line_of(event: Event, encode: Callable[[object], bytes]) -> bytes:
-    """Return an event as a stream has it; the last one of OpenAI has no data."""
+    """Encode a server-sent event. Data of None becomes OpenAI's `[DONE]` marker."""
     name, data = event
     head = f"event: {name}\n".encode() if name else b""
     return head + b"data: " + (b"[DONE]" if data is None else encode(data)) + b"\n\n"
@@ -177,7 +177,7 @@ def list_of(table: Json, key: str) -> list[Any]:
 
 
 def model_of(body: Json) -> str:
-    """Return the name of the wanted model, or raise MalformedInput."""
+    """Return the requested model name, or raise `MalformedInput`."""
     model = body.get("model")
     if not isinstance(model, str) or not model:
         raise MalformedInput("model: expected the name of a route")
@@ -188,16 +188,16 @@ def refuse_keys(body: Json, *keys: str) -> None:
     """Raise MalformedInput if `body` asks for one of these features."""
     for key in keys:
         if body.get(key):
-            raise MalformedInput(f"{key}: this node does not offer that")
+            raise MalformedInput(f"{key}: this node does not support this field")
 
 
 async def request_in(data: bytes | bytearray, read: Callable[[object], RequestT]) -> RequestT:
-    """Return what `read` finds in a body that may hold photos; raise MalformedInput."""
+    """Parse a possibly large body with `read`, without blocking. Raises `MalformedInput`."""
     if len(data) <= BODY_BYTES_MAX and guest_json.values_in(bytes(data)) <= VALUES_MAX:
         return await in_thread_if(
             partial(read, body_of(bytes(data))), is_long=len(data) > LONG_BYTES // 4
         )
-    # This reader is not strict. `argument_of` refuses what the node cannot pass on.
+    # This parser is not strict, but `argument_of` rejects invalid values later.
     body = await long_json.read(data, values_max=LONG_VALUES_MAX)
     if body is None:
         raise MalformedInput("not JSON")
@@ -205,20 +205,20 @@ async def request_in(data: bytes | bytearray, read: Callable[[object], RequestT]
 
 
 async def argument_of(prompt: Json) -> bytes:
-    """Return a prompt as the argument of its host call; raise MalformedInput."""
+    """Encode a prompt as a CBOR host call argument. Raises `MalformedInput`."""
     encode = partial(json_cbor.dumps, prompt, is_long=True)
     return await in_thread_if(encode, is_long=_is_long(prompt))
 
 
 def _is_long(value: object) -> bool:
-    """Return True if a JSON value has much text, or many values."""
+    """Return whether a JSON value is large enough to need encoding in a thread."""
     chars = 0
     values = [value]
-    for one in values:  # it grows meanwhile
-        if isinstance(one, str):
-            chars += len(one)
-        elif isinstance(one, dict | list):
-            values += one.values() if isinstance(one, dict) else one
+    for item in values:  # the list grows during iteration
+        if isinstance(item, str):
+            chars += len(item)
+        elif isinstance(item, dict | list):
+            values += item.values() if isinstance(item, dict) else item
         if chars > BODY_BYTES_MAX or len(values) > VALUES_MAX // 4:
             return True
     return False
@@ -235,19 +235,19 @@ def body_of(data: bytes) -> Any:
 
 
 class ArgumentReader:
-    """Reads the arguments of the tool calls in one request.
+    """Parses the tool call arguments in one request, with a shared size limit.
 
-    They are JSON as text, so `body_of` does not count their values. Each may have VALUES_MAX,
-    and all together LONG_VALUES_MAX; more are refused before they are parsed.
+    Arguments are JSON inside a string, so `body_of` does not count their values. Each call may have
+    VALUES_MAX values and all together LONG_VALUES_MAX, which is checked before parsing.
     """
 
     def __init__(self) -> None:
         self._left = LONG_VALUES_MAX
 
     def read(self, text: str) -> Any:
-        """Return the arguments of the next call; raise MalformedInput."""
+        """Parse one call's arguments. Raises `MalformedInput`."""
         if len(text) > BODY_BYTES_MAX:
-            raise MalformedInput(f"JSON over {BODY_BYTES_MAX} characters")
+            raise MalformedInput(f"JSON exceeds {BODY_BYTES_MAX} characters")
         values = guest_json.values_in(text.encode(errors="surrogatepass"))
         self._left -= values
         if self._left < 0 or values > VALUES_MAX:
@@ -256,7 +256,7 @@ class ArgumentReader:
 
 
 def state_of(answer: Answer) -> str:
-    """Return what the model wants back with its tool calls, as an opaque text; or nothing."""
+    """Encode the reasoning state that the client must send back as an opaque string, or ""."""
     calls = answer.get("tool_calls", ())
     extras = {call["id"]: call["extra_content"] for call in calls if "extra_content" in call}
     state = {key: answer[key] for key in _STATE_KEYS if key in answer}
@@ -265,7 +265,7 @@ def state_of(answer: Answer) -> str:
 
 
 def restore_state(message: Json, text: object, reader: ArgumentReader) -> None:
-    """Put a text of `state_of` back into its message. Only their providers can read other texts."""
+    """Restore reasoning state from `state_of` into `message`. Foreign state is ignored."""
     if not isinstance(text, str) or not text.startswith(STATE):
         return
     state = table_of(reader.read(text.removeprefix(STATE)), "reasoning")

@@ -1,17 +1,16 @@
-"""Decode the streamed answers of all kinds of providers.
+"""Decode streamed responses from all supported providers.
 
-    openai      server-sent events, `data: {"choices": [{"delta": {…}}]}`, at the end `data: [DONE]`
+    openai      server-sent events, `data: {"choices": [{"delta": {…}}]}`, then `data: [DONE]`
     anthropic   server-sent events, `data: {"type": "content_block_delta", …}`, … `message_stop`
     ollama      one JSON object per line, `{"message": {…}}`, the last with "done": true
 
-Vectors come in one object: `{"data": [{"embedding": …}]}`, or `{"embeddings": […]}` of Ollama.
+Embeddings arrive in one object: `{"data": [{"embedding": …}]}`, or Ollama's `{"embeddings": […]}`.
 
-The node streams answers so that it can stop them early, although the agent gets only the whole
-answer. Proxies and gateways often deviate from these protocols: they send comments, empty frames,
-`"error": null`, no `[DONE]`, or a whole answer instead of a stream. So the decoder ignores lines
-without content, and accepts any of the known signs for the end of an answer. If a part that may
-contain text cannot be decoded, it raises `RequestFailed`, since an agent must not get an
-incomplete answer.
+The node always streams, so that it can abort early, even though the agent receives the complete
+response. Proxies often deviate from these protocols: they send comments, empty frames, `"error":
+null`, no `[DONE]`, or no stream at all. The decoder therefore ignores lines without content, and
+accepts any known end marker. If something that may contain text cannot be decoded, it raises
+`RequestFailed` rather than return an incomplete response.
 """
 
 import base64
@@ -33,13 +32,13 @@ from sandbox.models.provider_usage import TokenCounts
 
 FINISH_CHARS_MAX: Final = 32
 REASONING_CHARS_MAX: Final = 128 * 1024
-BLOCKS_MAX: Final = 256  # of signed thinking in one answer; later ones are dropped
-VECTOR_VALUES_MAX: Final = 1 << 17  # numbers of all vectors
+BLOCKS_MAX: Final = 256  # signed thinking blocks per response; later ones are dropped
+VECTOR_VALUES_MAX: Final = 1 << 17  # total across all embeddings
 
 
 @dataclass(slots=True)
 class PartialToolCall:
-    """The received part of a tool call; its arguments are pieces of JSON text."""
+    """A tool call being received. `arguments` contains fragments of a JSON string."""
 
     id: str = ""
     name: str = ""
@@ -49,20 +48,20 @@ class PartialToolCall:
 
 @dataclass(slots=True)
 class PartialAnswer:
-    """The received part of an answer. Its texts may contain halves of emoji: see `in_utf8`.
+    """A response being received. Its strings may contain lone surrogates; see `in_utf8`.
 
     Attributes:
-        chars: of the text and of the tool calls.
-        calls: in the order in which they began.
-        thoughts: the pieces of what the model thought, which belongs to its tool calls.
-        state: what else the provider wants back with them, by the field that has it.
-        declined: the pieces of the words with which the model refuses to answer.
-        places: the call that the provider's index of a call means now.
-        finish: the provider's word for the reason why the model stopped.
-        is_done: True if the answer is complete.
-        vectors_wanted: the number of vectors that the answer must have; 0 for a text.
-        vectors: as `answer_of_vectors` wants them.
-        passed: the provider's whole answer to a passed request, without secrets.
+        chars: The total length of the text and tool calls.
+        calls: The tool calls, in the order that they started.
+        thoughts: Fragments of the model's reasoning.
+        state: Other state to send back with the tool calls, by field name.
+        declined: Fragments of the model's refusal message.
+        places: The current call for each of the provider's call indices.
+        finish: The provider's finish reason.
+        is_done: Whether the stream has ended.
+        vectors_wanted: The expected number of embeddings, or 0 for a text response.
+        vectors: The embeddings, in the format for `answer_of_vectors`.
+        passed: The complete, redacted response to a passthrough request.
     """
 
     parts: list[str] = field(default_factory=list)
@@ -81,22 +80,22 @@ class PartialAnswer:
 
     @classmethod
     def of_whole(cls, answer: dict[str, Any]) -> Self:
-        """Return an answer of the side process, within the limits of a provider's.
+        """Load a response decoded by the helper process, enforcing the usual limits.
 
         Raises:
-            RequestFailed: it is malformed or too long.
+            RequestFailed: It is malformed or too long.
         """
         whole = cls(is_done=True)
         calls = answer.get("calls")
         extra = answer.get("extra")
         whole._feed_message({"refusal": answer.get("refusal"), "thinking": answer.get("reasoning")})
         whole.feed_text(answer.get("text"))
-        for one in calls if isinstance(calls, list) else ():
-            if not isinstance(one, dict):
+        for item in calls if isinstance(calls, list) else ():
+            if not isinstance(item, dict):
                 raise RequestFailed("a tool call that is not an object")
             call = whole._begin_call()
-            call.id, call.name = _word(one.get("id")), _word(one.get("name"))
-            whole._add_arguments(call, one.get("arguments"))
+            call.id, call.name = _word(item.get("id")), _word(item.get("name"))
+            whole._add_arguments(call, item.get("arguments"))
         whole.state = extra if isinstance(extra, dict) else {}
         whole._end(answer.get("finish"))
         return whole
@@ -107,15 +106,15 @@ class PartialAnswer:
 
     @property
     def reasoning(self) -> str:
-        """Return the model's reasoning, or nothing if it is too long for a later prompt."""
+        """The model's reasoning, or "" if it is too long to send back in a later prompt."""
         is_short = sum(map(len, self.thoughts)) <= REASONING_CHARS_MAX
         return "".join(self.thoughts) if is_short else ""
 
     @property
     def extra(self) -> dict[str, Any] | None:
-        """Return `state`, or None if there is none that fits into a later prompt."""
+        """The provider's reasoning state, or None if it is empty or too large to send back."""
         try:
-            text = _json([[[[self.state]]]])  # as deep as it lies there
+            text = _json([[[[self.state]]]])  # nested as deeply as it will be in a prompt
         except RequestFailed:
             return None
         return self.state if self.state and len(text) <= REASONING_CHARS_MAX else None
@@ -129,15 +128,15 @@ class PartialAnswer:
 
     @property
     def is_complete(self) -> bool:
-        """Return True if the text is complete; the token counts may still follow."""
+        """Whether the text is complete. Token counts may still follow."""
         return self.is_done or bool(self.finish)
 
     def feed(self, event: dict[str, Any]) -> None:
-        """Add one object of the answer of any provider.
+        """Add one stream event from any provider.
 
         Raises:
-            RequestFailed: the object is an error, or its text cannot be decoded.
-            ProviderRefused: it says that the model will not begin.
+            RequestFailed: The event is an error, or its content cannot be decoded.
+            ProviderRefused: The provider refused before producing any output.
         """
         has_begun = self.chars or self.thoughts or self.state or self.is_complete
         check_event(event, has_begun=bool(has_begun))
@@ -153,7 +152,7 @@ class PartialAnswer:
             self.counts.tokens_out = 0
 
     def _feed_openai(self, event: dict[str, Any]) -> None:
-        """Add an event of OpenAI, or of Ollama."""
+        """Add an OpenAI or Ollama event."""
         choices = event.get("choices")
         for choice in choices[:1] if isinstance(choices, list) else ():
             if not isinstance(choice, dict):
@@ -162,7 +161,7 @@ class PartialAnswer:
             if isinstance(delta, dict):
                 self._feed_message(delta)
                 self._end(delta.get("finish_reason"))
-            if not self.chars:  # ignore a last event that repeats the whole answer
+            if not self.chars:  # ignore a final event that repeats the whole response
                 self._feed_message(choice.get("message"))
             self._end(choice.get("finish_reason"))
         self._feed_message(event.get("message"))
@@ -175,14 +174,14 @@ class PartialAnswer:
         if found is None:
             items = event.get("data")
             items = items if isinstance(items, list) else []
-            found = [one.get("embedding") for _, one in sorted(enumerate(items), key=_rank)]
+            found = [item.get("embedding") for _, item in sorted(enumerate(items), key=_rank)]
         if not isinstance(found, list) or len(found) != self.vectors_wanted:
-            raise RequestFailed(f"not {self.vectors_wanted} vectors")
-        self.vectors = [_vector(one) for one in found]
+            raise RequestFailed(f"the wrong number of embeddings (expected {self.vectors_wanted})")
+        self.vectors = [_vector(vector) for vector in found]
         self.is_done = True
 
     def _feed_message(self, message: object) -> None:
-        """Add the text and the tool calls of a message, or of a part of one."""
+        """Add the text and tool calls from a message or delta."""
         if not isinstance(message, dict):
             return
         self._add(message.get("content"))
@@ -197,20 +196,20 @@ class PartialAnswer:
             self._feed_call(call)
 
     def _feed_reasoning(self, message: dict[str, Any]) -> None:
-        """Add what the model thinks. The limit of the stream bounds its length."""
+        """Add reasoning text. Its length is bounded by the stream's size limit."""
         for key in ("reasoning_content", "thinking", "reasoning"):
             if isinstance(thought := message.get(key), str) and thought:
                 self.thoughts.append(thought)
-                if key == "reasoning":  # a server that writes this field refuses the other one
+                if key == "reasoning":  # such a server rejects `reasoning_content`
                     self.state["field"] = key
                 break
-        details = message.get("reasoning_details")  # of OpenRouter, and gateways like it
+        details = message.get("reasoning_details")  # from OpenRouter and similar gateways
         for detail in details if isinstance(details, list) else ():
             if isinstance(detail, dict):
                 self._add_thinking("reasoning_details", detail, ("text", "summary", "signature"))
 
     def _add_thinking(self, name: str, block: dict[str, Any], texts: tuple[str, ...]) -> None:
-        """Add a block to the state. If it has `texts`, it may continue those of the last block."""
+        """Add a reasoning block to `state[name]`, or append its `texts` fields to the last one."""
         blocks = self.state.setdefault(name, [])
         last = blocks[-1] if blocks else {}
         pieces = {key: block[key] for key in texts if isinstance(block.get(key), str)}
@@ -254,7 +253,7 @@ class PartialAnswer:
         delta = event.get("delta")
         message = event.get("message")
         delta = delta if isinstance(delta, dict) else {}
-        if kind == "message":  # a whole answer, not a stream
+        if kind == "message":  # a non-streamed response
             message = event
         if isinstance(message, dict):
             blocks = message.get("content")
@@ -270,7 +269,7 @@ class PartialAnswer:
                 self._add_thinking("thinking_blocks", piece, ("thinking", "signature"))
             if "partial_json" in delta:
                 if not self.calls:
-                    raise RequestFailed("arguments of no tool call")
+                    raise RequestFailed("tool arguments without a tool call")
                 self._add_arguments(self.calls[-1], delta["partial_json"])  # blocks do not overlap
         elif kind == "message_delta":
             self._end(delta.get("stop_reason"))
@@ -294,7 +293,7 @@ class PartialAnswer:
             raise RequestFailed(f"more than {CALLS_MAX} tool calls")
         call = PartialToolCall()
         self.calls.append(call)
-        self._measure(" ")  # a call without arguments is an answer, too
+        self._measure(" ")  # even a call without arguments counts as output
         return call
 
     def _add_arguments(self, call: PartialToolCall, part: object) -> None:
@@ -305,12 +304,12 @@ class PartialAnswer:
         call.arguments.append(text)
 
     def _add(self, content: object) -> None:
-        """Add a text, or a list of parts as in a prompt."""
+        """Add content that is either a string or a list of parts."""
         for part in content if isinstance(content, list) else [content]:
             self.feed_text(part.get("text") if isinstance(part, dict) else part)
 
     def feed_text(self, part: object) -> None:
-        """Add a piece of the text. Raises RequestFailed."""
+        """Append a chunk of response text. Raises `RequestFailed`."""
         if part is None:
             return
         if not isinstance(part, str):
@@ -323,7 +322,7 @@ class PartialAnswer:
         if self.chars > ANSWER_CHARS_MAX:
             raise RequestFailed(f"more than {ANSWER_CHARS_MAX} characters")
         if part:
-            self.counts.tokens_out = None  # the count of before does not hold this part
+            self.counts.tokens_out = None  # any earlier count is now out of date
 
     def _end(self, finish: object) -> None:
         if isinstance(finish, str) and finish:
@@ -331,18 +330,18 @@ class PartialAnswer:
 
 
 def _rank(placed: tuple[int, object]) -> tuple[int, bool]:
-    """Return where a vector belongs: at its index, else at its place in the list.
+    """Return an embedding's sort key: its `index`, or else its position in the list.
 
-    Gemini leaves out the index 0, so a vector without an index wins a tie.
+    Gemini omits index 0, so an item without an index wins a tie.
     """
     place, item = placed
     if not isinstance(item, dict) or type(item.get("index")) not in {int, type(None)}:
-        raise RequestFailed("a vector with an odd index")
+        raise RequestFailed("an embedding with an invalid index")
     return (place, False) if item.get("index") is None else (item["index"], True)
 
 
 def _vector(value: object) -> str:
-    """Return a vector in base64, as 32-bit floats; providers also send it as numbers."""
+    """Normalize an embedding, given as base64 or a list of numbers, to base64 float32."""
     try:
         if isinstance(value, str):
             data = base64.b64decode(value, validate=True)
@@ -351,9 +350,9 @@ def _vector(value: object) -> str:
         else:
             data = b""
     except (ValueError, struct.error, OverflowError) as malformed:
-        raise RequestFailed("a vector that is none") from malformed
+        raise RequestFailed("an invalid embedding") from malformed
     if not data or len(data) % 4:
-        raise RequestFailed("a vector that is none")
+        raise RequestFailed("an invalid embedding")
     return base64.b64encode(data).decode()
 
 

@@ -1,7 +1,7 @@
-"""Finish the body of a request, whoever has encoded it: check it, adapt it, and add its images.
+"""Finalize an encoded provider request: validate it, apply workarounds, and insert its images.
 
-Encoders get a short mark in the place of each image. So megabytes are neither parsed nor copied
-to the side process, and they join the body only as bytes.
+Encoders see a short placeholder for each image, so megabytes of data are never parsed or copied to
+the helper process. The images are spliced in after serialization.
 """
 
 import base64
@@ -16,12 +16,12 @@ from sandbox.models.provider_refusals import ErrorBody
 
 Json = dict[str, Any]
 LIMITS: Final = ("max_tokens", "max_completion_tokens", "max_output_tokens")
-NONCE_BYTES: Final = 18  # a multiple of three, so that all marks begin alike in base64
-MARK_END_CHARS: Final = 4  # the number of the image: three bytes
-# Hints, without which an answer is still right: the node cuts the text at a `stop` itself.
+NONCE_BYTES: Final = 18  # a multiple of three, so that all placeholders share a base64 prefix
+MARK_END_CHARS: Final = 4  # the image's three-byte index, in base64
+# Fields that can be dropped if a provider rejects them. The node also applies `stop` itself.
 _DROPPED: Final = ("temperature", "stop", "stop_sequences", "stream_options")
 _RENAMED: Final = {"max_tokens": "max_completion_tokens", "max_completion_tokens": "max_tokens"}
-# Other fields could multiply the cost, keep a conversation, or make the provider act.
+# An allowlist, since other fields could raise the cost, store data or trigger provider actions.
 _FIELDS: Final = frozenset(
     {
         *("messages", "input", "instructions", "system", "tools", "tool_choice"),
@@ -37,7 +37,7 @@ _PARTS: Final = (
 
 
 def without_images(prompt: Prompt, nonce: bytes) -> tuple[Prompt, dict[str, str]]:
-    """Return `prompt` with a mark for each image, and the images by their marks."""
+    """Replace each image with a placeholder. Return the prompt and the images by placeholder."""
     images: dict[str, str] = {}
 
     def marked(image: PromptImage) -> PromptImage:
@@ -46,14 +46,14 @@ def without_images(prompt: Prompt, nonce: bytes) -> tuple[Prompt, dict[str, str]
         return PromptImage(image.media_type, mark)
 
     messages = (
-        replace(one, images=tuple(map(marked, one.images))) if one.images else one
-        for one in prompt.messages
+        replace(message, images=tuple(map(marked, message.images))) if message.images else message
+        for message in prompt.messages
     )
     return replace(prompt, messages=tuple(messages)), images
 
 
 def written(body: Table, images: Mapping[str, str], *, is_long: bool = False) -> bytes:
-    """Return `body` as JSON, with each image once in the place of its mark."""
+    """Serialize `body` as JSON, substituting each image for its placeholder at most once."""
     text = guest_json.write(body, is_long=is_long)
     left = dict(images)
     if not left:
@@ -68,21 +68,23 @@ def written(body: Table, images: Mapping[str, str], *, is_long: bool = False) ->
 
 
 def checked(body: object, route: Route, *, is_responses: bool) -> Json:
-    """Return the body that the side process has written, as far as the gate has allowed it.
+    """Validate and filter a request body that the helper process encoded.
 
     Raises:
-        RequestFailed: it could cost more than was reserved, or make the provider fetch or act.
+        RequestFailed: It could exceed the reservation, or make the provider fetch or run something.
     """
     if not isinstance(body, dict):
         raise RequestFailed("a request that is not an object")
     limits = [body[key] for key in LIMITS if key in body]
-    if not limits or not all(type(one) is int and 0 < one <= route.max_tokens for one in limits):
-        raise RequestFailed("a request without the limit of its route")
-    if any(one.get("type") not in (None, "function", "custom") for one in _tables(body, "tools")):
-        raise RequestFailed("a request with a tool of the provider")
+    if not limits or not all(
+        type(limit) is int and 0 < limit <= route.max_tokens for limit in limits
+    ):
+        raise RequestFailed("a request without a valid token limit")
+    if any(tool.get("type") not in (None, "function", "custom") for tool in _tables(body, "tools")):
+        raise RequestFailed("a request with a provider-side tool")
     for item in (*_tables(body, "messages"), *_tables(body, "input")):
         if item.get("type") not in _ITEMS or not all(map(_is_inline, _parts(item))):
-            raise RequestFailed("a request that refers to something outside")
+            raise RequestFailed("a request that refers to external content")
     fixed = {"model": route.model, "stream": True}
     if is_responses:
         fixed["store"] = False  # else OpenAI keeps the conversation for 30 days
@@ -93,8 +95,8 @@ def _tables(holder: Json, key: str) -> list[Json]:
     found = holder.get(key)
     if found is None or isinstance(found, str):
         return []
-    if not isinstance(found, list) or not all(isinstance(one, dict) for one in found):
-        raise RequestFailed(f"a request with odd {key}")
+    if not isinstance(found, list) or not all(isinstance(item, dict) for item in found):
+        raise RequestFailed(f"a request with malformed {key}")
     return found
 
 
@@ -116,7 +118,7 @@ def _is_inline(part: Json) -> bool:
 
 
 def merged(body: Table, extra: Table) -> Json:
-    """Return `body` with the fields of `extra`; tables of both are merged.
+    """Return a copy of `body` with `extra` merged into it recursively.
 
     >>> merged({"options": {"seed": 1}}, {"options": {"top_k": 2}})
     {'options': {'seed': 1, 'top_k': 2}}
@@ -129,7 +131,7 @@ def merged(body: Table, extra: Table) -> Json:
 
 
 def workaround_for(refusal: ErrorBody, fields: Set[str], workarounds: Set[str]) -> str | None:
-    """Return the refused one of `fields`, if a request may drop or rename it; else None."""
+    """Return the field that the provider rejected, if we can drop or rename it and retry."""
     param = refusal.facts.param
     is_new = param in fields and param not in workarounds and _RENAMED.get(param) not in workarounds
     return param if is_new and refusal.is_unsupported and param in {*_DROPPED, *_RENAMED} else None

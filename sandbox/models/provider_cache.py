@@ -1,8 +1,9 @@
-"""Mark a prompt for the cache of Claude. Other models cache without being asked.
+"""Add prompt cache breakpoints for Claude. Other models cache automatically.
 
-A mark costs a quarter more for what it writes, so only a prompt that will be repeated gets one.
+Cache writes cost 25% more, so breakpoints are only added if the prompt's prefix is likely to be
+reused.
 
-Sources: the documentation of Claude and of OpenRouter on prompt caching.
+Sources: the prompt caching documentation of Claude and OpenRouter.
 """
 
 import itertools
@@ -16,16 +17,16 @@ _EPHEMERAL: Final = {MARK: {"type": "ephemeral"}}
 
 
 def is_worth_marks(prompt: Prompt) -> bool:
-    """Return True if the next prompt is likely to begin as this one does."""
+    """Return whether the next prompt is likely to share this one's prefix."""
     first = prompt.messages[0] if prompt.messages else None
     is_instructed = first and first.role == "system" and len(first.content) > INSTRUCTIONS_CHARS_MIN
     return bool(is_instructed) or _goes_on(prompt)
 
 
 def with_marks(body: Table, prompt: Prompt) -> Table:
-    """Return `body` with marks behind its instructions, and behind its last two questions.
+    """Add cache breakpoints after the system prompt and the last two user or tool turns.
 
-    The provider looks only 20 blocks back, so the mark of the last request is set again.
+    The provider only looks back 20 blocks, so the previous request's breakpoint is repeated.
     """
     marked = dict(body)
     if _can_be_marked(body.get("system")):
@@ -43,7 +44,7 @@ def with_marks(body: Table, prompt: Prompt) -> Table:
 
 
 def _goes_on(prompt: Prompt) -> bool:
-    return bool(prompt.tools) or any(one.role == "assistant" for one in prompt.messages)
+    return bool(prompt.tools) or any(message.role == "assistant" for message in prompt.messages)
 
 
 def _can_be_marked(content: object) -> bool:

@@ -1,7 +1,7 @@
-"""Read why a provider refuses a prompt.
+"""Parse and classify a model provider's error responses.
 
-The words of a provider may repeat a key, also a part of one, which no search finds. So the reason
-is also given as a code and a parameter from fixed lists, which anybody may learn.
+A provider's message may echo part of an API key, which redaction cannot detect. We therefore also
+reduce each error to a code and a parameter name from fixed lists, which are safe to show to anyone.
 """
 
 import re
@@ -16,8 +16,8 @@ from sandbox.formats.plain_text import replace_unprintable
 WORDS_CHARS_MAX: Final = 16 << 10
 WAIT_S_MAX: Final = 86_400.0
 TOO_LONG: Final = "context_length_exceeded"
-# The codes of OpenAI, and what other providers say instead, in lower case. The first that fits
-# counts. A sign with " … " has two parts.
+# OpenAI's error codes, with the lowercase phrases that other providers use instead. The first match
+# wins. In a phrase with " … ", both parts must occur.
 _CODES: Final = {
     TOO_LONG: (
         *("exceed_context_size", "context length", "context size", "context window"),
@@ -53,29 +53,29 @@ _OTHER_PARAMS: Final = {"model", "messages", "input", "tools", "text", "reasonin
 _UNSUPPORTED: Final = re.compile(
     "unsupported|not support|deprecated|not permitted|unknown[ _](param|name|field)|unrecognized"
 )
-# Errors that can come as an event after the status 200, before the model has begun.
+# Errors that can arrive as a stream event after HTTP 200, before any output.
 _STATUSES: Final = {
     "overloaded": 529,
     "rate_limit_exceeded": 429,
     "insufficient_quota": 429,
     TOO_LONG: 400,
 }
-# llama.cpp refuses such a prompt with the status 500, as if a second try could help.
+# llama.cpp reports this with status 500, although a retry cannot help.
 _NO_IMAGES: Final = "image input is not supported"
-# A word or a count, which no key looks like, with its punctuation.
+# A plain word or number, with punctuation, that cannot be mistaken for an API key.
 _PLAIN_WORD: Final = re.compile(r"[(`'\"]?([A-Z]?[a-z_']{0,21}|[0-9,]{1,9}|[<>=+])[)`'\".,:;]{0,3}")
 _NUMBER: Final = re.compile(r"[0-9]{1,12}(\.[0-9]{1,9})?")
 
 
 @dataclass(frozen=True, slots=True)
 class ErrorBody:
-    """The reason of a provider.
+    """A parsed provider error.
 
     Attributes:
-        facts: what anybody may learn.
-        words: its message, printable; it may hold secrets.
-        is_code_quoted: the provider has used this code itself.
-        is_unsupported: the model takes no `facts.param`; it is not just a wrong value.
+        facts: The details that are safe to show to anyone.
+        words: The provider's message, which is printable but may contain secrets.
+        is_code_quoted: The code came from the provider, rather than being inferred.
+        is_unsupported: The model does not support `facts.param` at all, whatever its value.
     """
 
     facts: ProviderRefusal
@@ -85,7 +85,7 @@ class ErrorBody:
 
 
 class ProviderRefused(Exception):
-    """The provider has answered with an error instead of an answer."""
+    """The provider rejected the request with an error response."""
 
     def __init__(self, refusal: ErrorBody) -> None:
         super().__init__(refusal.facts.status)
@@ -93,7 +93,7 @@ class ProviderRefused(Exception):
 
 
 class AnswerFailed(RequestFailed):
-    """An error has ended an answer for which the provider may charge. `words` may hold secrets."""
+    """An error ended a response that may still be billed. `words` may contain secrets."""
 
     def __init__(self, words: str) -> None:
         super().__init__("an error instead of the answer")
@@ -101,7 +101,7 @@ class AnswerFailed(RequestFailed):
 
 
 def read_refusal(status: int, body: object, *, retry_after_s: float | None = None) -> ErrorBody:
-    """Return the reason in the JSON value of an error, of whatever form it is.
+    """Parse the JSON body of an error response, in any provider's format.
 
     >>> read_refusal(400, {"error": {"message": "`temperature` is deprecated"}}).facts.param
     'temperature'
@@ -112,15 +112,15 @@ def read_refusal(status: int, body: object, *, retry_after_s: float | None = Non
     error = error if isinstance(error, dict) else {"message": error}
     words = replace_unprintable(_text(error.get("message") or error.get("detail")))
     given = [_text(error.get(key))[:64] for key in ("code", "type", "status")]
-    said = " ".join([*filter(None, given), words[:1_000]]).lower()
-    quoted = next((one for one in given if one in _CODES), "")
+    haystack = " ".join([*filter(None, given), words[:1_000]]).lower()
+    quoted = next((value for value in given if value in _CODES), "")
     found = (
         code
         for code, signs in _CODES.items()
         for sign in signs
-        if all(part in said for part in sign.split(" … "))
+        if all(part in haystack for part in sign.split(" … "))
     )
-    is_unsupported = bool(_UNSUPPORTED.search(said))
+    is_unsupported = bool(_UNSUPPORTED.search(haystack))
     param = _param(_text(error.get("param"))[:200], words if is_unsupported else "")
     wait_s = _retry_delay_s(error) if retry_after_s is None else retry_after_s
     status = 400 if status == 500 and words.startswith(_NO_IMAGES) else status
@@ -129,25 +129,25 @@ def read_refusal(status: int, body: object, *, retry_after_s: float | None = Non
 
 
 def says_too_long(words: str) -> bool:
-    """Return True if a program can tell from this message that its prompt is too long."""
+    """Return whether an error message has a phrase that means "the prompt is too long"."""
     return any(sign in words.lower() for sign in _CODES[TOO_LONG])
 
 
 def plain_words(words: str) -> str:
-    """Return the message of a provider without all that may be a part of a key.
+    """Replace everything in a provider's message that could be part of an API key with "…".
 
     >>> plain_words("prompt is too long: 9000 tokens > 8192 maximum (key sk-A1b2)")
     'prompt is too long: 9000 tokens > 8192 maximum (key …'
     """
-    return " ".join(one if _PLAIN_WORD.fullmatch(one) else "…" for one in words[:500].split())
+    return " ".join(word if _PLAIN_WORD.fullmatch(word) else "…" for word in words[:500].split())
 
 
 def check_event(event: dict[str, Any], *, has_begun: bool) -> None:
-    """Raise if an event of a stream is an error.
+    """Raise if a stream event is an error.
 
     Raises:
-        ProviderRefused: the model has not begun, and the error says that it will not.
-        AnswerFailed: any other error.
+        ProviderRefused: It is a known refusal, and there has been no output yet.
+        AnswerFailed: It is any other error.
     """
     response = event.get("response")
     holder = response if isinstance(response, dict) else event
@@ -160,7 +160,7 @@ def check_event(event: dict[str, Any], *, has_begun: bool) -> None:
 
 
 def retry_after_s(headers: Iterable[tuple[str, str]], *, now_unix_s: float) -> float | None:
-    """Return the pause that the headers of an answer ask for, or None.
+    """Return the retry delay in seconds from a response's headers, or None.
 
     >>> retry_after_s([("Retry-After", "Thu, 01 Jan 1970 00:01:00 GMT")], now_unix_s=15)
     45.0
@@ -179,7 +179,7 @@ def retry_after_s(headers: Iterable[tuple[str, str]], *, now_unix_s: float) -> f
 
 
 def _retry_delay_s(error: dict[str, Any]) -> float | None:
-    """Return the pause in Google's `RetryInfo`, such as "7s"."""
+    """Return the retry delay from Google's `RetryInfo`, which has a form such as "7s"."""
     details = error.get("details")
     for detail in details if isinstance(details, list) else ():
         delay = _text(detail.get("retryDelay")) if isinstance(detail, dict) else ""

@@ -1,4 +1,4 @@
-"""Encode requests for the kinds of providers; `provider_answers.py` decodes their answers.
+"""Encode prompts for each provider API. `provider_answers.py` decodes the responses.
 
 openai      POST base/chat/completions    base/embeddings
 anthropic   POST base/messages
@@ -27,8 +27,8 @@ _BOUNDS: Final = frozenset(
 def body_of(provider: Provider, route: Route, prompt: Prompt) -> Table:
     """Return the body of the request. The model name comes from the route, never from the agent."""
     if prompt.embed:
-        # In base64, the answer is a quarter as long. Ollama always sends numbers, and would embed
-        # only the start of a long text.
+        # A base64 response is a quarter of the size. Ollama always sends numbers, and by default
+        # silently truncates long inputs.
         form: Table = {"encoding_format": "base64"} if provider == "openai" else {"truncate": False}
         length = {} if prompt.dimensions is None else {"dimensions": prompt.dimensions}
         return {"model": route.model, "input": list(prompt.embed), **form, **length}
@@ -114,9 +114,9 @@ def _openai_tools(tools: Iterable[ToolDefinition]) -> Table:
 
 
 def _is_closed(schema: object) -> bool:
-    """Return whether every object of a JSON schema lists all its properties and requires them.
+    """Return whether every object in a JSON schema requires all its properties and allows no more.
 
-    Only then OpenAI guarantees that the answer fits the schema; it refuses a strict open schema.
+    OpenAI only accepts such schemas in strict mode.
     """
     if isinstance(schema, list):
         return all(map(_is_closed, schema))
@@ -154,11 +154,11 @@ def _ollama(route: Route, prompt: Prompt) -> Table:
         if message.role == "tool":
             written["tool_name"] = names[message.tool_call_id]
         messages.append(written)
-    # Ollama cannot be told which tools to call, only which there are.
-    tools = [one for one in prompt.tools if prompt.tool in {"", one.name}]
+    # Ollama has no tool_choice, so approximate it by filtering the tools.
+    tools = [tool for tool in prompt.tools if prompt.tool in {"", tool.name}]
     offered = _openai_tools([] if prompt.tool_choice == "none" else tools)
     body: dict[str, Any] = {"messages": messages, "options": options, **offered}
-    body["truncate"] = body["shift"] = False  # else it cuts a long prompt without a word
+    body["truncate"] = body["shift"] = False  # otherwise it silently truncates long prompts
     if (effort := prompt.reasoning_effort) is not None:
         body["think"] = _OLLAMA_EFFORTS.get(effort, effort)
     if prompt.schema is not None:
@@ -212,7 +212,7 @@ def _anthropic_tools(prompt: Prompt) -> dict[str, Any]:
 
 
 def _fits_anthropic(schema: object) -> bool:
-    """Return False for a schema with an open object or a bound, which Anthropic refuses."""
+    """Return whether Anthropic accepts the schema: it rejects open objects and min/max bounds."""
     if not isinstance(schema, dict):
         return not isinstance(schema, list) or all(map(_fits_anthropic, schema))
     is_open = schema.get("type") == "object" and schema.get("additionalProperties") is not False
@@ -232,7 +232,7 @@ def _anthropic_blocks(message: Message) -> list[Table]:
     for image in message.images:
         source = {"type": "base64", "media_type": image.media_type, "data": image.base64}
         blocks.append({"type": "image", "source": source})
-    if message.content.strip():  # an empty text is refused
+    if message.content.strip():  # Anthropic rejects empty text blocks
         blocks.append({"type": "text", "text": message.content})
     for call in message.tool_calls:
         blocks.append(

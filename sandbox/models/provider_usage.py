@@ -1,6 +1,6 @@
-"""Read the token counts and the cost in the events of any provider. Impossible ones are ignored.
+"""Extract token counts and cost from any provider's events, ignoring implausible values.
 
-Sources: OpenRouter's documentation on usage accounting; xAI's on cost tracking.
+Sources: OpenRouter's usage accounting and xAI's cost tracking documentation.
 """
 
 import math
@@ -16,15 +16,15 @@ _TICKS_A_USD: Final = 10**10
 
 @dataclass(slots=True)
 class TokenCounts:
-    """The latest counts of an answer; None where the provider gave no credible one.
+    """The latest usage reported for a response. Missing or implausible counts are None.
 
     Attributes:
-        tokens_in: of the whole prompt.
-        tokens_out: of the answer, with the model's thinking.
-        cached: the part of `tokens_in` that the provider has read from its cache.
-        written: the part of `tokens_in` that it has written to its cache.
-        stated_micro_usd: the cost that it states; 0 if it states none.
-        tier: the `service_tier` by which it says that it has served the request; or empty.
+        tokens_in: All input tokens.
+        tokens_out: Output tokens, including reasoning.
+        cached: The input tokens that were read from the cache.
+        written: The input tokens that were written to the cache.
+        stated_micro_usd: The cost that the provider reported, or 0.
+        tier: The `service_tier` that the provider reported, or empty.
     """
 
     tokens_in: int | None = None
@@ -35,7 +35,7 @@ class TokenCounts:
     tier: str = ""
 
     def feed(self, event: dict[str, Any], *, has_text: bool) -> None:
-        """Take the counts of `event`, if it has any. Ignore a count of 0 that follows a text."""
+        """Update the counts from `event`. If `has_text`, an output count of 0 means unknown."""
         if event.get("done") is True or "embeddings" in event:  # Ollama
             self._take(event.get("prompt_eval_count"), event.get("eval_count"))
         for holder in (event, event.get("message"), event.get("response")):
@@ -66,7 +66,7 @@ class TokenCounts:
             self.tokens_out = max(self.tokens_out, total - self.tokens_in)
 
     def _feed_anthropic(self, usage: dict[str, Any]) -> None:
-        """Its `input_tokens` are without the cache. Later events may leave out any of the three."""
+        """Read Anthropic's usage, whose `input_tokens` exclude the cache. Fields are optional."""
         if usage.get("input_tokens") is None:
             self.tokens_out = _plausible(usage.get("output_tokens"))
             return
@@ -92,7 +92,7 @@ def _stated_micro_usd(usage: dict[str, Any]) -> int:
     if usage.get("is_byok") is True:  # then `cost` is only the fee of the gateway
         usd += _amount(_table(usage.get("cost_details")).get("upstream_inference_cost"))
     usd = usd or _amount(usage.get("cost_in_usd_ticks"), _TICKS_A_USD)
-    return math.ceil(round(usd * MICRO, 3))  # 0.012 is no exact float
+    return math.ceil(round(usd * MICRO, 3))  # round away float error first
 
 
 def _amount(value: Any, units_a_usd: int = 1) -> float:

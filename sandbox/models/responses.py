@@ -1,7 +1,7 @@
-"""The Responses API of OpenAI, which its newer libraries speak.
+"""Serve OpenAI's Responses API by translating it to `inference.prompt`.
 
-The node keeps no conversations: each request has all messages, as these libraries send them. Tools
-that run at OpenAI are refused: they would act outside the gate.
+The node is stateless here, so each request must contain all messages. Server-side tools are
+refused, because they would bypass the gate.
 """
 
 import hashlib
@@ -40,29 +40,27 @@ from sandbox.models.protocol import (
     without_none,
 )
 
-_TEXTS: Final = ("input_text", "output_text", "text")  # no set: a type may be any JSON value
-# Codex offers these unasked, and works without them.
+_TEXTS: Final = ("input_text", "output_text", "text")  # not a set: a type may be unhashable
+# Codex includes these tools by default, but works without them.
 _OPTIONAL: Final = ("web_search", "tool_search", "image_generation")
-_NAME_CHARS_MAX: Final = 64  # of a tool, at every provider
+_NAME_CHARS_MAX: Final = 64  # the tool name limit that all providers accept
 _ADDED: Final = "additional_tools"
-_INCOMPLETE: Final = {  # the reasons, by the end of an answer
+_INCOMPLETE: Final = {  # finish reason -> `incomplete_details.reason`
     **dict.fromkeys(CUT_OFF, "max_output_tokens"),
     **dict.fromkeys(FILTERED, "content_filter"),
 }
 
 
 def read_responses(body: object) -> ModelRequest:
-    """Return the request in the body of `POST /responses`.
-
-    Only the form of the protocol is checked here. `read_prompt` checks the values.
+    """Parse the body of `POST /responses`. `read_prompt` validates the values later.
 
     Raises:
-        MalformedInput: it wants something that this node does not offer, or is malformed.
+        MalformedInput: The request is malformed, or uses an unsupported feature.
     """
     body = table_of(body, "body")
     for key in ("previous_response_id", "conversation", "background"):
         if body.get(key):
-            raise MalformedInput(f"{key}: this node keeps no conversations")
+            raise MalformedInput(f"{key}: this node does not store conversations")
     refuse_keys(body, "prompt")
     given = body.get("input")
     items = (
@@ -72,13 +70,15 @@ def read_responses(body: object) -> ModelRequest:
         items = [{"role": "system", "content": body["instructions"]}, *items]
     form = table_of(table_of(body.get("text") or {}, "text").get("format") or {}, "format")
     optional = optional_tools(body)
-    tools, grouped = _flattened([one for one in _offered(body) if one.get("type") not in optional])
+    tools, grouped = _flattened(
+        [tool for tool in _offered(body) if tool.get("type") not in optional]
+    )
     prompt: Json = {
         "messages": _messages(items),
         "model": model_of(body),
         "max_tokens": body.get("max_output_tokens"),
         "temperature": body.get("temperature"),
-        "tools": [tool_of(one.get("type"), one) for one in tools] or None,
+        "tools": [tool_of(tool.get("type"), tool) for tool in tools] or None,
         "tool_choice": _choice(body.get("tool_choice")) if tools else None,
         "parallel_tool_calls": body.get("parallel_tool_calls") if tools else None,
         "reasoning_effort": effort_of(body),
@@ -93,27 +93,32 @@ def read_responses(body: object) -> ModelRequest:
 
 
 def optional_tools(body: Json) -> tuple[str, ...]:
-    """Return the types of tools that may be left out: none, unless the program has its own."""
-    has_own = any(one.get("type") in ("function", "custom", "namespace") for one in _offered(body))
+    """Return the provider tool types that may be dropped, if the client also has its own tools."""
+    has_own = any(
+        tool.get("type") in ("function", "custom", "namespace") for tool in _offered(body)
+    )
     return _OPTIONAL if has_own else ()
 
 
 def _offered(body: Json) -> list[Json]:
     items = [] if isinstance(body.get("input"), str) else list_of(body, "input")
-    holders = (body, *(one for one in items if table_of(one, "input").get("type") == _ADDED))
-    return [table_of(tool, "tools") for one in holders for tool in list_of(one, "tools")]
+    holders = (body, *(item for item in items if table_of(item, "input").get("type") == _ADDED))
+    return [table_of(tool, "tools") for holder in holders for tool in list_of(holder, "tools")]
 
 
 def _flattened(offered: list[Json]) -> tuple[list[Json], dict[str, Json]]:
-    """Return the tools without their namespaces, which only OpenAI has; and `grouped_tools`."""
+    """Flatten OpenAI's tool namespaces.
+
+    Return the tools, and a map back to their original names.
+    """
     tools = []
     grouped = {}
-    for one in offered:
-        if one.get("type") != "namespace":
-            tools.append(one)
+    for entry in offered:
+        if entry.get("type") != "namespace":
+            tools.append(entry)
             continue
-        for tool in (table_of(member, "tools") for member in list_of(one, "tools")):
-            place = {"namespace": one.get("name"), "name": tool.get("name")}
+        for tool in (table_of(member, "tools") for member in list_of(entry, "tools")):
+            place = {"namespace": entry.get("name"), "name": tool.get("name")}
             if not all(isinstance(part, str) for part in place.values()):
                 raise MalformedInput("tools: expected a name for a namespace and for its tools")
             grouped[name := _flat_name(place)] = place
@@ -122,11 +127,11 @@ def _flattened(offered: list[Json]) -> tuple[list[Json], dict[str, Json]]:
 
 
 def _flat_name(item: Json) -> Any:
-    """Return the name under which the model knows the tool that `item` names."""
+    """Return a tool's flattened name, shortened with a hash if it is too long."""
     namespace = item.get("namespace")
     name = item.get("name")
     if not isinstance(namespace, str) or not isinstance(name, str) or namespace == "functions":
-        return name  # the instructions of Codex name the tools of `functions` alone
+        return name  # Codex's instructions refer to `functions` tools without a prefix
     flat = f"{namespace}__{name}"
     if len(flat) <= _NAME_CHARS_MAX:
         return flat
@@ -135,12 +140,12 @@ def _flat_name(item: Json) -> Any:
 
 
 def _messages(items: list[Any]) -> list[Json]:
-    """Return the messages; text, reasoning and tool calls of one answer are separate items."""
+    """Convert input items to messages, merging each turn's text, reasoning and tool calls."""
     messages = list[Json]()
     arguments = ArgumentReader()
-    states: dict[int, object] = {}  # by the place of the message whose calls follow it
+    states: dict[int, object] = {}  # reasoning state, by message index
     state = None
-    for item in (table_of(one, "input") for one in items):
+    for item in (table_of(entry, "input") for entry in items):
         match item.get("type", "message"):
             case "message":
                 role = item.get("role")
@@ -158,7 +163,7 @@ def _messages(items: list[Any]) -> list[Json]:
             case "reasoning":
                 state = item.get("encrypted_content")
             case kind if kind != _ADDED:
-                raise MalformedInput(f"input: this node has no {str(kind)[:40]}")
+                raise MalformedInput(f"input: this node does not support {str(kind)[:40]}")
     for place, state in states.items():
         restore_state(messages[place], state, arguments)
     return messages
@@ -170,7 +175,7 @@ def _message(role: object, content: object) -> Json:
 
 
 def _add(messages: list[Json], message: Json) -> None:
-    """Add a message. A text between tool calls and their results belongs to the calls."""
+    """Append a message, merging assistant text into directly preceding tool calls."""
     last = messages[-1] if messages else {}
     if message["role"] == "assistant" and "tool_calls" in last and not last["content"]:
         last["content"] = message["content"]
@@ -190,10 +195,10 @@ def _content(content: object) -> tuple[str, list[Json]]:
     if content is None or isinstance(content, str):
         return content or "", []
     if not isinstance(content, list):
-        raise MalformedInput("content: expected a text, or an array of parts")
+        raise MalformedInput("content: expected a string, or an array of parts")
     texts = []
     images = []
-    for part in (table_of(one, "content") for one in content):
+    for part in (table_of(entry, "content") for entry in content):
         if part.get("type") in _TEXTS and isinstance(part.get("text"), str):
             texts.append(part["text"])
         elif part.get("type") == "refusal":
@@ -202,7 +207,7 @@ def _content(content: object) -> tuple[str, list[Json]]:
             images.append(image_in(part.get("image_url")))
         else:
             raise MalformedInput(
-                f"content: a part is a text or an image, not {str(part.get('type'))[:40]}"
+                f"content: a part must be text or an image, not {str(part.get('type'))[:40]}"
             )
     return "\n\n".join(texts), images
 
@@ -214,11 +219,11 @@ def _choice(choice: object) -> object:
 
 
 class ResponsesWriter(ModelWriter):
-    """Writes a response, or the events of its stream."""
+    """Formats a model's response for OpenAI's Responses API."""
 
     def __init__(self, id: str, created_s: int, request: ModelRequest) -> None:
         super().__init__(id, created_s, request)
-        self._number = 0  # of the next event
+        self._number = 0  # the next event's sequence number
 
     def whole(self, answer: Answer) -> Json:
         reason = _INCOMPLETE.get(answer["finish"])
@@ -284,8 +289,8 @@ class ResponsesWriter(ModelWriter):
         return {"item_id": f"msg_{self._id}", "output_index": 0, "content_index": part}
 
     def _items(self, answer: Answer) -> list[Json]:
-        """Return the message, the reasoning and the calls. A stream knows the message first."""
-        calls = [self._call(*one) for one in enumerate(answer.get("tool_calls", ()))]
+        """Return the output items. The message is first, because its text is streamed first."""
+        calls = [self._call(*pair) for pair in enumerate(answer.get("tool_calls", ()))]
         parts = [_text_part(answer["text"])] if answer["text"] else []
         if "refusal" in answer:
             parts.append({"type": "refusal", "refusal": answer["refusal"]})
@@ -296,7 +301,7 @@ class ResponsesWriter(ModelWriter):
         return items + calls
 
     def _message(self, parts: list[Json]) -> Json:
-        """Return the item with the text; it has no parts if it only begins."""
+        """Build the message item. Without `parts`, it is marked as in progress."""
         return {
             "id": f"msg_{self._id}",
             "type": "message",

@@ -1,8 +1,9 @@
-"""The fields with which a program restricts where its prompt goes. None is ever dropped.
+"""Preserve the request fields with which a client restricts where its prompt may be processed.
 
-They are taken out of the request, and join it again when it is sent: passed or translated.
+These must never be dropped silently. They are extracted from the request, and added back when it is
+sent, whether passed through or translated.
 
-Sources: OpenRouter's documentation on provider routing; Claude's on data residency.
+Sources: OpenRouter's provider routing and Claude's data residency documentation.
 """
 
 import re
@@ -14,11 +15,11 @@ from sandbox.formats import guest_json
 from sandbox.models import passed_fields as known
 from sandbox.models.protocol import Json
 
-PROVIDER: Final = "provider"  # of OpenRouter
-GEO: Final = "inference_geo"  # of Anthropic
+PROVIDER: Final = "provider"  # OpenRouter
+GEO: Final = "inference_geo"  # Anthropic
 GEO_PERCENT: Final = 110  # of the usual price
-NAMES_MAX: Final = 128  # of providers in one list
-_VALUES_MAX: Final = 1_024  # that are searched in the unknown fields of a request
+NAMES_MAX: Final = 128  # providers per list
+_VALUES_MAX: Final = 1_024  # values to search within a request's unknown fields
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9 ._/-]{0,63}")
 _RESTRICTS: Final = re.compile(
     r"zdr|zero.?data|data.?(collection|retention|residency|region)|no.?log$|training|^only$",
@@ -29,36 +30,35 @@ _OWN: Final = frozenset[str]().union(*known.OF_BODIES.values())
 
 
 def split_restrictions(body: Json) -> tuple[Json, Json]:
-    """Return the restrictions in a request, and the request without them.
+    """Split a request into its routing restrictions and everything else.
+
+    Raises `MalformedInput` if a restriction cannot be forwarded.
 
     >>> split_restrictions({"model": "it", "provider": {"zdr": True, "sort": "price"}})
     ({'provider': {'zdr': True}}, {'model': 'it', 'provider': {'sort': 'price'}})
-
-    Raises:
-        MalformedInput: it has one that the node cannot pass on.
     """
     found: Json = {}
     rest = dict(body)
     if isinstance(given := rest.get(PROVIDER), dict):
         if narrowing := {key: _checked(key, given[key]) for key in _narrowing_keys(given)}:
             found[PROVIDER] = narrowing
-        rest[PROVIDER] = {key: one for key, one in given.items() if key not in narrowing}
+        rest[PROVIDER] = {key: value for key, value in given.items() if key not in narrowing}
     if (geo := rest.pop(GEO, None)) not in _LOOSE:
         found[GEO] = _name(geo, GEO)
     for key, name in _unknown_restrictions(rest):
         if rest[key] is not True or known.is_suspect(key, value=True):
             raise MalformedInput(
-                f"{name}: this node cannot pass on this limit of where the prompt goes;"
-                " leave it out, and set it in extra_body of the route"
+                f"{name}: this node cannot forward this routing restriction; remove it, and "
+                "set it in extra_body of the route"
             )
         found[key] = True
-    return found, {key: one for key, one in rest.items() if key == PROVIDER or key not in found}
+    return found, {key: value for key, value in rest.items() if key == PROVIDER or key not in found}
 
 
 def _narrowing_keys(given: Json) -> list[str]:
     keys: list[str] = ["only", "ignore", "zdr", "data_collection"]
     keys = [key for key in keys if given.get(key) not in _LOOSE]
-    if given.get("allow_fallbacks") is False:  # then `order` is no mere wish
+    if given.get("allow_fallbacks") is False:  # this makes `order` binding
         keys += ["allow_fallbacks", *(["order"] if given.get("order") else [])]
     return keys
 
@@ -72,7 +72,7 @@ def _checked(key: str, value: object) -> object:
         return value
     if not isinstance(value, list) or len(value) > NAMES_MAX:
         raise MalformedInput(f"{PROVIDER}.{key}: expected an array of at most {NAMES_MAX} names")
-    return [_name(one, f"{PROVIDER}.{key}") for one in value]
+    return [_name(item, f"{PROVIDER}.{key}") for item in value]
 
 
 def _name(value: object, field: str) -> str:
@@ -82,14 +82,14 @@ def _name(value: object, field: str) -> str:
 
 
 def _unknown_restrictions(body: Json) -> Iterator[tuple[str, str]]:
-    """Yield each unknown field in which a name speaks of a restriction, and the path to that."""
+    """Yield (top-level key, dotted path) for each unknown field that looks like a restriction."""
     todo: list[tuple[tuple[str, ...], Any]] = [
         ((key,), value) for key, value in body.items() if key not in _OWN
     ]
-    for path, value in todo:  # it grows meanwhile
+    for path, value in todo:  # the list grows during iteration
         if _RESTRICTS.search(path[-1][:64]) and value not in _LOOSE:
-            yield path[0], ".".join(one[:64] for one in path)
+            yield path[0], ".".join(part[:64] for part in path)
         elif isinstance(value, dict) and len(path) < guest_json.DEPTH_MAX:
-            # A schema may name anything, as that of `guided_json` does.
+            # Skip JSON schemas, such as `guided_json`, whose property names are arbitrary.
             is_searched = "properties" not in value and len(todo) < _VALUES_MAX
-            todo += (((*path, key), one) for key, one in value.items() if is_searched)
+            todo += (((*path, key), member) for key, member in value.items() if is_searched)

@@ -1,6 +1,6 @@
-"""What a program must know of its model, and how servers tell it.
+"""A model's context window, output limit and image support, as reported by various servers.
 
-A server's answer may have any form, so each reader returns what it finds, and raises nothing.
+Server responses can have any shape, so the parsers return what they find and never raise.
 """
 
 import re
@@ -13,12 +13,12 @@ _NUM_CTX: Final = re.compile(r"^num_ctx +([0-9]{1,9})$", re.MULTILINE)
 
 @dataclass(frozen=True, slots=True)
 class ModelTraits:
-    """The model that a program gets.
+    """The model limits that the node advertises to a client.
 
     Attributes:
-        context_tokens: of a prompt and its answer together.
-        answer_tokens: the limit that the program should name, and leave room for.
-        takes_images: a prompt may have pictures.
+        context_tokens: The context window, for input and output combined.
+        answer_tokens: The output limit that the client should request and reserve space for.
+        takes_images: Whether prompts may contain images.
     """
 
     context_tokens: int
@@ -36,7 +36,7 @@ class ModelTraits:
         }
 
     def shared_with(self, other: "ModelTraits") -> "ModelTraits":
-        """Return what holds for both models."""
+        """Return the limits that are valid for both models."""
         return ModelTraits(
             min(self.context_tokens, other.context_tokens),
             min(self.answer_tokens, other.answer_tokens),
@@ -46,14 +46,14 @@ class ModelTraits:
 
 @dataclass(frozen=True, slots=True)
 class StatedTraits:
-    """What one source says of a model; None where it says nothing."""
+    """The model limits reported by one source. Unreported values are None."""
 
     context_tokens: int | None = None
     answer_tokens: int | None = None
     takes_images: bool | None = None
 
     def over(self, other: Self) -> "StatedTraits":
-        """Return these traits, and those of `other` where these are missing."""
+        """Return these traits, with missing values filled in from `other`."""
         return StatedTraits(
             self.context_tokens or other.context_tokens,
             self.answer_tokens or other.answer_tokens,
@@ -62,7 +62,7 @@ class StatedTraits:
 
 
 def read_listing(body: object, model: str) -> StatedTraits:
-    """Read `GET /models` of Anthropic, OpenRouter, vLLM or llama.cpp.
+    """Parse a `GET /models` response from Anthropic, OpenRouter, vLLM or llama.cpp.
 
     >>> read_listing({"data": [{"id": "m", "max_model_len": 8192}]}, "m")
     StatedTraits(context_tokens=8192, answer_tokens=None, takes_images=None)
@@ -80,18 +80,18 @@ def read_listing(body: object, model: str) -> StatedTraits:
 
 
 def is_llama_cpp(listing: object) -> bool:
-    """Return True if `listing` is the `GET /models` of llama.cpp, which has `/props`."""
+    """Return whether a `GET /models` response came from llama.cpp, which also serves `/props`."""
     return _entry(_at(listing, "data"), "owned_by", {"llamacpp"}) is not None
 
 
 def read_props(body: object) -> StatedTraits:
-    """Read `GET /props` of llama.cpp. Its `n_ctx` is that of one slot."""
+    """Parse llama.cpp's `GET /props` response, where `n_ctx` is the context size per slot."""
     context = _count(_at(body, "default_generation_settings", "n_ctx"))
     return StatedTraits(context, takes_images=_flag(_at(body, "modalities", "vision")))
 
 
 def read_shown(body: object) -> StatedTraits:
-    """Read `POST /api/show` of Ollama. Its context is that of the model's own `num_ctx`."""
+    """Parse Ollama's `POST /api/show` response, using the model's `num_ctx` parameter."""
     parameters = _at(body, "parameters")
     found = _NUM_CTX.search(parameters) if isinstance(parameters, str) else None
     has_images = _has(_at(body, "capabilities"), "vision")
@@ -99,7 +99,7 @@ def read_shown(body: object) -> StatedTraits:
 
 
 def read_loaded(body: object, model: str) -> StatedTraits:
-    """Read `GET /api/ps` of Ollama, which knows the context of a model while that is loaded."""
+    """Parse Ollama's `GET /api/ps` response, which gives the context size of loaded models."""
     entry = _entry(_at(body, "models"), "name", {model, f"{model}:latest"})
     return StatedTraits(_count(_at(entry, "context_length")))
 
@@ -118,7 +118,9 @@ def _entry(entries: object, key: str, names: set[str]) -> object:
 
 
 def _count(*values: object) -> int | None:
-    return next((one for one in values if type(one) is int and 0 < one <= CONTEXT_TOKENS_MAX), None)
+    return next(
+        (value for value in values if type(value) is int and 0 < value <= CONTEXT_TOKENS_MAX), None
+    )
 
 
 def _flag(value: object) -> bool | None:

@@ -1,10 +1,17 @@
-"""Time and fair shares of the event loop. Begin with `rate.py`.
+"""Scheduling utilities that keep the shared event loop fair and responsive.
 
-All peers, agents and clients share one loop. `rate.py` charges each party for its calls and its
-time, `ticks.py` lets regular checks share a turn, `spans.py` says where a task spent its time,
-`socket_stream.py` saves turns on a socket, and `threads.py` takes work on megabytes off the loop.
-`background.py` holds the tasks of a service that has no loop of its own.
-`signal.py` wakes a loop that waits for a change, and `backoff.py` says when to try again.
-`keep_alive.py` sends a stream that is never silent.
-This file imports nothing: commands load it.
+Start with `rate.py`.
+
+    rate.py               rate limits, and per-party accounting of event loop time
+    threads.py            runs heavy work in a thread, and charges for it
+    ticks.py              aligns periodic checks, to reduce wakeups
+    signal.py, alarm.py   wake tasks when something changes
+    backoff.py            retry delays
+    drain.py              graceful shutdown of external actions
+    background.py         a nursery for a service without its own loop
+    keep_alive.py         keep-alives for streamed responses
+    socket_stream.py      a low-overhead socket stream
+    spans.py              tracing
+
+CLI commands load this package, so this file must not import anything.
 """

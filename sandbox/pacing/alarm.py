@@ -1,7 +1,7 @@
-"""Wake the open calls of this event loop when something changes that may forbid them.
+"""Wake in-progress host calls when something changes that may revoke their permission.
 
-Whoever changes a rule, throws a switch or cancels a task calls `ring`. An open call checks whether
-it is still allowed, and then calls `wait`; so it costs nothing while nothing changes.
+Call `ring` after changing a rule, setting a kill switch or cancelling a task. Each call rechecks
+its permission and then calls `wait`, so no polling is needed.
 """
 
 from contextlib import suppress
@@ -12,7 +12,7 @@ _next_ring: trio.lowlevel.RunVar[trio.Event | None] = trio.lowlevel.RunVar("alar
 
 
 def ring() -> None:
-    """Wake all tasks in `wait`. Outside of an event loop there are none."""
+    """Wake all tasks in `wait`. Does nothing outside an event loop."""
     with suppress(RuntimeError):
         if (event := _next_ring.get()) is not None:
             _next_ring.set(None)

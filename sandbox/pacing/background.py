@@ -1,4 +1,4 @@
-"""The nursery of a service that has no loop of its own, and starts work when it is asked."""
+"""A nursery for a service that has no loop of its own, and starts tasks on demand."""
 
 from collections.abc import Awaitable, Callable
 from typing import Any, NoReturn, TypeVarTuple
@@ -9,7 +9,7 @@ ArgumentsT = TypeVarTuple("ArgumentsT")
 
 
 class Background:
-    """Holds tasks while `run` runs. A failure of any of them ends `run`."""
+    """A nursery that is open while `run` is running. Task failures propagate out of `run`."""
 
     def __init__(self) -> None:
         self._nursery: trio.Nursery | None = None
@@ -17,7 +17,7 @@ class Background:
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Hold the tasks until cancelled; then none is left."""
+        """Keep the nursery open until cancelled, which also cancels its tasks."""
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             task_status.started()
@@ -29,16 +29,16 @@ class Background:
 
     @property
     def is_running(self) -> bool:
-        """True while it takes tasks: not before `run`, nor once that is cancelled."""
+        """Whether tasks can be started, which is only the case while `run` is active."""
         return self._nursery is not None
 
     def start_soon(
         self, work: Callable[[*ArgumentsT], Awaitable[object]], *arguments: *ArgumentsT
     ) -> None:
-        assert self._nursery is not None, "the caller has asked `is_running`"
+        assert self._nursery is not None, "the caller must check `is_running`"
         self._nursery.start_soon(work, *arguments)
 
     async def start(self, work: Callable[..., Awaitable[object]], *arguments: object) -> Any:
-        """Do as `trio.Nursery.start`."""
-        assert self._nursery is not None, "the caller has asked `is_running`"
+        """Like `trio.Nursery.start`."""
+        assert self._nursery is not None, "the caller must check `is_running`"
         return await self._nursery.start(work, *arguments)

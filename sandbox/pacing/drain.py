@@ -1,12 +1,12 @@
-"""Let the acts outside the node arrive before the node or one of its agents ends.
+"""Graceful shutdown: let external actions finish before the node or an agent stops.
 
-    queued ──▶ under way ──▶ arrived, and stored
-      └─ while a drain lasts, an act stays here
+    queued ──▶ in flight ──▶ finished and stored
+      └─ during a drain, new actions stay here
 
-A drain waits for the acts that are under way, for at most DRAIN_S. Whoever drains ends the agents
-before the drain is over; the queued acts then begin in the next attempts of their tasks.
+A drain waits up to DRAIN_S for in-flight actions. The caller stops the agents before ending the
+drain, so queued actions run in the next attempt of their tasks.
 
-A task in a workspace cannot be replayed, so a drain waits for all of it: it is a job.
+A workspace task cannot be replayed, so a drain waits for the whole task. That is called a job.
 """
 
 from collections import Counter
@@ -20,9 +20,9 @@ import trio
 
 from sandbox.pacing.signal import Signal
 
-# The default time limit of a request. The stop timeouts of the unit and the container exceed it.
+# Matches the default request timeout. The systemd and container stop timeouts are longer.
 DRAIN_S: Final = 30.0
-LINGER_S: Final = 0.25  # after the last answer, in which most tasks end and their readers hear it
+LINGER_S: Final = 0.25  # after the last result, so that most tasks can finish and respond
 KINDS_SHOWN_MAX: Final = 8
 
 
@@ -32,7 +32,7 @@ class _Act:
     agent: str
     what: str
     is_queued: bool = False
-    is_admitted: bool = False  # also while a drain lasts
+    is_admitted: bool = False  # may start even during a drain
     is_job: bool = False
 
 
@@ -40,9 +40,9 @@ _current: ContextVar[_Act | None] = ContextVar("act", default=None)
 
 
 class OpenActs:
-    """The prompts, requests, tools, payments and renewals of logins that a node waits for.
+    """Tracks in-flight external actions: prompts, requests, tool calls, payments, token refreshes.
 
-    Where a method takes `agent`, None means all agents.
+    Where `agent` is optional, None means all agents.
     """
 
     def __init__(self) -> None:
@@ -52,7 +52,7 @@ class OpenActs:
 
     @contextmanager
     def act(self, agent: str, what: str, *, is_admitted: bool = False) -> Iterator[None]:
-        """Count the block as an act that is under way. `what` names it for people."""
+        """Track the block as an in-flight action, with the human-readable description `what`."""
         act = _Act(self, agent, what, is_admitted=is_admitted)
         self._acts.add(act)
         token = _current.set(act)
@@ -65,7 +65,7 @@ class OpenActs:
 
     @contextmanager
     def job(self, agent: str, what: str) -> Iterator[Callable[[bool], None]]:
-        """Count the block as a job. Yield a function that says if waiting for it is in vain."""
+        """Track the block as a job. Yield a setter that marks it idle, so a drain skips it."""
         job = _Act(self, agent, what, is_job=True)
 
         def set_idle(is_idle: bool) -> None:
@@ -81,17 +81,17 @@ class OpenActs:
             self._changed.notify()
 
     def is_draining(self, agent: str) -> bool:
-        """Return whether `agent` must begin no act."""
+        """Return whether a drain prevents `agent` from starting new actions."""
         return None in self._drains or agent in self._drains
 
     async def wait_admitted(self, agent: str) -> None:
-        """Return when `agent` may begin an act; at once, unless a drain lasts."""
+        """Wait until no drain prevents `agent` from starting an action."""
         while self.is_draining(agent):
             await self._changed.wait()
 
     @contextmanager
     def draining(self, agent: str) -> Iterator[None]:
-        """Admit no act of `agent` within the block."""
+        """Prevent `agent` from starting new actions during the block."""
         self._drains.append(agent)
         try:
             yield
@@ -100,23 +100,23 @@ class OpenActs:
             self._changed.notify()
 
     def close(self) -> None:
-        """Admit no act from now on, because the node ends."""
+        """Permanently stop admitting actions, because the node is shutting down."""
         self._drains.append(None)
 
     async def wait_arrived(self, agent: str | None = None) -> None:
-        """Return when no act is under way; at once if none is. The caller bounds the time."""
+        """Wait until no action is in flight. The caller must apply a timeout."""
         while self._under_way(agent):
             while self._under_way(agent):
                 await self._changed.wait()
             await trio.sleep(LINGER_S)
 
     async def wait_none(self) -> None:
-        """Return when all acts have ended, also the queued ones."""
+        """Wait until all actions have ended, including queued ones."""
         while self._acts:
             await self._changed.wait()
 
     def describe(self, agent: str | None = None) -> str:
-        """Return the jobs and the acts that are under way in words; empty if there are none."""
+        """Return a human-readable list of the jobs and in-flight actions, or ""."""
         named = (act for act in self._acts if act.is_job or not act.is_queued)
         kinds = Counter(f"{act.what} of {act.agent}" for act in named if agent in (None, act.agent))
         words = [
@@ -131,7 +131,7 @@ class OpenActs:
 
 @asynccontextmanager
 async def queued_for(limiter: trio.CapacityLimiter) -> AsyncIterator[None]:
-    """Hold a token of `limiter`. Until the current act has it, the act counts as not begun."""
+    """Hold a token from `limiter`. While waiting for it, the current action counts as queued."""
     act = _current.get()
     if act is None:
         async with limiter:
@@ -141,7 +141,7 @@ async def queued_for(limiter: trio.CapacityLimiter) -> AsyncIterator[None]:
     act.owner._changed.notify()
     await limiter.acquire()
     while act.owner.is_draining(act.agent) and not act.is_admitted:
-        limiter.release()  # other agents may use the token meanwhile
+        limiter.release()  # let other agents use the token during the drain
         await act.owner.wait_admitted(act.agent)
         await limiter.acquire()
     act.is_queued = False

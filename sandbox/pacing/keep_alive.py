@@ -1,9 +1,9 @@
-"""Send a stream that is never silent, so that no client or proxy gives up on it.
+"""Send a streamed response with keep-alives, so that clients and proxies do not time out.
 
-    waiting ── the first piece, or QUIET_S ──▶ begun ── pieces, signs of life ──▶ end
-       └── the work ends ──▶ one whole response, with a status of its own
+    waiting ── the first chunk, or QUIET_S ──▶ streaming ── chunks, keep-alives ──▶ end
+       └── the work finishes ──▶ one ordinary response, with its own status
 
-Every server of the node sends its streams with `send_stream`.
+All of the node's servers stream through `send_stream`.
 """
 
 from collections.abc import Awaitable, Callable
@@ -15,13 +15,13 @@ import trio
 ResponseT = TypeVar("ResponseT")
 Write = Callable[[bytes], Awaitable[None]]
 
-QUIET_S: Final = 10.0  # the manual promises 15 s, also on a busy node
-COMMENT: Final = b": \n\n"  # readers of server-sent events skip it
+QUIET_S: Final = 10.0  # the manual promises 15 s, even on a busy node
+COMMENT: Final = b": \n\n"  # an SSE comment, which clients ignore
 
 
 @dataclass(frozen=True, slots=True)
 class StreamEnd(Generic[ResponseT]):
-    """The end of a stream in two forms: `whole` if nothing was sent yet, else the last `piece`."""
+    """How to finish: send the response `whole` if streaming has not started, else `piece`."""
 
     whole: ResponseT
     piece: bytes
@@ -39,25 +39,25 @@ async def send_stream(
     quiet_s: float | None = None,
     holds_status: bool = False,
 ) -> ResponseT | None:
-    """Send the pieces that `work` writes, and `sign` after each silence.
+    """Stream the chunks that `work` writes, sending a keep-alive whenever it is idle.
 
     Args:
-        work: gets a function that writes a piece. An empty piece only begins the stream.
-        begin: sends the head, before the first piece or sign.
-        send: sends a piece of the body.
-        sign: a piece that readers skip; empty if the format has none.
-        quiet_s: the longest silence; by default QUIET_S.
-        holds_status: no sign comes before the first piece, so a late refusal has its status.
+        work: Called with a function that writes a chunk. An empty chunk only starts the stream.
+        begin: Sends the response headers, before the first chunk or keep-alive.
+        send: Sends a chunk of the body.
+        sign: The keep-alive bytes, or empty if the format has none.
+        quiet_s: The keep-alive interval, by default QUIET_S.
+        holds_status: Send no keep-alive before the first chunk, so a late error can set the status.
 
     Returns:
-        The response to send in place of the stream, or None if the stream has begun.
+        The response to send instead of the stream, or None if the stream has started.
     """
     sender = _PieceSender(begin, send)
     async with trio.open_nursery() as nursery:
         if sign:
             nursery.start_soon(sender.fill_silences, sign, quiet_s or QUIET_S, holds_status)
         ending = await work(sender.write)
-        async with sender.lock:  # no sign is cut in half
+        async with sender.lock:  # do not cancel in the middle of a keep-alive
             nursery.cancel_scope.cancel()
     if ending is not None and not sender.begun.is_set():
         return ending.whole
@@ -66,7 +66,7 @@ async def send_stream(
 
 
 class _PieceSender:
-    """Sends the head once, and then one piece at a time."""
+    """Sends the headers once, then serializes chunk writes."""
 
     def __init__(self, begin: Callable[[], Awaitable[None]], send: Write) -> None:
         self.lock = trio.Lock()

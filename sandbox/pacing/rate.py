@@ -1,25 +1,25 @@
-"""Limit how much one party may use in a time: calls, log lines, and time on the event loop.
+"""Per-party rate limits for calls, log lines and event loop time.
 
-A `Rate` such as `60/min` is what an operator writes; a `TokenBucket` enforces it.
+The operator configures a `Rate` such as `60/min`, and a `TokenBucket` enforces it.
 
-`LoopShare` limits the time on the event loop. Peers, servers and agents send data that the node
-must process, and its cost does not follow from its length. So the time is measured:
+`LoopShare` limits event loop time. The cost of processing data from a peer, server or agent cannot
+be predicted from its length, so we measure it:
 
-    for piece in pieces:               # each takes less than a millisecond
+    for chunk in chunks:               # each takes less than a millisecond
         with share:
-            messages += parser.feed(piece)
-        await share.settle()           # others run; wait if the share is overdrawn
+            messages += parser.feed(chunk)
+        await share.settle()           # yield; sleep if over budget
 
-The wait is back-pressure: meanwhile nothing more is read from that sender. Wall-clock time counts,
-because that is the time that others lose.
+Sleeping applies backpressure, since nothing more is read from that sender. We measure wall-clock
+time, because that is what other tasks lose.
 
-Libraries do their work in many places and in their own tasks. For these, the whole task is charged,
-with all tasks that it starts, and `settle` is called where bytes are read:
+Libraries spread their work over many places and tasks. For those, charge the whole task and its
+children, and call `settle` wherever bytes are read:
 
-    with share.charged():              # around a request, or the life of a session
-        ...                            # each read from a socket or pipe begins with settle()
+    with share.charged():              # around a request or a session
+        ...                            # each read from a socket or pipe starts with settle()
 
-Commands that only read a `Rate` need no trio, so the functions that need it import it.
+trio is imported lazily, so that CLI commands can parse a `Rate` without it.
 """
 
 import re
@@ -37,11 +37,11 @@ from sandbox.errors import MalformedInput
 if TYPE_CHECKING:
     import trio
 
-SHARE: Final = 0.25  # of the loop's time in the long run
-BURST_MS: Final = 50.0  # may be used at once, so that ordinary work never waits
-IDLE_POLL_S: Final = 0.001  # pause between two checks whether other tasks have work
-# Checks in that time by all tasks of a share. A sender chooses the number of tasks, and the checks
-# of 256 would take the whole loop.
+SHARE: Final = 0.25  # the long-run fraction of the event loop's time
+BURST_MS: Final = 50.0  # large enough that ordinary work is never throttled
+IDLE_POLL_S: Final = 0.001  # the interval for checking whether the loop is idle
+# The total checks per interval across a share's tasks. The sender controls the number of tasks, and
+# 256 of them polling would saturate the loop.
 IDLE_POLLS_MAX: Final = 4
 # After this much work, yield to other tasks. An idle node answers a command in about that time.
 TURN_MS: Final = 0.5
@@ -62,7 +62,7 @@ class TokenBucket:
         self._at_s = now_s
 
     def take(self, now_s: float) -> bool:
-        """Take a token if there is one at `now_s`; return whether there was."""
+        """Try to take one token at the time `now_s`, and return whether that succeeded."""
         if self.wait_s(now_s) > 0:
             return False
         self._left -= 1
@@ -76,12 +76,12 @@ class TokenBucket:
         return 0.0 if self._left >= 1 else (1 - self._left) / self._per_s
 
     def charge(self, amount: float) -> None:
-        """Take `amount` tokens, even if there are fewer."""
+        """Take `amount` tokens, even if that overdraws the bucket."""
         self._left -= amount
 
 
 class LineLimit:
-    """Limits the lines of a log, and counts the dropped ones."""
+    """Rate-limits log lines, and counts the dropped ones."""
 
     __slots__ = ("_budget", "_left_out")
 
@@ -105,18 +105,14 @@ _SECONDS: Final = {"s": 1, "min": 60, "h": 3_600, "d": 86_400}
 
 @dataclass(frozen=True, slots=True)
 class Rate:
-    """A limit of `count` calls per `per_s` seconds on average, and `count` at once."""
+    """A rate limit of `count` calls per `per_s` seconds, with a burst size of `count`."""
 
     count: int
     per_s: int
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Read `COUNT/UNIT`, the unit one of s, min, h, d.
-
-        Raises:
-            MalformedInput: not a rate.
-        """
+        """Parse `COUNT/UNIT`, where the unit is s, min, h or d. Raises `MalformedInput`."""
         form = _FORM.fullmatch(text)
         if form is None:
             raise MalformedInput(
@@ -138,19 +134,19 @@ def budgets(rates: Mapping[Capability, Rate], *, now_s: float) -> dict[Capabilit
 
 
 class LoopShare:
-    """The share of one peer, server or agent. Use it only in the loop's thread.
+    """The event loop time budget of one peer, server or agent. Not thread-safe.
 
-    It is a token bucket of milliseconds. Work is never refused or interrupted: it is charged
-    afterwards, and `settle` sleeps until the debt is paid. With the defaults, 150 ms of work
-    charged at once overdraw the bucket by 100 ms, and `settle` sleeps for about 400 ms.
+    It is a token bucket of milliseconds. Work is never refused or interrupted. It is charged
+    afterwards, and `settle` sleeps until the debt is paid. With the defaults, a charge of 150 ms
+    overdraws the bucket by 100 ms, and `settle` sleeps for about 400 ms.
 
     Args:
-        share: of the loop's time in the long run, above 0, at most 1.
-        burst_ms: time that may be used at once after a pause.
-        takes_idle_time: whether it may exceed its share while no other task has work.
-        clock_s: the clock that measures the work, in seconds.
-        stretch_ms: work between two pauses, at least. Each task may overdraw the share by that
-            much, so it is not for a sender who chooses the number of tasks.
+        share: The long-run fraction of the loop's time, above 0 and at most 1.
+        burst_ms: The burst size.
+        takes_idle_time: Returns whether it may exceed its share while the loop is otherwise idle.
+        clock_s: The clock used to measure work, in seconds.
+        stretch_ms: The minimum work between sleeps. Each task can overdraw by this much, so do not
+            use it if the sender controls the number of tasks.
     """
 
     __slots__ = (
@@ -203,7 +199,7 @@ class LoopShare:
 
     @contextmanager
     def charged(self) -> Iterator[None]:
-        """Measure this task until the end of the block, and all tasks that it starts there."""
+        """Charge this task's time during the block, and that of any tasks it starts there."""
         import trio
 
         meter = _meter()
@@ -225,9 +221,9 @@ class LoopShare:
                 meter.task_exited(task)
 
     def take_over(self) -> None:
-        """Move the current task from the share of its `charged` block to this one.
+        """Charge the rest of the current `charged` block, if any, to this share instead.
 
-        A server does so once it knows who is asking. Outside such a block, nothing happens.
+        A server calls this once it has identified the client.
         """
         outer = _charged.get()
         if outer is not None and outer is not self:
@@ -236,7 +232,7 @@ class LoopShare:
             self._start_timer()
 
     def charge(self, used_ms: float) -> None:
-        """Count work that was measured elsewhere."""
+        """Charge for work that was measured elsewhere."""
         self._budget.charge(used_ms)
         self._unbroken_ms += used_ms
 
@@ -282,7 +278,7 @@ async def settle() -> None:
 
 
 def charge(used_ms: float) -> None:
-    """Count work that another task has done for this one."""
+    """Charge `used_ms` to the current task's share, for work done on its behalf."""
     share = _charged.get()
     if share is not None:
         share.charge(used_ms)
@@ -292,9 +288,9 @@ _charged: ContextVar[LoopShare | None] = ContextVar("charged", default=None)
 
 
 class _Meter:
-    """The instrument of trio that measures the steps of charged tasks.
+    """A trio instrument that times each step of the charged tasks.
 
-    It is installed only while there are any: it makes each step of every task 3 µs longer.
+    It is only installed while such tasks exist, because it adds 3 µs to every step of every task.
     """
 
     def __init__(self) -> None:
@@ -312,7 +308,7 @@ class _Meter:
             self._tasks.add(task)
 
     def task_exited(self, task: "trio.lowlevel.Task") -> None:
-        """Stop watching `task`; its last step counts."""
+        """Charge the task's final step, and stop tracking it."""
         if task in self._tasks:
             self.after_task_step(task)
             self._tasks.remove(task)

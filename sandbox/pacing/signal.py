@@ -1,15 +1,15 @@
-"""Wake the tasks that wait for a change, any number of times."""
+"""A reusable event for waking tasks when something changes."""
 
 import trio
 
 
 class Signal:
-    """Says that something has changed; whoever waits then looks at what it is.
+    """An auto-resetting event that tells waiters to recheck some state.
 
-    A `notify` is kept until a `wait` has returned for it, so a loop that works between two waits
-    misses none. Several notifications may end in one return, and a return may come from a change
-    that the caller has seen already. Each of several tasks must look and `wait` without a
-    checkpoint in between, since any of them takes the notification that is kept; or use `watch`.
+    A notification stays pending until a `wait` consumes it, so a loop that works between waits
+    misses none. Notifications may be coalesced, and wakeups may be spurious. With several waiters,
+    any of them may consume the pending notification, so each must check and `wait` without a
+    checkpoint in between, or use `watch`.
     """
 
     __slots__ = ("_event",)
@@ -19,7 +19,7 @@ class Signal:
 
     @property
     def is_pending(self) -> bool:
-        """True if `wait` would return at once."""
+        """Whether a notification is pending, so that `wait` would not block."""
         return self._event.is_set()
 
     def notify(self) -> None:
@@ -27,12 +27,12 @@ class Signal:
         self._event.set()
 
     def clear(self) -> None:
-        """Drop a notification that is kept, since the caller is about to look anyway."""
+        """Discard any pending notification. Call this just before rechecking the state."""
         if self._event.is_set():
             self._event = trio.Event()
 
     def watch(self) -> trio.Event:
-        """Return the event that the next `notify` sets, for one of several tasks that work."""
+        """Return an event that the next `notify` will set. Safe with several waiters."""
         self.clear()
         return self._event
 

@@ -10,12 +10,11 @@ _CHUNK_BYTES: Final = 65_536
 
 
 class FastSocketStream(trio.abc.Stream):
-    """A stream that can also send without waiting.
+    """A socket stream that avoids unnecessary checkpoints, and can also send synchronously.
 
-    A read first waits and then receives, which saves a failed system call and a turn of the loop.
-    A write first tries to send, and waits only if necessary. For a worker, this saves 40 µs a task
-    and 20 µs a host call (measured). Only one task may read and one may write at a time; this class
-    does not check that.
+    Reads wait before receiving, which saves a failed system call and an event loop step. Writes try
+    to send first, and only wait if necessary. For a worker, this saves 40 µs per task and 20 µs per
+    host call. Only one task may read and one may write at a time, which is not checked.
     """
 
     def __init__(self, connected: socket.socket) -> None:
@@ -50,7 +49,7 @@ class FastSocketStream(trio.abc.Stream):
             await self._wait(trio.lowlevel.wait_readable)
             try:
                 return self._socket.recv(max_bytes or _CHUNK_BYTES)
-            except BlockingIOError:  # the kernel may report readiness by mistake
+            except BlockingIOError:  # spurious wakeup
                 continue
             except OSError as failure:
                 raise trio.BrokenResourceError from failure

@@ -1,10 +1,10 @@
-"""Say where a task spends its time: spans of OpenTelemetry, and the trace that they belong to.
+"""Lightweight OpenTelemetry spans, which show where a task spends its time.
 
     client ─▶ send ─▶ receive ─┬▶ queue
                                └▶ run ─▶ host call ─▶ send ─▶ receive … on another node
 
-`CURRENT` is the span in which the node works now; spans that begin meanwhile are below it. Between
-nodes and programs, the ids travel as a `traceparent` of W3C Trace Context.
+`CURRENT` is the active span, and new spans become its children. IDs propagate between nodes and
+programs as a W3C `traceparent`.
 
 Source: https://www.w3.org/TR/trace-context/
 """
@@ -26,7 +26,7 @@ _NO_SPAN: Final = nullcontext()
 
 @dataclass(frozen=True, slots=True)
 class SpanContext:
-    """The ids of a span, on this node or elsewhere. If it is not sampled, nobody records it."""
+    """The IDs and flags of a local or remote span. Unsampled traces are not recorded."""
 
     trace_id: str
     span_id: str
@@ -52,7 +52,7 @@ CURRENT: Final = ContextVar[SpanContext | None]("span", default=None)
 
 
 class SpanKind(IntEnum):
-    """The kinds of spans, with the numbers of OTLP."""
+    """Span kinds, numbered as in OTLP."""
 
     INTERNAL = 1
     CLIENT = 3
@@ -62,12 +62,12 @@ class SpanKind(IntEnum):
 
 @dataclass(slots=True)
 class Span:
-    """Something that takes time.
+    """A timed operation in a trace.
 
     Attributes:
-        parent_id: the span above it, or empty.
-        error: the code of the failure, or empty.
-        is_kept: if set to False, nobody gets the span.
+        parent_id: The parent span's ID, or empty.
+        error: The error code, or empty.
+        is_kept: Set this to False to discard the span.
     """
 
     name: str
@@ -82,7 +82,7 @@ class Span:
 
 
 class Tracer:
-    """Makes spans. Without `ended`, it records none, and passes on the traces of others."""
+    """Creates spans and passes finished ones to `ended`. Without it, traces are only propagated."""
 
     def __init__(self, ended: Callable[[Span], None] | None = None) -> None:
         self._ended = ended
@@ -101,19 +101,19 @@ class Tracer:
         began_ns: int | None = None,
         **facts: str,
     ) -> AbstractContextManager[Span | None]:
-        """Record the time of this block below the current span; None if nobody wants to know it.
+        """Record the block as a child of the current span. Yields None if not tracing.
 
-        `facts` may have any text: secrets are removed later.
+        `facts` become span attributes. They may contain anything, since secrets are redacted later.
         """
-        above = CURRENT.get()
-        if self._ended is None or not (above is None or above.is_sampled):
+        parent = CURRENT.get()
+        if self._ended is None or not (parent is None or parent.is_sampled):
             return _NO_SPAN
-        trace_id = secrets.token_hex(16) if above is None else above.trace_id
+        trace_id = secrets.token_hex(16) if parent is None else parent.trace_id
         span = Span(
             name,
             kind,
             SpanContext(trace_id, secrets.token_hex(8)),
-            "" if above is None else above.span_id,
+            "" if parent is None else parent.span_id,
             time.time_ns() if began_ns is None else began_ns,
             facts,
         )
@@ -136,12 +136,12 @@ def _recorded(span: Span, ended: Callable[[Span], None]) -> Iterator[Span]:
 
 
 def current_traceparent() -> str:
-    """Return the `traceparent` of the current span, or an empty text."""
+    """Return the current span's `traceparent`, or ""."""
     return str(CURRENT.get() or "")
 
 
 def continuing(traceparent: object) -> AbstractContextManager[None]:
-    """Put what happens in this block into the trace that a caller has named, if that is valid."""
+    """Continue the trace in `traceparent` during the block. An invalid value is ignored."""
     context = SpanContext.read(traceparent) if traceparent else None
     return _NO_SPAN if context is None else _within(context)
 

@@ -1,4 +1,4 @@
-"""Work on megabytes in a thread, so that the event loop goes on meanwhile."""
+"""Run heavy work in a thread, to keep the event loop responsive."""
 
 import time
 from collections.abc import Callable
@@ -14,9 +14,9 @@ ResultT = TypeVar("ResultT")
 async def in_thread(
     work: Callable[[], ResultT], charge: Callable[[float], None] = rate.charge
 ) -> ResultT:
-    """Return the result of `work`, and `charge` its milliseconds of the processor.
+    """Run `work` in a thread, and pass its CPU time in milliseconds to `charge`.
 
-    Python changes threads only between two operations, so `work` must have no long one.
+    `work` must not make any single long call that holds the GIL.
     """
     used_s = 0.0
 
@@ -35,5 +35,5 @@ async def in_thread(
 
 
 async def in_thread_if(work: Callable[[], ResultT], *, is_long: bool) -> ResultT:
-    """Do as `in_thread` for long work. Short work costs less than the change of threads."""
+    """Run `work` in a thread if `is_long`. Otherwise run it inline, which is cheaper."""
     return await in_thread(work) if is_long else work()
