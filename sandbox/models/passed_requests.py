@@ -80,7 +80,10 @@ def examine(api: ModelApi, body: Json, headers: Iterable[tuple[str, str]]) -> Pa
     written = guest_json.write(shown, is_long=is_long)
     shown_text = inference.shown_of(shown, written)
     risks = [name for name, keys in _RISKS.items() if any(passed.get(key) for key in keys)]
-    risks += ["images"] * bool(images) + ["tools"] * check.has_tools
+    if images:
+        risks.append("images")
+    if check.has_tools:
+        risks.append("tools")
     size = check.size(passed, allowed, has_schema="schema" in risks, leaves=len(leaves))
     # Restore the images, which were replaced by hashes for measuring and display.
     for holder, key, image in check.images:

@@ -260,7 +260,8 @@ def state_of(answer: Answer) -> str:
     calls = answer.get("tool_calls", ())
     extras = {call["id"]: call["extra_content"] for call in calls if "extra_content" in call}
     state = {key: answer[key] for key in _STATE_KEYS if key in answer}
-    state |= {"calls": extras} if extras else {}
+    if extras:
+        state["calls"] = extras
     return STATE + guest_json.write(state) if state else ""
 
 

@@ -94,7 +94,8 @@ class PartialAnswer:
             if not isinstance(item, dict):
                 raise RequestFailed("a tool call that is not an object")
             call = whole._begin_call()
-            call.id, call.name = _word(item.get("id")), _word(item.get("name"))
+            call.id = _word(item.get("id"))
+            call.name = _word(item.get("name"))
             whole._add_arguments(call, item.get("arguments"))
         whole.state = extra if isinstance(extra, dict) else {}
         whole._end(answer.get("finish"))
@@ -242,7 +243,8 @@ class PartialAnswer:
             call = self._begin_call()
             if type(index) is int:
                 self.places[index] = call
-        call.id, call.name = call.id or id, call.name or name
+        call.id = call.id or id
+        call.name = call.name or name
         extra = part.get("extra_content")
         if isinstance(extra, dict):
             call.extra = extra
@@ -285,7 +287,8 @@ class PartialAnswer:
             self._add_thinking("thinking_blocks", block, ())
         elif block.get("type") == "tool_use":
             call = self._begin_call()
-            call.id, call.name = _word(block.get("id")), _word(block.get("name"))
+            call.id = _word(block.get("id"))
+            call.name = _word(block.get("name"))
             self._add_arguments(call, block.get("input") or None)
 
     def _begin_call(self) -> PartialToolCall:

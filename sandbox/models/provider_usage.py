@@ -79,8 +79,10 @@ class TokenCounts:
     def _take(
         self, tokens_in: object, tokens_out: object, cached: object = 0, written: object = 0
     ) -> None:
-        self.tokens_in, self.tokens_out = _plausible(tokens_in), _plausible(tokens_out)
-        self.cached, self.written = _count_or(cached, 0), _count_or(written, 0)
+        self.tokens_in = _plausible(tokens_in)
+        self.tokens_out = _plausible(tokens_out)
+        self.cached = _count_or(cached, 0)
+        self.written = _count_or(written, 0)
         if self.cached + self.written > (self.tokens_in or 0):
             self.cached = self.written = 0
 

@@ -23,5 +23,6 @@ async def wait() -> None:
     """Return after the next `ring`."""
     event = _next_ring.get()
     if event is None:
-        _next_ring.set(event := trio.Event())
+        event = trio.Event()
+        _next_ring.set(event)
     await event.wait()

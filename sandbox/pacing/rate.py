@@ -340,5 +340,6 @@ def _meter() -> _Meter:
     try:
         return _meters().get()
     except LookupError:
-        _meters().set(meter := _Meter())
+        meter = _Meter()
+        _meters().set(meter)
         return meter
