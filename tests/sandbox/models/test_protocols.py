@@ -184,7 +184,7 @@ def test_any_input_gives_a_request_or_is_refused(
         (
             anthropic.MESSAGES,
             {"tools": [{"type": "web_search_20250305"}]},
-            "none of the provider's",
+            "provider-side tools are not supported",
         ),
     ],
 )

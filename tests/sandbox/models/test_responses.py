@@ -98,11 +98,11 @@ def test_a_stream_has_the_same_answer(text: str) -> None:
 @pytest.mark.parametrize(
     ("change", "part"),
     [
-        ({"previous_response_id": "resp_1"}, "keeps no conversations"),
+        ({"previous_response_id": "resp_1"}, "does not store conversations"),
         ({"tools": [{"type": "web_search"}]}, "no web_search"),
         ({"input": [{"type": "item_reference", "id": "x"}]}, "no item_reference"),
-        ({"input": [{"role": "user", "content": [{"type": "input_file"}]}]}, "a text or an image"),
-        ({"input": [{"role": "user", "content": [{"type": ["text"]}]}]}, "a text or an image"),
+        ({"input": [{"role": "user", "content": [{"type": "input_file"}]}]}, "text or an image"),
+        ({"input": [{"role": "user", "content": [{"type": ["text"]}]}]}, "text or an image"),
         ({"text": {"format": {"type": "grammar"}}}, "expected text, json_object or json_schema"),
     ],
 )

@@ -103,7 +103,7 @@ async def test_a_stored_answer_is_streamed_again(protocol, more):
     ],
 )
 async def test_a_second_answer_or_a_tool_of_the_provider_is_cut_off(protocol, event):
-    with pytest.raises(RequestFailed, match=r"more than one answer|tool of the provider"):
+    with pytest.raises(RequestFailed, match=r"more than one choice|provider-side tool"):
         await relayed(protocol, [event, *MOCKS[protocol]()])
 
 
