@@ -1,7 +1,7 @@
-"""The sheets of an xlsx, cell by cell, with their comments, text boxes, charts and footers.
+"""Extract the cells, comments, text boxes, charts and footers of an xlsx workbook.
 
-calamine would lay each sheet out as a full rectangle: one stray cell in the last row takes more
-memory than there is, and the process ends. Here the cost follows the cells that the file has.
+We do not use calamine here, because it allocates each sheet as a full rectangle, so one stray cell
+in the last row exhausts memory. Our cost is proportional to the cells actually present.
 """
 
 import re
@@ -35,20 +35,20 @@ from sandbox.reader.outline import (
 )
 from sandbox.reader.sheets import NO_RESULTS, counts_pages, number_text, sheet_part, sheet_table
 
-# The numbers of the built-in formats, ECMA-376 part 1, 18.8.30.
+# Built-in number format IDs, from ECMA-376 part 1, 18.8.30.
 _DATES: Final = frozenset(map(str, [*range(14, 23), *range(27, 37), 45, 47, *range(50, 59)]))
 _DURATION: Final = "46"
 _LITERAL: Final = re.compile(r'"[^"]{0,255}"|[\\_*].|\[(?![hms]{1,2}\])[^\]]{0,40}\]|general')
 _ESCAPE: Final = re.compile(r"_x([0-9A-Fa-f]{4})_")
 _MARGIN_CODE: Final = re.compile(r'&(?:"[^"]{0,100}"|K[0-9A-Fa-f+-]{6}|\d{1,3}|.)')
 _DAY_S: Final = 86_400
-_FEW_ROWS: Final = 3  # with fewer, the pictures of a sheet are its content
-# The values of a chart's series stand in the cells, too.
+_FEW_ROWS: Final = 3  # with fewer rows, a sheet's content is probably in its images
+# Skip chart series, whose values duplicate the cells.
 _DRAWING: Final = replace(OOXML, skipped=OOXML.skipped | {"ser"})
 
 
 def xlsx_blocks(archive: Archive) -> Iterator[Block]:
-    """Yield each sheet as a table below its name, and then what else it shows."""
+    """Yield each sheet as a heading and a table, followed by its comments and drawings."""
     main = archive.main("xl/workbook.xml")
     root = archive.tree(main)
     parts = archive.related(main)
@@ -69,23 +69,23 @@ def xlsx_blocks(archive: Archive) -> Iterator[Block]:
 
 
 class _Workbook:
-    """The texts and the formats to which the cells of all sheets refer."""
+    """Reads sheets, using the workbook's shared strings and styles."""
 
     def __init__(self, archive: Archive, *, is_1904: bool) -> None:
         self._archive = archive
         self._is_1904 = is_1904
         self._texts: list[str] = []
-        self._formats: dict[str, str] = {}  # "date" or "duration", by the number of a style
+        self._formats: dict[str, str] = {}  # "date" or "duration", by style index
         self._struck: set[str] = set()
         self._lacks_results = self._lacks_texts = False  # in the sheet that is being read
 
     def learn_texts(self, part: str) -> Iterator[Block]:
-        """Read the shared texts. It yields nothing, so that `guarded` can run it."""
+        """Load the shared strings. This is an empty generator, so that `guarded` can wrap it."""
         self._texts += map(_rich_text, self._archive.elements(part, "si"))
         yield from ()
 
     def learn_formats(self, part: str) -> Iterator[Block]:
-        """Read which styles are dates or struck out; likewise."""
+        """Load the date and strikethrough styles. This is an empty generator, for `guarded`."""
         root = self._archive.tree(part)
         kinds = {**dict.fromkeys(_DATES, "date"), _DURATION: "duration"}
         for own in root.iterfind("{*}numFmts/{*}numFmt"):
@@ -99,7 +99,7 @@ class _Workbook:
         yield from ()
 
     def rows(self, name: str, part: str, more: list[Block]) -> Iterator[dict[int, str] | Remark]:
-        """Yield the filled cells of each row; then add the rest of the sheet to `more`."""
+        """Yield each row's non-empty cells, then append the sheet's other content to `more`."""
         self._lacks_results = self._lacks_texts = False
         margins = list[Block]()
         count = 0
@@ -141,7 +141,7 @@ class _Workbook:
             value = child.text or "" if name == "v" else value
             has_formula = has_formula or name == "f"
         if not value:
-            self._lacks_results |= has_formula and kind != "str"  # whose result may be empty
+            self._lacks_results |= has_formula and kind != "str"  # a string result may be empty
             return ""
         if kind == "n":
             return self._number(value, self._formats.get(cell.get("s", "0"), ""))
@@ -155,7 +155,7 @@ class _Workbook:
         return str(value != "0") if kind == "b" else _unescaped(value)
 
     def _number(self, value: str, kind: str) -> str:
-        """Return a number; as a date or a time, if its format is one and it can be one."""
+        """Format a numeric cell, as a date or duration if its style says so and the value fits."""
         if kind:
             with suppress(ValueError, OverflowError):
                 if (seconds := round(float(value) * _DAY_S)) >= 0:
@@ -165,7 +165,7 @@ class _Workbook:
     def _time(self, seconds: int, kind: str) -> str:
         if kind == "duration" or seconds < _DAY_S:
             return f"{seconds // 3_600:02}:{seconds // 60 % 60:02}:{seconds % 60:02}"
-        # Excel counts a 29 February 1900, as its day 60.
+        # Excel wrongly treats 1900 as a leap year, with February 29 as day 60.
         start = (1904, 1, 1) if self._is_1904 else (1899, 12, 30 + (seconds < 60 * _DAY_S))
         return str(datetime(*start) + timedelta(seconds=seconds)).removesuffix(" 00:00:00")
 
@@ -174,7 +174,9 @@ class _Workbook:
         for kind, name in dict.fromkeys(self._archive.related(part).values()):
             if kind == "comments":
                 comments = self._archive.tree(name).iterfind(".//{*}comment")
-                lines = [f"{one.get('ref')}: {' '.join(map(_rich_text, one))}" for one in comments]
+                lines = [
+                    f"{note.get('ref')}: {' '.join(map(_rich_text, note))}" for note in comments
+                ]
                 yield from titled(Heading(2, "Comments"), [*lines])
             elif kind == "drawing":
                 root = self._archive.tree(name)
@@ -188,7 +190,7 @@ class _Workbook:
 
 @lru_cache(maxsize=1 << 15)
 def _column(letters: str) -> int:
-    """Return the number of a column, from 0; -1 if `letters` name none."""
+    """Convert column letters to a zero-based index, or -1 if invalid."""
     number = 0
     for letter in letters.upper() if re.fullmatch("[A-Za-z]{1,3}", letters) else "":
         number = 26 * number + ord(letter) - ord("A") + 1
@@ -196,7 +198,7 @@ def _column(letters: str) -> int:
 
 
 def _kind_of(code: str) -> str:
-    """Return "date", "duration" or nothing for a format of numbers.
+    """Classify an Excel number format as "date", "duration" or "".
 
     >>> [_kind_of(code) for code in ("dd.mm.yy", "[h]:mm", '[Red]0.0 "days"', "General")]
     ['date', 'duration', '', '']
@@ -206,14 +208,14 @@ def _kind_of(code: str) -> str:
 
 
 def _rich_text(parent: Element) -> str:
-    """Return the text of a cell or a comment, without the hints for its pronunciation."""
+    """Return the text of a cell or comment, without phonetic annotations."""
     if len(parent) == 1 and name_of(only := parent[0]) == "t":
         return _unescaped(only.text or "")
     runs = [
-        (marks_in(one.find("{*}rPr")), one.findtext("{*}t", ""))
-        if name_of(one) == "r"
-        else (PLAIN, one.text or "")
-        for one in parent.iterchildren("{*}t", "{*}r")
+        (marks_in(run.find("{*}rPr")), run.findtext("{*}t", ""))
+        if name_of(run) == "r"
+        else (PLAIN, run.text or "")
+        for run in parent.iterchildren("{*}t", "{*}r")
     ]
     return _unescaped(written(runs))
 
@@ -223,7 +225,7 @@ def _unescaped(text: str) -> str:
 
 
 def _margin(element: Element) -> str:
-    """Return a header or a footer without its codes for fonts, places and page numbers."""
+    """Return a header's or footer's text, without font, alignment and page number codes."""
     code = _unescaped(element.text or "")
     signs = {"&&": "&", "&L": " ", "&C": " ", "&R": " "}
     text = one_line(_MARGIN_CODE.sub(lambda found: signs.get(found[0], ""), code))

@@ -1,14 +1,14 @@
-"""The frames between the node and its reader.
+"""The wire protocol between the node and a document reader process.
 
     reader                          node
-      READY ───────────────────────▶         once, when the jail is closed
-            ◀─────────────────────── REQUEST JSON; then a BLOCK with the start of the file
-      PAGE ────────────────────────▶         before each page, so that a crash has an address
-      WANT ────────────────────────▶         the number of a block;
+      READY ───────────────────────▶         once, after entering the jail
+            ◀─────────────────────── REQUEST JSON, then a BLOCK with the start of the file
+      PAGE ────────────────────────▶         before each page, so a crash can be traced to it
+      WANT ────────────────────────▶         requests a block by number
             ◀─────────────────────── BLOCK   always the next frame
-      ANSWER ──────────────────────▶         JSON for the agent; then the next ORDER
+      ANSWER ──────────────────────▶         JSON for the agent; then the next REQUEST
 
-A frame is its kind, a number, and for those with data that many bytes.
+Each frame is a type byte and a number. In frames with a payload, the number is its length.
 """
 
 import struct
@@ -16,13 +16,13 @@ from enum import IntEnum
 from typing import Final, NamedTuple
 
 HEAD: Final = struct.Struct("<BI")
-BLOCK_BYTES: Final = 240 << 10  # five pieces of a blob
-BROKEN_PAGES_MAX: Final = 3  # that end the process in one call; then the rest is given up
+BLOCK_BYTES: Final = 240 << 10  # five blob chunks
+BROKEN_PAGES_MAX: Final = 3  # page crashes per call, before the rest of the file is skipped
 MEMORY_BYTES: Final = 1 << 30  # tesseract takes 300 MB for a page
 
 
 class ReaderFrame(IntEnum):
-    """The kind of a frame."""
+    """The frame types of the document reader protocol."""
 
     READY = 1
     REQUEST = 2
@@ -33,13 +33,13 @@ class ReaderFrame(IntEnum):
 
 
 class ReadRequest(NamedTuple):
-    """A request to read a file.
+    """A request to extract text from a file.
 
     Attributes:
-        name, media_type: as the sender gave them; either may be empty.
-        stamp: differs between two files, and between two versions of one.
-        start: the number of pages or sections that earlier calls have returned.
-        broken: the pages at which an earlier process has ended.
+        name, media_type: As given by the sender. Either may be empty.
+        stamp: Identifies the file and its version.
+        start: The number of pages or sections that earlier calls returned.
+        broken: The pages that crashed an earlier reader process.
     """
 
     name: str
@@ -51,5 +51,5 @@ class ReadRequest(NamedTuple):
 
 
 def framed(kind: ReaderFrame, data: bytes) -> bytes:
-    """Return a frame with data."""
+    """Encode a frame with the payload `data`."""
     return HEAD.pack(kind, len(data)) + data

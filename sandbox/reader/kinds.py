@@ -1,4 +1,4 @@
-"""Find the kind of a file, by its content before its name, and give it to its reader."""
+"""Detect a file's type, preferring its content over its name, and dispatch to its parser."""
 
 import io
 import re
@@ -10,10 +10,10 @@ from typing import IO, Final
 from sandbox.reader.outline import Block, Finding, NotReadable, Remark, findings_of, guarded
 from sandbox.reader.text import csv_blocks, decoded, is_card, is_text, text_blocks
 
-TEXT_BYTES_MAX: Final = 64 << 20  # of one file; its text is in memory several times
-DEPTH_MAX: Final = 3  # of mails within mails
+TEXT_BYTES_MAX: Final = 64 << 20  # per file; the text is held in memory several times
+DEPTH_MAX: Final = 3  # nesting of emails within emails
 _START_BYTES: Final = 4_096
-_OLE: Final = b"\xd0\xcf\x11\xe0"  # the files of Office before 2007, and encrypted later ones
+_OLE: Final = b"\xd0\xcf\x11\xe0"  # pre-2007 Office files, and encrypted newer ones
 _FOLDERS: Final = {"word": "docx", "xl": "xlsx", "ppt": "pptx"}
 _OPEN_DOCUMENTS: Final = {b"text": "odt", b"spreadsheet": "ods", b"presentation": "odp"}
 _ZIPPED: Final = frozenset({*_FOLDERS.values(), *_OPEN_DOCUMENTS.values()})
@@ -33,7 +33,7 @@ _MAIL: Final = re.compile(rb"\n(?:Received|Message-ID|MIME-Version): ", re.IGNOR
 
 
 def kind_of(file: IO[bytes], name: str, media_type: str) -> str:
-    """Return the kind of a file, as docs/spec/reader.md lists them."""
+    """Detect a file's type. docs/spec/reader.md lists the possible values."""
     start = file.read(_START_BYTES)
     suffix = _suffix(name)
     if start.startswith(b"%PDF-") or (suffix == "pdf" and (b"%PDF-" in start or not start)):
@@ -45,7 +45,7 @@ def kind_of(file: IO[bytes], name: str, media_type: str) -> str:
     named = _TEXTS.get(suffix) or _TEXTS.get(media_type.partition(";")[0])
     if start.startswith(b"{\\rtf") or not is_text(start) or start.startswith(b"%!PS"):
         if suffix in ("pdf", *_ZIPPED):
-            return suffix  # its reader says that it is broken
+            return suffix  # its parser will report it as corrupt
         is_document = named or suffix in _UNSUPPORTED or start.startswith(b"{\\rtf")
         return "unsupported" if is_document else "other"
     if suffix in ("pdf", *_ZIPPED):  # most often the error page of a failed download
@@ -70,7 +70,7 @@ def _zipped_kind(file: IO[bytes]) -> str:
             with archive.open("mimetype") as part:
                 kind = part.read(100).strip().rpartition(b".")[2].removesuffix(b"-template")
             return _OPEN_DOCUMENTS.get(kind, "")
-    except Exception:  # a broken archive may cause any
+    except Exception:  # a corrupt archive can raise anything
         return ""
     folders = {name.partition("/")[0] for name in names}
     found = (kind for folder, kind in _FOLDERS.items() if folder in folders)
@@ -78,20 +78,20 @@ def _zipped_kind(file: IO[bytes]) -> str:
 
 
 def findings_in(file: IO[bytes], kind: str, name: str, depth: int = 0) -> Iterator[Finding]:
-    """Yield the sections and the remarks of a file; a file that fails gets a remark."""
+    """Yield a file's text sections and warnings. Parse errors become warnings."""
     return guarded(findings_of(_blocks(file, kind, name, depth)))
 
 
 def _blocks(file: IO[bytes], kind: str, name: str, depth: int) -> Iterator[Block]:
-    """Yield the blocks of a file. Each library is loaded with the first file that needs it."""
+    """Yield a file's blocks, importing each parser library on first use."""
     file.seek(0)
     if kind in ("other", "unsupported"):
         raise NotReadable("this kind of file is not read", "save it as PDF, docx or text")
-    if kind == "pdf":  # within a mail
+    if kind == "pdf":  # only reached for email attachments
         from sandbox.reader.pdf import PdfFile
 
         pdf = PdfFile(file, has_ocr=False)
-        yield from (one for number in range(pdf.pages) for one in pdf.read(number + 1))
+        yield from (finding for number in range(pdf.pages) for finding in pdf.read(number + 1))
     elif kind in ("xls", *_ZIPPED):
         yield from _office_blocks(file, kind)
     else:

@@ -1,4 +1,4 @@
-"""The text of a mail or a mailbox, with its attachments."""
+"""Extract the text of an email or mbox file, including attachments."""
 
 import base64
 import email
@@ -32,7 +32,7 @@ _BODIES: Final = ("text/plain", "text/html")
 _LINK: Final = re.compile(r"\b(?:https?://|mailto:|cid:)\S{1,2000}")  # HTML has them in attributes
 _WORD: Final = re.compile(r"[^\W_]+")
 _FIGURE: Final = re.compile(r"\d\d")  # single digits number lists and links
-_NEW_SHARE_MAX: Final = 0.1  # of the words of an alternative that says the same as another one
+_NEW_SHARE_MAX: Final = 0.1  # an alternative with a smaller share of new words is a duplicate
 _TYPED = HeaderRegistry()
 _AS_TEXT = HeaderRegistry(use_default_map=False)
 
@@ -48,11 +48,11 @@ _POLICY: Final = email.policy.default.clone(header_factory=_header)
 
 
 def mail_blocks(data: bytes, read_attached: ReadAttached) -> Iterator[Block]:
-    """Yield each mail below its subject."""
+    """Yield the blocks of each email, with its subject as a heading."""
     data = data.removeprefix(b"\xef\xbb\xbf").lstrip()
     mails = _NEXT_MAIL.split(data) if data.startswith(b"From ") else [data]
-    for number, one in enumerate(filter(bytes.strip, mails), 1):
-        yield from guarded(_mail(one, read_attached, level=1), f"its mail {number}")
+    for number, mail in enumerate(filter(bytes.strip, mails), 1):
+        yield from guarded(_mail(mail, read_attached, level=1), f"its mail {number}")
 
 
 def _mail(data: bytes, read_attached: ReadAttached, *, level: int) -> Iterator[Block]:
@@ -92,32 +92,38 @@ def _parts(parent: EmailMessage, read_attached: ReadAttached, *, level: int) -> 
         return guarded(_part(part, read_attached, level=level), "a part of a mail in it")
 
     if kind in _MAILS and str(parent["Content-Transfer-Encoding"]).lower() == "base64":
-        data = base64.b64decode(f"{inner[0].get_payload()}==")  # RFC 2046 forbids it; it is done
+        data = base64.b64decode(f"{inner[0].get_payload()}==")  # happens, despite RFC 2046
         yield from _mail(data, read_attached, level=level)
     elif kind in _MAILS:
         yield from _message(inner[0], read_attached, level=level)
-    elif kind.startswith("message/"):  # the report of a delivery, whose text is in fields
+    elif kind.startswith("message/"):  # a delivery report, whose content is header fields
         for fields in inner:
             yield "\n".join(f"{name}: {value}" for name, value in fields.items())
             yield from read(fields)
     else:
-        # Text that follows an attachment would stand below its name.
-        texts = [one for one in inner if _is_body(one) or one.get_content_maintype() == "multipart"]
-        found = [list(read(one)) for one in texts]
+        # Emit body text first, or it would appear under the preceding attachment's heading.
+        texts = [
+            child
+            for child in inner
+            if _is_body(child) or child.get_content_maintype() == "multipart"
+        ]
+        found = [list(read(child)) for child in texts]
         for blocks in _differing(found) if kind == "multipart/alternative" else found:
             yield from blocks
         known = set(map(id, texts))
-        for one in inner:
-            yield from () if id(one) in known else read(one)
+        for child in inner:
+            yield from () if id(child) in known else read(child)
 
 
 def _differing(alternatives: list[list[Block]]) -> list[list[Block]]:
-    """Return the last alternative, which is the richest, and each one that says more."""
+    """Keep the last (richest) MIME alternative, and any others that add information."""
     kept = list[list[Block]]()
     known = set[str]()
     for blocks in reversed(alternatives):
-        sections = (one for one in findings_of(blocks) if isinstance(one, TextSection))
-        text = " ".join(f"{one.heading} {one.header} {one.text}" for one in sections)
+        sections = (item for item in findings_of(blocks) if isinstance(item, TextSection))
+        text = " ".join(
+            f"{section.heading} {section.header} {section.text}" for section in sections
+        )
         words = set(_WORD.findall(_LINK.sub("", text).casefold()))
         new = words - known
         if not kept or len(new) > _NEW_SHARE_MAX * len(words) or any(map(_FIGURE.search, new)):
@@ -138,7 +144,7 @@ def _is_inline_picture(part: EmailMessage) -> bool:
 def _body(part: EmailMessage, *, level: int) -> Iterator[Block]:
     charset = part.get_content_charset() or ""
     if part.get_content_subtype() == "html":
-        for block in html_blocks(_content(part), charset):  # its headings rank below the subject
+        for block in html_blocks(_content(part), charset):  # nest its headings under the subject
             yield block._replace(level=block.level + level) if isinstance(block, Heading) else block
     else:
         text, doubts = decoded(_content(part), charset)

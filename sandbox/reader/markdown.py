@@ -1,4 +1,4 @@
-"""The headings and tables of Markdown, as markdown-it-py finds them. All else stays as typed."""
+"""Find Markdown headings and tables with markdown-it-py. All other text is left unchanged."""
 
 import re
 from collections.abc import Iterator, Sequence
@@ -10,12 +10,12 @@ from markdown_it.token import Token
 from sandbox.reader.outline import Block, Grid, Heading
 from sandbox.reader.text import lines_of
 
-# 64 MiB in one piece would take minutes, and more memory than there is.
+# Parsing 64 MiB at once would take minutes, and exhaust memory.
 LINES_AT_ONCE: Final = 2_000
 _PARSER: Final = MarkdownIt("commonmark", {"maxNesting": 100}).enable("table").disable("inline")
 _BAR: Final = re.compile(r"(?<!\\)\|")
 _FRONT_MATTER_KEY: Final = re.compile(r"[\w-]+:")
-_Placed = tuple[int, int, Block]  # its first line, and the one behind it
+_Placed = tuple[int, int, Block]  # (start line, exclusive end line, block)
 
 
 def markdown_blocks(text: str) -> Iterator[Block]:
@@ -41,7 +41,7 @@ def _structure(lines: list[str]) -> Iterator[_Placed]:
         has_structure = any(map(_may_be_markup, [*window, *lines[first + end : first + end + 1]]))
         tokens = _PARSER.parse("\n".join([*window, ""])) if has_structure else []
         outermost = [token for token in tokens if token.map and not token.level]
-        if outermost and first + end < len(lines):  # its last block may go on
+        if outermost and first + end < len(lines):  # the last block may continue
             start, stop = _lines_of(outermost[-1])
             if start:
                 end = start
@@ -54,30 +54,30 @@ def _structure(lines: list[str]) -> Iterator[_Placed]:
 
 
 def _may_be_markup(line: str) -> bool:
-    """Return whether `line` may be a heading, a rule below one or below a header, or a fence.
+    """Return whether `line` could be a heading, an underline, a table rule or a code fence.
 
-    A log has no such line, and is not parsed.
+    This lets us skip parsing for plain text such as logs.
     """
     is_rule = bool(line := line.strip()) and not line.strip("-=|: \t")
     return is_rule or line.startswith("#") or "```" in line or "~~~" in line
 
 
 def _opening_lines(block: Token, lines: int) -> int:
-    """Return how many of the `lines` of a block its rest needs, to be such a block, too."""
+    """Return how many opening lines of a split fence or table to repeat in the next window."""
     if block.type == "fence":
         return int(block.content.count("\n") == lines - 1)  # it is not closed
     return 2 if block.type == "table_open" else 0
 
 
 def _front_matter_end(lines: Sequence[str]) -> int:
-    """Return the number of lines that are settings for a site or a notes program."""
+    """Return the number of lines of YAML front matter, or 0."""
     start = [line.rstrip() for line in lines[:LINES_AT_ONCE]]
     has_settings = start[0] == "---" and "---" in start[2:] and _FRONT_MATTER_KEY.match(start[1])
     return start.index("---", 2) + 1 if has_settings else 0
 
 
 def _found_in(lines: Sequence[str], tokens: Sequence[Token]) -> Iterator[_Placed]:
-    """Yield the headings and the tables within `lines`; those that are quoted stay text."""
+    """Yield the headings and tables in `lines`, except for those in block quotes."""
     for number, token in enumerate(tokens):
         start, end = _lines_of(token) if token.map else (len(lines), 0)
         if start >= len(lines):
@@ -94,5 +94,5 @@ def _lines_of(token: Token) -> tuple[int, int]:
 
 
 def _cells(line: str) -> list[str]:
-    """Return the cells of a row. The parser drops those beyond the width of the header."""
+    """Split a table row ourselves, because the parser drops cells past the header's width."""
     return [cell.replace("\\|", "|") for cell in _BAR.split(line.strip().removeprefix("|"))]

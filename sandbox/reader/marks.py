@@ -1,24 +1,24 @@
-"""Write the formats that change what a text means: 10^6, ~~struck out~~ and [hidden: text]."""
+"""Render formatting that changes meaning as plain text: 10^6, ~~struck out~~, [hidden: text]."""
 
 import re
 from collections.abc import Sequence
 from itertools import groupby
 from typing import Final
 
-# Bits of a number: a document has one for each run of letters, and `enum.Flag` is slow.
+# Plain bit flags, because every text run has them and `enum.Flag` is slow.
 PLAIN: Final = 0
 RAISED: Final = 1
 LOWERED: Final = 2
 STRUCK: Final = 4
 HIDDEN: Final = 8
-Run = tuple[int, str]  # its marks, and its text
-# Raised signs that are no exponents: the endings of 1st, 1er and Mme, and trade marks.
+Run = tuple[int, str]  # (formatting flags, text)
+# Superscripts that are not exponents: ordinal and title suffixes (1st, 1er, Mme) and trademarks.
 _ENDING: Final = re.compile(r"st|nd|rd|th|[eè]re?|[eè]?me|[eoa]s?|TM|[®©°*†‡]+")
 _SIMPLE: Final = re.compile(r"[-+−]?\w+|\[\w+\]")
 
 
 def written(runs: Sequence[Run]) -> str:
-    """Return the text of a paragraph with its marks.
+    """Join a paragraph's text runs, rendering their formatting as plain text.
 
     >>> written([(PLAIN, "10"), (RAISED, "-"), (RAISED, "6"), (STRUCK, " or 9 "), (HIDDEN, "8")])
     '10^-6 ~~or 9~~ [hidden: 8]'
@@ -42,7 +42,7 @@ def _with_exponents(runs: Sequence[Run]) -> str:
         core = text.strip()
         if marks & RAISED:
             sign = "^" if before.strip() and not _ENDING.fullmatch(core) else ""
-        else:  # H2O is what people search for
+        else:  # leave chemical subscripts unmarked, since people search for H2O
             sign = "_" if marks and before.isdecimal() else ""
         if sign and core:
             runs_on = (text[len(text.rstrip()) :] + following)[:1].isalnum()

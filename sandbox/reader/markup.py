@@ -1,6 +1,6 @@
-"""Find paragraphs, headings and tables in a tree of elements, however deep it is.
+"""Extract paragraphs, headings and tables from an XML or HTML tree of any depth.
 
-A `Dialect` says what the elements of a format mean. The text of an unknown element is kept.
+A `Dialect` describes one format's elements. The text of unknown elements is kept.
 """
 
 import re
@@ -12,23 +12,23 @@ from sandbox.reader.marks import PLAIN, Run, written
 from sandbox.reader.outline import Block, Grid, Heading
 
 Element = Any  # lxml has no types
-_Steps = Iterator[Any]  # each step is such steps again, which are taken before the next one
-_SPAN_MAX: Final = 100  # columns or rows of one cell
-_CELL_CHARS_MAX: Final = 2_000  # a table with a longer cell lays out a page
+_Steps = Iterator[Any]  # yields nested generators, which `blocks_in` runs depth-first
+_SPAN_MAX: Final = 100  # the maximum colspan or rowspan
+_CELL_CHARS_MAX: Final = 2_000  # a longer cell indicates a layout table
 _BLANKS: Final = re.compile(r"[ \t\r\n]+")
 
 
 @dataclass(frozen=True, slots=True)
 class Dialect:
-    """The meaning of the elements of a format, by their names without a namespace.
+    """Describes how to interpret a markup format's elements, by local name.
 
     Attributes:
-        texts: only these elements have text; if there are none, all have.
-        signs: elements that stand for a text, such as a line break.
-        level_of: returns the level of a heading, or 0.
-        span_of: returns the columns and the rows that a cell covers.
-        marks_of: returns the marks of an element's text, given those of its parent.
-        around: returns the texts before and behind the content of an element.
+        texts: The elements whose text is extracted. Empty means all.
+        signs: Elements that are replaced by a string, such as line breaks.
+        level_of: Returns an element's heading level, or 0.
+        span_of: Returns a cell's (colspan, rowspan).
+        marks_of: Returns an element's formatting flags, given its parent's.
+        around: Returns the prefix and suffix for an element's content.
     """
 
     paragraphs: frozenset[str]
@@ -45,26 +45,26 @@ class Dialect:
 
 
 def name_of(element: Element) -> str:
-    """Return the name of an element without its namespace; a comment has none."""
+    """Return an element's name without its namespace, or "" for a comment."""
     return element.tag.rpartition("}")[2] if isinstance(element.tag, str) else ""
 
 
 def attribute(element: Element | None, name: str) -> str:
-    """Return an attribute of any namespace, or nothing."""
+    """Return the attribute `name` in any namespace, or ""."""
     items = () if element is None else element.items()
     return next((value for key, value in items if key.rpartition("}")[2] == name), "")
 
 
 def number_in(text: str | None, default: int = 1) -> int:
-    """Return the small number in an attribute."""
+    """Parse an integer attribute, capped at _SPAN_MAX. Return `default` if it is invalid."""
     return min(int(text), _SPAN_MAX) if text and text.isdecimal() and len(text) < 9 else default
 
 
 def blocks_in(element: Element, dialect: Dialect) -> list[Block]:
-    """Return the blocks within `element`."""
+    """Return the paragraphs, headings and tables inside `element`."""
     walk = _Walk(dialect)
     stack = [walk.enter(element, PLAIN, keeps_lines=False)]
-    while stack:  # without recursion: each tag that a page leaves open is a level
+    while stack:  # not recursive, because every unclosed tag adds a nesting level
         if (steps := next(stack[-1], None)) is None:
             stack.pop()
         else:
@@ -74,16 +74,16 @@ def blocks_in(element: Element, dialect: Dialect) -> list[Block]:
 
 
 class _Walk:
-    """Collects the blocks of a tree."""
+    """The state of a tree traversal that collects paragraphs, headings and tables."""
 
     def __init__(self, dialect: Dialect) -> None:
         self.blocks: list[Block] = []
         self._dialect = dialect
         self._runs: list[Run] = []
-        self._cells: set[Element] = set()  # that their table has taken
+        self._cells: set[Element] = set()  # cells already consumed by their table
 
     def enter(self, element: Element, marks: int, *, keeps_lines: bool) -> _Steps:
-        """Take the content of `element`."""
+        """Collect the text and children of `element`."""
         dialect = self._dialect
         name = name_of(element)
         marks = dialect.marks_of(element, marks)
@@ -114,7 +114,7 @@ class _Walk:
         if not name or name in dialect.skipped:
             return None
         if element in self._cells:
-            self.end_paragraph()  # between the stray texts around it
+            self.end_paragraph()  # separate any stray text before and after the cell
             return None
         if name in dialect.signs:
             self._write(dialect.signs[name](element), marks)
@@ -131,11 +131,11 @@ class _Walk:
         self.end_paragraph()
         if level := self._dialect.level_of(element):
             found = self.blocks[first:]
-            if all(type(one) is str for one in found):
+            if all(type(block) is str for block in found):
                 self.blocks[first:] = [Heading(level, " ".join(map(str, found)))]
 
     def _table(self, table: Element, marks: int) -> _Steps:
-        """Take a table as a grid; or as its blocks, if it only lays them out."""
+        """Collect a data table as a `Grid`, or a layout table as its individual blocks."""
         dialect = self._dialect
         blocks = self.blocks
         self.end_paragraph()
@@ -151,11 +151,11 @@ class _Walk:
                 rows[-1].append((slice(start, len(blocks)), dialect.span_of(cell)))
                 self._cells.add(cell)
         inner = (blocks[at] for at in reversed(range(first, len(blocks))))
-        if all(type(one) is str and len(one) <= _CELL_CHARS_MAX for one in inner):
+        if all(type(block) is str and len(block) <= _CELL_CHARS_MAX for block in inner):
             cells = [[(blocks[own], span) for own, span in row] for row in rows]
             blocks[first:] = [Grid(list(_grid(cells)))]
         end = len(blocks)
-        yield self.enter(table, marks, keeps_lines=False)  # a caption or stray text remains
+        yield self.enter(table, marks, keeps_lines=False)  # picks up a caption or stray text
         self.end_paragraph()
         caption = blocks[end:]
         blocks[end:] = []
@@ -173,7 +173,7 @@ def _below(element: Element, names: Collection[str]) -> Iterator[Element]:
 
 
 def _grid(rows: list[list[tuple[list[Block], tuple[int, int]]]]) -> Iterator[list[str]]:
-    """Yield rows whose cells stand in their columns; a cell of several rows is in each."""
+    """Yield rows with spans expanded. A cell that spans rows is repeated in each."""
     above: dict[tuple[int, int], str] = {}
     for number, row in enumerate(rows):
         cells: list[str] = []

@@ -1,4 +1,4 @@
-"""Recognise the text in a picture with tesseract, which runs in the jail of the reader."""
+"""OCR with Tesseract, which runs inside the reader's jail."""
 
 import os
 import re
@@ -9,14 +9,14 @@ from typing import Final, NamedTuple
 
 from sandbox.worker import confine
 
-PROGRAM: Final = "TESSERACT"  # the variable in which the node names it, if the machine has it
-CPU_S_MAX: Final = 60  # for one page; an ordinary one takes 3 s for each language
+PROGRAM: Final = "TESSERACT"  # the environment variable with its path, if it is installed
+CPU_S_MAX: Final = 60  # per page; a typical page takes 3 s per language
 LANGUAGES_MAX: Final = 4  # each makes it slower
 _SURE: Final = (
     70  # of 100: the mean confidence in a clean scan is over 90, in a wrong script below 50
 )
 _COLUMNS: Final = 12
-# A blank within Thai, Lao, Burmese, Khmer, Japanese or Chinese, which have none. Korean has.
+# A space inside Thai, Lao, Burmese, Khmer, Japanese or Chinese text, which do not separate words.
 GAP: Final = re.compile(
     "(?<=[\u0e00-\u0eff\u1000-\u109f\u1780-\u17ff\u3001-\u30ff\u3400-\u9fff\uff01-\uff9f]) "
     "(?=[\u0e00-\u0eff\u1000-\u109f\u1780-\u17ff\u3001-\u30ff\u3400-\u9fff\uff01-\uff9f])"
@@ -24,7 +24,7 @@ GAP: Final = re.compile(
 
 
 class Recognised(NamedTuple):
-    """The text in a picture."""
+    """An OCR result. `is_sure` is true if its confidence is high."""
 
     text: str
     is_sure: bool
@@ -35,13 +35,13 @@ def has_tesseract() -> bool:
 
 
 def recognise(picture: bytes, dots_per_inch: int) -> Recognised:
-    """Return the text in a PGM. Raises OSError or SubprocessError."""
+    """Run OCR on a PGM image. Raises `OSError` or `SubprocessError`."""
     options = ["stdin", "stdout", "--dpi", str(dots_per_inch), "-c", "tessedit_create_tsv=1"]
     installed = _installed()
-    languages = sorted(installed - {"osd", "equ"}, key=lambda one: (one != "eng", one))
+    languages = sorted(installed - {"osd", "equ"}, key=lambda code: (code != "eng", code))
     options += ["-l", "+".join(languages[:LANGUAGES_MAX])]
     found = _read(_run(options, picture))
-    if not found.is_sure and "osd" in installed:  # the page may lie on its side
+    if not found.is_sure and "osd" in installed:  # the page may be rotated
         turned = _read(_run([*options, "--psm", "1"], picture))
         return turned if turned.is_sure else found
     return found
@@ -63,7 +63,7 @@ def _run(options: list[str], picture: bytes) -> str:
 
 
 def _read(table: str) -> Recognised:
-    """Return the words of tesseract's table, whose rows end with a confidence and a word."""
+    """Parse Tesseract's TSV output, in which each row ends with a confidence and a word."""
     rows = [line.split("\t") for line in table.splitlines()[1:]]
     words = [row for row in rows if len(row) == _COLUMNS and row[-1].strip()]
     lines = groupby(words, key=lambda row: row[2:5])  # block, paragraph and line

@@ -1,7 +1,7 @@
-"""The text of the files of Word and PowerPoint, and the archive of XML that each office file is.
+"""Extract text from Word and PowerPoint files, and read the ZIP container of office formats.
 
-All text elements are taken, wherever they stand: so text boxes, fields and tracked insertions are
-not lost, as they are with libraries that model a document.
+We collect every text element, wherever it is. Libraries with a document model tend to lose text
+boxes, fields and tracked insertions.
 """
 
 import posixpath
@@ -30,14 +30,14 @@ from sandbox.reader.outline import (
     guarded,
 )
 
-# Of all XML that is read of one file; a sheet of a million cells has 40 MB.
+# The total XML read from one file, which guards against zip bombs. A million cells take 40 MB.
 UNPACKED_BYTES_MAX: Final = 256 << 20
 EMBEDDED: Final = "other files are embedded in it, and are not read"
-_FEW_CHARS: Final = 400  # with less text, the pictures of a document are its content
-_NAMES_CHARS_MAX: Final = 200  # of the damaged parts, in a remark
+_FEW_CHARS: Final = 400  # with less text, the content is probably in images
+_NAMES_CHARS_MAX: Final = 200  # for listing corrupt parts in a warning
 _PARSING: Final = {"resolve_entities": False, "huge_tree": True, "recover": True}
 _HEADING_STYLE: Final = re.compile(r"heading ?([1-9])", re.IGNORECASE)
-_BESIDE_THE_TEXT: Final = {  # by the end of the type of a relationship
+_BESIDE_THE_TEXT: Final = {  # keyed by the last segment of the relationship type
     "header": "Header",
     "footer": "Footer",
     "footnotes": "Footnotes",
@@ -53,7 +53,7 @@ _OFF: Final = ("0", "false", "off", "none", "noStrike")
 _MARKS: Final = {"strike": STRUCK, "dstrike": STRUCK, "vanish": HIDDEN}
 _STYLE_OF: Final = {"p": "{*}pPr/{*}pStyle", "r": "{*}rPr/{*}rStyle"}
 _ALIGNMENTS: Final = {"superscript": RAISED, "subscript": LOWERED}
-_SYMBOLS: Final = {  # by font: the signs that it draws for the codes of Latin-1
+_SYMBOLS: Final = {  # the characters that each symbol font draws for Latin-1 codes
     "Symbol": {
         **dict(
             zip(ascii_letters, "αβχδεφγηιϕκλμνοπθρστυϖωξψζΑΒΧΔΕΦΓΗΙϑΚΛΜΝΟΠΘΡΣΤΥςΩΞΨΖ", strict=True)
@@ -65,11 +65,11 @@ _SYMBOLS: Final = {  # by font: the signs that it draws for the codes of Latin-1
 
 
 class Archive:
-    """An office file. A part that would unpack to too much raises NotReadable."""
+    """An office file's ZIP container. Raises `NotReadable` if too much is decompressed."""
 
     def __init__(self, file: IO[bytes]) -> None:
         self._zip = zipfile.ZipFile(file)
-        self._parts = {_key(one.filename): one for one in self._zip.infolist()}
+        self._parts = {_key(info.filename): info for info in self._zip.infolist()}
         self._unpacked = 0
         self._damaged: list[str] = []
 
@@ -77,26 +77,26 @@ class Archive:
         return _key(name) in self._parts
 
     def check_size(self) -> None:
-        """Count all parts but the pictures, for a library that unpacks them itself."""
-        self._count(sum(one.file_size for key, one in self._parts.items() if "media/" not in key))
+        """Check the size of all non-media parts, before another library decompresses them."""
+        self._count(sum(info.file_size for key, info in self._parts.items() if "media/" not in key))
 
     def open(self, name: str) -> IO[bytes]:
         self._count((part := self._parts[_key(name)]).file_size)
         return self._zip.open(part)
 
     def tree(self, name: str) -> Element:
-        """Return the root of a part, with all that can be read around a bad tag."""
+        """Parse an XML part, recovering from syntax errors, and return its root."""
         with self.open(name) as part:
             root = etree.fromstring(part.read(), parser := etree.XMLParser(**_PARSING))
         if root is None:
-            raise ValueError(f"{name} is no XML")
+            raise ValueError(f"{name} is not XML")
         self._note(name, parser.error_log)
         return root
 
     def elements(self, name: str, *wanted: str) -> Iterator[Element]:
-        """Yield the elements with these names as they end; each is empty after its turn."""
+        """Stream the `wanted` elements of a part. Each is cleared after it has been yielded."""
         with self.open(name) as part:
-            events = etree.iterparse(part, tag=[f"{{*}}{one}" for one in wanted], **_PARSING)
+            events = etree.iterparse(part, tag=[f"{{*}}{tag}" for tag in wanted], **_PARSING)
             for _, element in events:
                 yield element
                 element.clear()
@@ -105,24 +105,24 @@ class Archive:
         self._note(name, events.error_log)
 
     def remarks(self) -> Iterator[Remark]:
-        """Yield a remark if a part that has been read has a bad tag."""
+        """Yield a warning if any part read so far had XML errors."""
         if self._damaged:
             names = clean(", ".join(dict.fromkeys(self._damaged)))[:_NAMES_CHARS_MAX]
             yield Remark(f"it is damaged, so text may be missing ({names})", SAVE_AGAIN)
 
     def related(self, name: str = "") -> dict[str, tuple[str, str]]:
-        """Return the kind and the name of each part to which a part refers, by its id."""
+        """Return the relationships of the part `name`, as {ID: (type, target part)}."""
         folder, last = posixpath.split(name)
         listing = posixpath.join(folder, "_rels", f"{last}.rels")
         found = {}
-        for one in self.tree(listing) if listing in self else ():
-            target = posixpath.normpath(posixpath.join(folder, one.get("Target", ""))).lstrip("/")
+        for link in self.tree(listing) if listing in self else ():
+            target = posixpath.normpath(posixpath.join(folder, link.get("Target", ""))).lstrip("/")
             if target in self:
-                found[one.get("Id")] = one.get("Type", "").rpartition("/")[2], target
+                found[link.get("Id")] = link.get("Type", "").rpartition("/")[2], target
         return found
 
     def main(self, usual: str) -> str:
-        """Return the name of the part with the document itself."""
+        """Return the name of the main document part, defaulting to `usual`."""
         parts = self.related().values()
         return next((name for kind, name in parts if kind == "officeDocument"), usual)
 
@@ -138,7 +138,7 @@ class Archive:
 
 
 def _key(name: str) -> str:
-    """Return the name of a part as Office compares it; some programs write it as a Windows path."""
+    """Normalize a part name for lookup. Some programs write Windows-style paths."""
     return unquote(name).replace("\\", "/").lower()
 
 
@@ -148,14 +148,16 @@ def relationship_of(element: Element) -> str:
 
 
 def marks_in(properties: Element | None, marks: int = PLAIN) -> int:
-    """Return `marks`, changed by the properties of a run, of a style or of a font."""
+    """Apply a run's, style's or font's `properties` to the formatting flags `marks`."""
     if properties is None:
         return marks
-    for one in properties:  # Word and Excel
-        if (name := name_of(one)) in _MARKS:
-            marks = marks & ~_MARKS[name] if attribute(one, "val") in _OFF else marks | _MARKS[name]
+    for prop in properties:  # Word and Excel
+        if (name := name_of(prop)) in _MARKS:
+            marks = (
+                marks & ~_MARKS[name] if attribute(prop, "val") in _OFF else marks | _MARKS[name]
+            )
         elif name == "vertAlign":
-            marks = marks & ~(RAISED | LOWERED) | _ALIGNMENTS.get(attribute(one, "val"), PLAIN)
+            marks = marks & ~(RAISED | LOWERED) | _ALIGNMENTS.get(attribute(prop, "val"), PLAIN)
     if baseline := properties.get("baseline", "").strip("0%"):  # slides and drawings
         marks |= LOWERED if baseline.startswith("-") else RAISED
     return marks if properties.get("strike", "off") in _OFF else marks | STRUCK
@@ -204,7 +206,7 @@ def _check_box(box: Element) -> str:
 
 OOXML: Final = Dialect(
     paragraphs=frozenset({"p", "sp", "text", "v"}),
-    # What is deleted, what stands there twice for old programs, and formats.
+    # Deleted text, compatibility duplicates, and formatting properties.
     skipped=frozenset({"del", "moveFrom", "Fallback", "pPr", "rPr", "spPr", "rt"}),
     table="tbl",
     row="tr",
@@ -218,7 +220,7 @@ OOXML: Final = Dialect(
         "checkBox": _check_box,
         "ddList": _choice,
         "sym": _symbol,
-        "fld": lambda one: "" if one.get("type") == "slidenum" else "".join(one.itertext()),
+        "fld": lambda field: "" if field.get("type") == "slidenum" else "".join(field.itertext()),
     },
     level_of=_slide_level,
     span_of=lambda cell: (number_in(attribute(cell.find("{*}tcPr/{*}gridSpan"), "val")), 1),
@@ -233,7 +235,7 @@ OOXML: Final = Dialect(
 
 
 def docx_blocks(archive: Archive) -> Iterator[Block]:
-    """Yield a document of Word; then its headers, footnotes and comments."""
+    """Yield a Word document's body, then its headers, footers, notes and comments."""
     main = archive.main("word/document.xml")
     styles = _WordStyles()
     yield from guarded(styles.read(archive, main), "the list of its styles")
@@ -250,14 +252,14 @@ def _document(archive: Archive, main: str, dialect: Dialect) -> Iterator[Block]:
 
 
 class _WordStyles:
-    """The headings and the marks that styles stand for. Their ids differ between languages."""
+    """Maps Word style IDs, which are localized, to heading levels and formatting flags."""
 
     def __init__(self) -> None:
         self._levels: dict[str, int] = {}
         self._marks: dict[str, int] = {}
 
     def read(self, archive: Archive, main: str) -> Iterator[Block]:
-        """Learn the styles. It yields nothing, so that `guarded` can run it."""
+        """Load the styles. This is an empty generator, so that `guarded` can wrap it."""
         for kind, name in archive.related(main).values():
             for style in archive.tree(name).iterfind("{*}style") if kind == "styles" else ():
                 own = attribute(style, "styleId")
@@ -271,7 +273,7 @@ class _WordStyles:
         named = _HEADING_STYLE.fullmatch(attribute(element.find("{*}name"), "val") or style)
         outline = number_in(attribute(element.find("{*}pPr/{*}outlineLvl"), "val"), -1) + 1
         level = outline or (int(named[1]) if named else self._levels.get(style, 0))
-        return level % 10  # 10 is text
+        return level % 10  # level 10 is body text
 
     def marks_of(self, element: Element, marks: int) -> int:
         if reference := _STYLE_OF.get(name_of(element)):
@@ -280,7 +282,7 @@ class _WordStyles:
 
 
 def pptx_blocks(archive: Archive) -> Iterator[Block]:
-    """Yield the slides of PowerPoint in their order, each with its notes."""
+    """Yield a PowerPoint file's slides in order, each with its speaker notes."""
     main = archive.main("ppt/presentation.xml")
     parts = archive.related(main)
     for number, listed in enumerate(archive.tree(main).iterfind("{*}sldIdLst/{*}sldId"), 1):
@@ -292,20 +294,21 @@ def pptx_blocks(archive: Archive) -> Iterator[Block]:
 
 def _slide(archive: Archive, name: str, number: int) -> Iterator[Block]:
     blocks = blocks_in(root := archive.tree(name), OOXML)
-    yield from sorted(blocks, key=lambda one: not isinstance(one, Heading))
-    if all(isinstance(one, Heading) for one in blocks) and root.find(".//{*}pic") is not None:
+    yield from sorted(blocks, key=lambda block: not isinstance(block, Heading))
+    if all(isinstance(block, Heading) for block in blocks) and root.find(".//{*}pic") is not None:
         yield Remark(PICTURES, AS_PDF, number)
 
 
 def beside(
     archive: Archive, name: str, dialect: Dialect = OOXML, *, level: int, page: int = 0
 ) -> Iterator[Block]:
-    """Yield the parts with text to which a part refers, each under a heading."""
+    """Yield the headers, notes, comments and charts related to a part, each under a heading."""
     parts = list(dict.fromkeys(archive.related(name).values()))
     for kind, title in _BESIDE_THE_TEXT.items():
         blocks = list[Block]()
         for part in (part for its_kind, part in parts if its_kind == kind):
-            read = (block for one in [part] for block in blocks_in(archive.tree(one), dialect))
+            # The single-item loop defers parsing until `guarded` can catch its errors.
+            read = (block for path in [part] for block in blocks_in(archive.tree(path), dialect))
             blocks += guarded(read, f"its part “{title}”", page)
         yield from titled(Heading(level, title), blocks)
     if any(kind in _EMBEDDED for kind, _ in parts):
@@ -313,9 +316,9 @@ def beside(
 
 
 def titled(heading: Heading, blocks: list[Block]) -> list[Block]:
-    """Return `blocks`, below `heading` if they have any text."""
-    return blocks if all(isinstance(one, Remark) for one in blocks) else [heading, *blocks]
+    """Prepend `heading` to `blocks`, unless they contain no text."""
+    return blocks if all(isinstance(block, Remark) for block in blocks) else [heading, *blocks]
 
 
 def has_little_text(blocks: list[Block]) -> bool:
-    return sum(len(str(one)) for one in blocks[:_FEW_CHARS]) < _FEW_CHARS
+    return sum(len(str(block)) for block in blocks[:_FEW_CHARS]) < _FEW_CHARS

@@ -1,4 +1,4 @@
-"""The text of the files of LibreOffice: texts, presentations and spreadsheets."""
+"""Extract text from OpenDocument files (odt, odp and ods)."""
 
 import posixpath
 from collections.abc import Iterator
@@ -22,7 +22,7 @@ from sandbox.reader.outline import (
 )
 from sandbox.reader.sheets import NO_RESULTS, column_name, counts_pages, number_text, sheet_table
 
-REPEATS_MAX: Final = 1_000_000  # filled cells that one file writes as "the same again"
+REPEATS_MAX: Final = 1_000_000  # cells per file that run-length encoding may expand to
 _REPEATED: Final = Remark("cells that repeat very often are read once", "save it as xlsx")
 _DRAWN: Final = ("frame", "custom-shape", "rect", "ellipse", "caption", "g")
 _FIELDS: Final = ("{*}page-count", "{*}sheet-name", "{*}title", "{*}file-name", "{*}time")
@@ -47,11 +47,13 @@ _OPEN_DOCUMENT: Final = Dialect(
         "s": lambda _: " ",
         "tab": lambda _: "\t",
         "line-break": lambda _: "\n",
-        "note": lambda note: f" ({' '.join(text for one in note[-1:] for text in one.itertext())})",
+        "note": lambda note: (
+            f" ({' '.join(text for body in note[-1:] for text in body.itertext())})"
+        ),
         "form": lambda form: "\n".join(
-            f"{attribute(one, 'name')}: {value}"
-            for one in form.iterfind(".//*")
-            if (value := attribute(one, "current-value") or attribute(one, "current-state"))
+            f"{attribute(control, 'name')}: {value}"
+            for control in form.iterfind(".//*")
+            if (value := attribute(control, "current-value") or attribute(control, "current-state"))
         ),
     },
     level_of=_open_level,
@@ -60,7 +62,7 @@ _OPEN_DOCUMENT: Final = Dialect(
 
 
 class OpenDocument:
-    """A file of LibreOffice. Raises NotReadable."""
+    """An OpenDocument file. The constructor raises `NotReadable` if it is encrypted."""
 
     def __init__(self, archive: Archive) -> None:
         if (manifest := "META-INF/manifest.xml") in archive:
@@ -68,29 +70,30 @@ class OpenDocument:
                 if b"encryption-data" in part.read():
                     raise NotReadable("it is encrypted", "save a copy without a password")
         self._archive = archive
-        self._marks: dict[str, int] = {}  # by the name of a style
+        self._marks: dict[str, int] = {}  # formatting flags, by style name
         self._dialect = replace(_OPEN_DOCUMENT, marks_of=self._marks_of)
         self._repeats = 0
 
     def blocks(self, kind: str) -> Iterator[Block]:
-        """Yield the content; then the headers and footers of a text or a spreadsheet."""
+        """Yield the document's content, then (except for slides) its headers and footers."""
         margins = list(guarded(self._margins(kind), "the list of its styles"))
         yield from guarded(self._sheets() if kind == "ods" else self._pages())
         if kind != "odp":
             yield from titled(Heading(0, "Header and footer"), margins)
 
     def _margins(self, kind: str) -> Iterator[Block]:
-        """Learn the named styles, and yield the headers and footers that are shown."""
+        """Load the named styles, and yield the visible headers and footers."""
         if "styles.xml" in self._archive:
             root = self._archive.tree("styles.xml")
             self._learn(root)
             for margin in root.iterfind("{*}master-styles/*/*"):
-                if kind == "ods":  # it stores placeholders in its fields
+                if kind == "ods":  # these fields only contain placeholders
                     etree.strip_elements(margin, *_FIELDS, with_tail=False)
                 if attribute(margin, "display") != "false":
                     blocks = blocks_in(margin, self._dialect)
-                    yield from (one for one in blocks if not counts_pages(str(one)))
-            self._learn(root.find("{*}styles"), anew=True)  # the content names its own styles alike
+                    yield from (block for block in blocks if not counts_pages(str(block)))
+            # content.xml reuses automatic style names
+            self._learn(root.find("{*}styles"), anew=True)
 
     def _learn(self, parent: Element | None, *, anew: bool = False) -> None:
         if anew:
@@ -116,15 +119,15 @@ class OpenDocument:
             objects = list(self._objects(part, number))
             yield from (Slide(number), *blocks)
             yield from titled(Heading(2 if slides else 0, "Chart or formula"), objects)
-            is_titles = all(isinstance(one, Heading) for one in blocks)
+            is_titles = all(isinstance(block, Heading) for block in blocks)
             is_bare = not objects and (is_titles if slides else has_little_text(blocks))
             if is_bare and part.find(".//{*}image") is not None:
                 yield Remark(PICTURES, AS_PDF, number)
 
     def _objects(self, parent: Element, page: int = 0) -> Iterator[Block]:
         """Yield the text of the charts and formulas, and a remark for other embedded files."""
-        for one in parent.iter("{*}object", "{*}object-ole"):
-            name = posixpath.normpath(f"{attribute(one, 'href')}/content.xml")
+        for embedded in parent.iter("{*}object", "{*}object-ole"):
+            name = posixpath.normpath(f"{attribute(embedded, 'href')}/content.xml")
             if name in self._archive:
                 yield from guarded(self._object(name), "a chart or formula in it", page)
             else:
@@ -132,13 +135,13 @@ class OpenDocument:
 
     def _object(self, name: str) -> Iterator[Block]:
         root = self._archive.tree(name)
-        source = root.find("{*}semantics/{*}annotation")  # of a formula, as it was typed
+        source = root.find("{*}semantics/{*}annotation")  # a formula's source text
         yield from blocks_in(root if source is None else source, _OPEN_DOCUMENT)
 
     # --- spreadsheets -----------------------------------------------------------------------------
 
     def _sheets(self) -> Iterator[Block]:
-        """Yield the sheets, row by row: the whole tree could take more memory than there is."""
+        """Stream the sheets row by row, because the whole tree might not fit in memory."""
         elements = self._archive.elements("content.xml", "automatic-styles", *_OF_A_SHEET)
         for first in elements:
             if name_of(first) == "automatic-styles":
@@ -203,7 +206,7 @@ class OpenDocument:
         return f"~~{text}~~" if self._marks_of(cell, PLAIN) & STRUCK else text
 
     def _times(self, count: int, cells: int, remarks: list[Block]) -> int:
-        """Return how often `cells` filled cells are read, which the file repeats `count` times."""
+        """Return `count`, or 1 with a warning if that many repeats would exceed REPEATS_MAX."""
         if self._repeats + (count - 1) * cells > REPEATS_MAX:
             remarks += [_REPEATED] * (_REPEATED not in remarks[-1:])
             return 1

@@ -1,4 +1,4 @@
-"""Turn the blocks that a format's reader finds into sections with page, heading and header."""
+"""Group a parser's blocks into text sections, each with its page, heading and table header."""
 
 import re
 import unicodedata
@@ -8,20 +8,20 @@ from typing import Final, NamedTuple, TypeVar
 
 SECTION_CHARS_MAX: Final = 20_000
 TITLE_CHARS_MAX: Final = 200  # a longer heading is a paragraph in the wrong style
-HEADER_CHARS_MAX: Final = 2_000  # likewise, a longer first row is no header
+HEADER_CHARS_MAX: Final = 2_000  # likewise, a longer first row is not a header
 SAVE_AGAIN: Final = "open it in its program, and save it again"
 AS_PDF: Final = "save it as PDF"
 PICTURES: Final = "the text in its pictures is not read"
-_TITLE_ROWS_MAX: Final = 10  # that may stand above the header of a table
-_GAP_MAX: Final = 30  # empty cells in a row that are written out; nobody counts more bars
-_NAME_CHARS_MAX: Final = 50  # of a column, before a cell beyond such a gap
+_TITLE_ROWS_MAX: Final = 10  # title rows that may precede a table's header
+_GAP_MAX: Final = 30  # consecutive empty cells to render; longer gaps are elided
+_NAME_CHARS_MAX: Final = 50  # for the column name that labels a cell after such a gap
 _UNPRINTED: Final = re.compile("[\0-\x08\x0e-\x1f\x7f-\x9f\xad\ud800-\udfff\ufeff\ufffe\uffff]")
-_COLOUR: Final = re.compile(r"\x1b\[[0-9;]{0,30}m")  # in the saved output of a terminal
+_COLOUR: Final = re.compile(r"\x1b\[[0-9;]{0,30}m")  # ANSI colors in saved terminal output
 _LINE_END: Final = re.compile("\r\n?|[\v\f\u2028\u2029]")
 
 
 class TextSection(NamedTuple):
-    """A part of a document; `header` is the first row of the table whose rows are the text."""
+    """A section of extracted text. If it consists of table rows, `header` is the header row."""
 
     text: str
     page: int = 0
@@ -30,7 +30,7 @@ class TextSection(NamedTuple):
 
 
 class Remark(NamedTuple):
-    """A note on something that is left out or doubtful; without a page, about the whole file."""
+    """A warning about skipped or uncertain content. Page 0 means the whole file."""
 
     why: str
     remedy: str
@@ -39,7 +39,7 @@ class Remark(NamedTuple):
 
 
 class NotReadable(Exception):
-    """The file, or the rest of it, gives no text."""
+    """No text, or no more text, can be extracted from the file."""
 
     def __init__(self, why: str, remedy: str) -> None:
         super().__init__(why)
@@ -47,14 +47,14 @@ class NotReadable(Exception):
 
 
 class Heading(NamedTuple):
-    """A heading; a lower level is a higher rank."""
+    """A heading. Lower levels are higher in the outline."""
 
     level: int
     text: str
 
 
 class Grid(NamedTuple):
-    """A table. A row is all its cells, or its filled cells by the number of their column."""
+    """A table. Each row is a list of cells, or a sparse dict keyed by column index."""
 
     rows: Iterable[Sequence[str] | dict[int, str] | Remark]
 
@@ -66,12 +66,12 @@ class Slide(NamedTuple):
 
 
 Finding = TextSection | Remark
-Block = str | Heading | Grid | Slide | Finding  # a text is a paragraph
+Block = str | Heading | Grid | Slide | Finding  # a str is a paragraph
 ItemT = TypeVar("ItemT")
 
 
 def guarded(items: Iterable[ItemT], part: str = "it", page: int = 0) -> Iterator[ItemT | Remark]:
-    """Yield what a generator reads of a part of a file; if that fails, a remark that names it."""
+    """Yield from `items`, converting any error into a warning about `part`."""
     try:
         yield from items
     except NotReadable as unreadable:
@@ -79,7 +79,7 @@ def guarded(items: Iterable[ItemT], part: str = "it", page: int = 0) -> Iterator
         yield Remark(why if part == "it" else f"{part}: {why}", remedy, page)
     except (MemoryError, RecursionError):
         yield Remark(f"{part} takes too much memory or time", "split it, or print it as PDF", page)
-    except Exception:  # a broken file may cause any
+    except Exception:  # a corrupt file can raise anything
         yield Remark(f"{part} is broken", SAVE_AGAIN, page)
 
 
@@ -90,12 +90,12 @@ def clean(text: str) -> str:
 
 
 def one_line(text: str) -> str:
-    """Return `text` with one blank for each run of white space."""
+    """Collapse each run of whitespace into a single space."""
     return " ".join(text.split())
 
 
 def pieces_of(text: str) -> Iterator[str]:
-    """Yield a clean text in pieces that fit a section, cut at paragraphs, lines or words."""
+    """Split text into section-sized chunks, preferably at paragraph, line or word boundaries."""
     at = 0
     while at < len(text):
         end = at + SECTION_CHARS_MAX
@@ -109,7 +109,7 @@ def pieces_of(text: str) -> Iterator[str]:
 
 
 def findings_of(blocks: Iterable[Block]) -> Iterator[Finding]:
-    """Yield the sections and remarks of a document, in its order."""
+    """Convert a document's blocks into text sections and warnings, in order."""
     outline = _Outline()
     for block in guarded(blocks):
         yield from outline.add(block)
@@ -117,12 +117,12 @@ def findings_of(blocks: Iterable[Block]) -> Iterator[Finding]:
 
 
 class _Outline:
-    """The headings above the current place, and the paragraphs that wait for their section."""
+    """Tracks the current heading path, and buffers paragraphs until their section is complete."""
 
     def __init__(self) -> None:
         self._page = 0
         self._headings: list[Heading] = []
-        self._is_bare = False  # no section has the last heading yet
+        self._is_bare = False  # the last heading has no content yet
         self._paragraphs: list[str] = []
         self._chars = 0
 
@@ -145,29 +145,29 @@ class _Outline:
             case Slide(number):
                 yield from self.leave(0)
                 self._page = number
-            case TextSection():  # of a file within this one
+            case TextSection():  # from an attachment
                 yield from self._flush()
-                above = [one.text for one in self._headings]
+                above = [heading.text for heading in self._headings]
                 self._is_bare = False
                 yield block._replace(heading=" > ".join(filter(None, [*above, block.heading])))
             case Remark():
                 yield block
 
     def leave(self, level: int) -> Iterator[TextSection]:
-        """End the headings of this level and below. One without any text becomes a text."""
+        """Close the headings at `level` and deeper. A heading without content becomes text."""
         yield from self._flush()
         if self._is_bare and self._headings[-1].level >= level:
             yield from self._sections(self._headings.pop().text)
-        self._headings = [one for one in self._headings if one.level < level]
+        self._headings = [heading for heading in self._headings if heading.level < level]
 
     def _flush(self) -> Iterator[TextSection]:
         paragraphs = self._paragraphs
         self._paragraphs = []
         self._chars = 0
-        yield from self._sections("\n\n".join(one for one in paragraphs if one.strip()))
+        yield from self._sections("\n\n".join(text for text in paragraphs if text.strip()))
 
     def _table(self, rows: Iterator[dict[int, str]]) -> Iterator[TextSection]:
-        # Titles above a table, and above groups of its columns, fill few cells.
+        # Title rows fill few cells, so the header is the first row that is over half full.
         first = list(islice(rows, _TITLE_ROWS_MAX))
         counts = list(map(len, first))
         at = next((at for at, count in enumerate(counts) if 2 * count > max(counts)), 0)
@@ -191,14 +191,14 @@ class _Outline:
         return self._sections("\n".join(lines), header)
 
     def _sections(self, text: str, header: str = "") -> Iterator[TextSection]:
-        heading = " > ".join(one.text for one in self._headings)
+        heading = " > ".join(item.text for item in self._headings)
         for piece in pieces_of(clean(text)):
             self._is_bare = False
             yield TextSection(piece, self._page, heading, header)
 
 
 def _filled(grid: Grid, remarks: list[Remark]) -> Iterator[dict[int, str]]:
-    """Yield the filled cells of each row that has any, and set the remarks of `grid` aside."""
+    """Yield each row's non-empty cells, skipping empty rows. Warnings go into `remarks`."""
     for row in guarded(grid.rows):
         if isinstance(row, Remark):
             remarks.append(row)
@@ -209,7 +209,7 @@ def _filled(grid: Grid, remarks: list[Remark]) -> Iterator[dict[int, str]]:
 
 
 def _line(cells: Mapping[int, str], names: Mapping[int, str]) -> str:
-    """Return a row. A cell far from the others stands at its end, behind the name of its column.
+    """Format a table row. Distant cells go at the end, labeled with their column's name.
 
     >>> _line({0: "Ann", 2: "940", 900: "late", 999: "x"}, {900: "note"})
     'Ann |  | 940 | … | note: late | x'

@@ -1,7 +1,7 @@
-"""The text of a PDF, page by page, as PDFium finds it; with scans, forms and notes.
+"""Extract a PDF's text page by page with PDFium, including scans, forms and annotations.
 
-That a page gives some text does not mean that it was read. So each is tested for large pictures,
-and for fonts that do not say which letters they draw. Such a page is recognised, or named.
+A page can yield some text and still be mostly unread. Each page is therefore checked for large
+images and for fonts without a Unicode mapping. Such pages go through OCR, or get a warning.
 """
 
 import ctypes
@@ -21,9 +21,9 @@ from sandbox.reader.pdf_notes import has_drawn_notes, notes_on
 
 PAGE_CHARS_MAX: Final = 100_000  # a page of a newspaper has 30,000
 BROKEN_PAGE: Final = Remark("it is broken, or too complex", "print the file as a new PDF")
-_FEW_CHARS: Final = 400  # a stamp or a footer; with more, a picture only illustrates the text
+_FEW_CHARS: Final = 400  # with more text than a stamp or footer, images are illustrations
 _PICTURE_SHARE: Final = 0.15  # of the page
-_DRAWN_PATHS_MIN: Final = 200  # letters that were turned into curves
+_DRAWN_PATHS_MIN: Final = 200  # suggests text that was converted to outlines
 _DOTS_PER_INCH: Final = 300
 _PIXELS_MAX: Final = 16_000_000  # A3 at nearly that resolution
 _PICTURE: Final = "the text in a picture or a scan is not read"
@@ -34,10 +34,10 @@ _WORD: Final = re.compile(r"\w+")
 
 
 class PdfFile:
-    """An open PDF. Raises NotReadable.
+    """An open PDF. The constructor raises `NotReadable` if it is corrupt or encrypted.
 
     Attributes:
-        recognised: the number of pages that went to tesseract, which takes seconds for each.
+        recognised: The number of pages sent to OCR, which takes seconds per page.
     """
 
     def __init__(self, file: IO[bytes], *, has_ocr: bool = True) -> None:
@@ -56,7 +56,7 @@ class PdfFile:
         self._pdf.close()
 
     def read(self, number: int) -> list[Finding]:
-        """Return the text and the remarks of a page, counted from 1; those of the file with it."""
+        """Return the text and warnings of a 1-based page. Page 1 includes file-level warnings."""
         found: list[Finding] = list(self._remarks()) if number == 1 else []
         try:
             text, remarks = self._page(number)
@@ -67,8 +67,8 @@ class PdfFile:
             why = f"only {PAGE_CHARS_MAX} characters are read"
             remarks.append(Remark(why, "print it on more pages"))
         found += [TextSection(piece, number) for piece in pieces_of(clean(text[:PAGE_CHARS_MAX]))]
-        # A book of mathematics has such signs on most pages, so that is said of the whole file.
-        return found + [one if one is _SIGNS else one._replace(page=number) for one in remarks]
+        # A math book has unmapped symbols on most pages, so report that for the whole file.
+        return found + [note if note is _SIGNS else note._replace(page=number) for note in remarks]
 
     def _remarks(self) -> Iterator[Remark]:
         if self._pdf.get_formtype() == raw.FORMTYPE_XFA_FULL:
@@ -89,7 +89,7 @@ class PdfFile:
                 page.close()
                 page = self._pdf[number - 1]
                 letters = page.get_textpage()
-            if widen_empty_boxes(page):  # most often they are blanks, and change nothing
+            if widen_empty_boxes(page):  # usually these are spaces, and nothing changes
                 letters = max(letters, page.get_textpage(), key=_signs_in)
             text = text_of(letters)
             unknown = unknown_in(letters, text)
@@ -97,13 +97,13 @@ class PdfFile:
             remark = _SIGNS if unknown >= _SIGNS_MIN else None
             if doubt or (len(text) < _FEW_CHARS and _is_picture(page, has_text=bool(text.strip()))):
                 text, remark = self._recognise(page, text, doubt)
-            lines = [text, *(one for one in notes if isinstance(one, str))]
-            return "\n".join(lines), [one for one in (remark, *notes) if isinstance(one, Remark)]
+            lines = [text, *(note for note in notes if isinstance(note, str))]
+            return "\n".join(lines), [note for note in (remark, *notes) if isinstance(note, Remark)]
         finally:
             page.close()
 
     def _recognise(self, page: Any, text: str, doubt: str) -> tuple[str, Remark | None]:
-        """Return the text of a page with what tesseract sees there, and what remains doubtful."""
+        """Run OCR on a page, and return the merged text and a warning, if any."""
         why = doubt or _PICTURE
         if not ocr.has_tesseract():
             return text, Remark(why, "install tesseract on the node, or use a copy with text")
@@ -117,7 +117,7 @@ class PdfFile:
         remedy = "scan it again, or install its language for tesseract"
         if not seen.is_sure and (doubt or not seen.text):
             return text, Remark(doubt or "no text was recognised in a picture", remedy)
-        # What the file itself has is exact, so it stays where tesseract has missed a word of it.
+        # Embedded text is exact, so keep any line that has a word that OCR missed.
         known = set(_WORD.findall(seen.text))
         kept = [line for line in text.splitlines() if not known.issuperset(_WORD.findall(line))]
         unsure = Remark("a picture is hard to read, so words may be wrong or missing", remedy)
@@ -129,34 +129,34 @@ def _signs_in(letters: Any) -> int:
 
 
 def _is_picture(page: Any, *, has_text: bool) -> bool:
-    """Return whether a page with little or no text shows more than that."""
+    """Return whether a page with little or no text has enough graphics to need OCR."""
     covered = 0.0
     paths = 0
-    for one in page.get_objects(max_depth=8):
-        if one.type == raw.FPDF_PAGEOBJ_TEXT:
-            if raw.FPDFTextObj_GetTextRenderMode(one) == raw.FPDF_TEXTRENDERMODE_INVISIBLE:
-                return not has_text  # a scan that has been recognised
-        elif one.type == raw.FPDF_PAGEOBJ_IMAGE:
-            covered += _area_of(one)
-        elif one.type == raw.FPDF_PAGEOBJ_PATH:
-            paths += raw.FPDFPath_CountSegments(one) if not has_text else 0
+    for item in page.get_objects(max_depth=8):
+        if item.type == raw.FPDF_PAGEOBJ_TEXT:
+            if raw.FPDFTextObj_GetTextRenderMode(item) == raw.FPDF_TEXTRENDERMODE_INVISIBLE:
+                return not has_text  # a scan that already has an OCR layer
+        elif item.type == raw.FPDF_PAGEOBJ_IMAGE:
+            covered += _area_of(item)
+        elif item.type == raw.FPDF_PAGEOBJ_PATH:
+            paths += raw.FPDFPath_CountSegments(item) if not has_text else 0
     is_large = covered >= _PICTURE_SHARE * math.prod(page.get_size())
     return is_large or (not has_text and (covered > 0 or paths >= _DRAWN_PATHS_MIN))
 
 
 def _area_of(image: Any) -> float:
-    """Return the area of an image on its page; the forms around it may scale it."""
+    """Return an image's area on the page, including scaling by enclosing form XObjects."""
     area = 1.0
-    one = image
-    while one is not None:
-        matrix = one.get_matrix()
+    item = image
+    while item is not None:
+        matrix = item.get_matrix()
         area = area * abs(matrix.a * matrix.d - matrix.b * matrix.c)
-        one = one.container
+        item = item.container
     return area
 
 
 def _picture_of(page: Any) -> tuple[bytes, int]:
-    """Return a page as a PGM, and its dots per inch."""
+    """Render a page as a PGM image, and return it with its DPI."""
     scale = min(_DOTS_PER_INCH / 72, math.sqrt(_PIXELS_MAX / max(1, math.prod(page.get_size()))))
     bitmap = page.render(scale=scale, grayscale=True, draw_annots=False, may_draw_forms=False)
     data = ctypes.string_at(bitmap.buffer, bitmap.stride * bitmap.height)

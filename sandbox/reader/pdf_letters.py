@@ -1,4 +1,4 @@
-"""Mend the letters that PDFium finds on a page, and tell when they cannot be trusted."""
+"""Fix up the characters that PDFium extracts from a page, and detect garbled text."""
 
 import ctypes
 import re
@@ -13,7 +13,7 @@ from pypdfium2 import raw
 
 from sandbox.reader.ocr import GAP
 
-_ACCENTS: Final = {  # each sign with its combining form
+_ACCENTS: Final = {  # spacing accents and their combining forms
     **{sign: unicodedata.normalize("NFKD", sign)[1] for sign in "¨´˜¸˘˚˝¯˙˛"},
     **{"`": "\u0300", "ˆ": "\u0302", "^": "\u0302", "~": "\u0303", "ˇ": "\u030c"},
 }
@@ -22,25 +22,26 @@ _LEFTWARDS: Final = re.compile(
     "[\u05d0-\u05f2\u0620-\u065f\u066e-\u06d3\ufb1d-\ufdff\ufe70-\ufefc]+"
 )
 _SCATTERED: Final = re.compile(r"(?<!\S)[^\W\d]{1,4}(?: [^\W\d]{1,5}(?![^\W\d])){3,40}")
-_SPACED_EMS: Final = 0.2  # the widest spacing of letters that is told from a blank
+_SPACED_EMS: Final = 0.2  # the widest letter spacing that we distinguish from a space
 _LIGATURES: Final = re.compile("[\ufb00-\ufdff\ufe70-\ufefc\u2e80-\u2fdf]+")  # and radicals
-_LEADER: Final = re.compile(r"(?:\. ?){5,}")  # of a table of contents: a token for each dot
-_HYPHEN: Final = re.compile(r"\ufffe(?=[A-ZÄÖÜ0-9])")  # at the end of a line, in "Baden-Baden"
+_LEADER: Final = re.compile(r"(?:\. ?){5,}")  # dot leaders would cost a token per dot
+# A real hyphen at a line break: "Baden-Baden".
+_HYPHEN: Final = re.compile(r"\ufffe(?=[A-ZÄÖÜ0-9])")
 _NO_LETTER: Final = re.compile("[\0-\x08\x0e-\x1f\ue000-\uf8ff\ufffd]")
 _OF_FORMULAS: Final = re.compile("[\0-\x08\x0e-\x1f\u2200-\u22ff]")
 _NUMBER: Final = re.compile(r"[0-9](?:[-+−]?[0-9]){1,40}")  # its end may be an exponent
-_RAISED_EMS: Final = (0.15, 0.7)  # above the line; TeX and Word raise by about a third
+_RAISED_EMS: Final = (0.15, 0.7)  # above the baseline; TeX and Word raise by about a third
 _SMALLER: Final = 0.9
-_FORMS_MAX: Final = 8  # within each other
+_FORMS_MAX: Final = 8  # the nesting depth of form XObjects
 _HYPHEN_CODE: Final = 2
 _SAMPLES: Final = 48
-_UNKNOWN_SHARE: Final = 0.15  # formulas have up to 0.06 of such signs
+_UNKNOWN_SHARE: Final = 0.15  # pages with formulas have up to 6% unmapped glyphs
 
 
 def text_of(letters: Any) -> str:
-    """Return the text of a page."""
+    """Return a page's text, fixing accents, right-to-left order, spacing and exponents."""
     text: str = letters.get_text_range(errors="replace")
-    if len(text) != letters.count_chars():  # the places in the text must be those on the page
+    if len(text) != letters.count_chars():  # string offsets must match character indices
         text = "".join(_letter(letters, at) for at in range(letters.count_chars()))
     changes: dict[int, str] = {}
     for accent in _ACCENT.finditer(text):
@@ -49,9 +50,9 @@ def text_of(letters: Any) -> str:
         if _is_backwards(letters, *word.span()):
             changes |= dict(enumerate(word[0][::-1], word.start()))
     for run in _SCATTERED.finditer(text):
-        if sum(len(one) == 1 for one in run[0].split()) > 1:
+        if sum(len(fragment) == 1 for fragment in run[0].split()) > 1:
             changes |= dict.fromkeys(_false_blanks(letters, text, *run.span()), "")
-    for gap in GAP.finditer(text):  # the text layer of a scan has each sign at a place of its own
+    for gap in GAP.finditer(text):  # OCR layers position each character separately
         if raw.FPDFText_IsGenerated(letters, gap.start()) == 1:
             changes[gap.start()] = ""
     for number in _NUMBER.finditer(text):
@@ -73,7 +74,7 @@ def _letter(letters: Any, at: int) -> str:
 
 
 def _placed_accent(letters: Any, text: str, at: int) -> dict[int, str]:
-    """Return the changes that join an accent and the letter that it stands on, as TeX sets it."""
+    """Return the edits that combine a separately drawn accent, as in TeX, with its letter."""
     left, _, right, _ = letters.get_charbox(at)
     for other in (at + 1, at - 1, at + 2, at - 2):
         between = range(min(at, other) + 1, max(at, other))
@@ -90,10 +91,10 @@ def _placed_accent(letters: Any, text: str, at: int) -> dict[int, str]:
 
 
 def _is_raised(letters: Any, base: int, at: int) -> bool:
-    """Return whether a sign is smaller than the one at `base`, and stands above its line."""
+    """Return whether the character `at` is a superscript relative to the character `base`."""
     if (rise := _line_of(letters, at) - _line_of(letters, base)) <= 0:
         return False
-    boxes = (letters.get_charbox(one, loose=True) for one in (base, at))
+    boxes = (letters.get_charbox(index, loose=True) for index in (base, at))
     height, its_height = (top - bottom for _, bottom, _, top in boxes)
     low, high = _RAISED_EMS
     return bool(low * height < rise < high * height and its_height < _SMALLER * height)
@@ -107,9 +108,9 @@ def _line_of(letters: Any, at: int) -> float:
 
 
 def widen_empty_boxes(page: Any) -> bool:
-    """Give a width to each text that has none, and return whether there is any.
+    """Give zero-width text objects a width, and return whether there were any.
 
-    A single sign has none if this machine lacks its font, and PDFium then leaves it out.
+    A lone character has zero width if its font is not installed, and PDFium then omits it.
     """
     left, bottom, right, top = (ctypes.c_float() for _ in range(4))
     is_changed = False
@@ -118,7 +119,7 @@ def widen_empty_boxes(page: Any) -> bool:
         if left.value == right.value:
             mode = raw.FPDFTextObj_GetTextRenderMode(text)
             raw.FPDFTextObj_SetTextRenderMode(text, raw.FPDF_TEXTRENDERMODE_STROKE)
-            raw.FPDFPageObj_Transform(text, 1, 0, 0, 1, 0, 0)  # measures it anew, with its stroke
+            raw.FPDFPageObj_Transform(text, 1, 0, 0, 1, 0, 0)  # recomputes the bounds
             raw.FPDFTextObj_SetTextRenderMode(text, mode)
             is_changed = True
     return is_changed
@@ -126,23 +127,23 @@ def widen_empty_boxes(page: Any) -> bool:
 
 def _texts_in(parent: Any, count: Any, get: Any, depth: int = 0) -> Iterator[Any]:
     for at in range(count(parent)):
-        kind = raw.FPDFPageObj_GetType(one := get(parent, at))
+        kind = raw.FPDFPageObj_GetType(child := get(parent, at))
         if kind == raw.FPDF_PAGEOBJ_TEXT:
-            yield one
+            yield child
         elif kind == raw.FPDF_PAGEOBJ_FORM and depth < _FORMS_MAX:
             yield from _texts_in(
-                one, raw.FPDFFormObj_CountObjects, raw.FPDFFormObj_GetObject, depth + 1
+                child, raw.FPDFFormObj_CountObjects, raw.FPDFFormObj_GetObject, depth + 1
             )
 
 
 def _is_backwards(letters: Any, start: int, end: int) -> bool:
-    """Return whether an Arabic or Hebrew word begins at its left, as in some PDFs of browsers."""
+    """Return whether an Arabic or Hebrew word is stored in visual order, as some browsers do."""
     first, last = (letters.get_charbox(at, loose=True)[0] for at in (start, end - 1))
     return bool(first < last and raw.FPDFText_GetCharAngle(letters, start) == 0)
 
 
 def _false_blanks(letters: Any, text: str, start: int, end: int) -> list[int]:
-    """Return the places of the blanks that PDFium has put between the letters of a spaced word."""
+    """Return the indices of the spaces that PDFium inserted into a letter-spaced word."""
     places = [at for at in range(start, end) if text[at] != " "]
     boxes = [letters.get_charbox(at, loose=True) for at in places]
     height = boxes[0][3] - boxes[0][1]
@@ -155,9 +156,9 @@ def _false_blanks(letters: Any, text: str, start: int, end: int) -> list[int]:
 
 
 def unknown_in(letters: Any, text: str) -> int:
-    """Return the number of signs on a page for which their font names no letter.
+    """Count the characters on a page that have no Unicode mapping.
 
-    To ask for each costs as much as the page, so a sample or a sign of a formula must call for it.
+    A full check doubles the page's cost, so it only runs if a sample or a math symbol suggests it.
     """
     count = letters.count_chars()
     is_unknown = partial(raw.FPDFText_HasUnicodeMapError, letters.raw)
@@ -168,5 +169,5 @@ def unknown_in(letters: Any, text: str) -> int:
 
 
 def is_garbled(text: str, unknown: int) -> bool:
-    """Return whether so many signs are no known letters that the words of a page are in doubt."""
+    """Return whether so many characters are unmapped that the page's text is unreliable."""
     return max(unknown, len(_NO_LETTER.findall(text))) > _UNKNOWN_SHARE * len(text)

@@ -1,4 +1,4 @@
-"""What people have written onto the pages of a PDF: the values of forms, and notes."""
+"""Extract form field values and annotations from PDF pages."""
 
 import ctypes
 from collections.abc import Callable, Iterator
@@ -20,36 +20,36 @@ Box = tuple[float, float, float, float]  # left, bottom, right, top
 def notes_on(page: Any, letters: Any, form: Any) -> Iterator[str | Remark]:
     """Yield a line for each filled field and each note, and a remark for an attached file."""
     with _annotations(page) as annotations:
-        fields = [_box_of(one) for kind, one in annotations if kind == raw.FPDF_ANNOT_WIDGET]
-        for kind, one in annotations:
+        fields = [_box_of(annot) for kind, annot in annotations if kind == raw.FPDF_ANNOT_WIDGET]
+        for kind, annot in annotations:
             if kind == raw.FPDF_ANNOT_WIDGET:
-                yield from _field(one, form, partial(_label, letters, _box_of(one), fields))
+                yield from _field(annot, form, partial(_label, letters, _box_of(annot), fields))
             elif kind == raw.FPDF_ANNOT_FILEATTACHMENT:
                 yield Remark("a file attached to it is not read", "save it as a file of its own")
-            elif text := _entry(one, b"Contents"):
-                label = _label(letters, _box_of(one), []) if kind in _DRAWN else ""
+            elif text := _entry(annot, b"Contents"):
+                label = _label(letters, _box_of(annot), []) if kind in _DRAWN else ""
                 yield f"{label or 'Note'}: {text}"
 
 
 def has_drawn_notes(page: Any) -> bool:
-    """Return whether a stamp or a typed note has its text only in its appearance."""
+    """Return whether a stamp or text annotation has its text only in its appearance stream."""
     with _annotations(page) as annotations:
-        return any(kind in _DRAWN and not _entry(one, b"Contents") for kind, one in annotations)
+        return any(kind in _DRAWN and not _entry(annot, b"Contents") for kind, annot in annotations)
 
 
 @contextmanager
 def _annotations(page: Any) -> Iterator[list[tuple[int, Any]]]:
     handles = [raw.FPDFPage_GetAnnot(page, at) for at in range(raw.FPDFPage_GetAnnotCount(page))]
     try:
-        found = [(raw.FPDFAnnot_GetSubtype(one), one) for one in handles if one]
-        yield [(kind, one) for kind, one in found if kind not in _SILENT]
+        found = [(raw.FPDFAnnot_GetSubtype(handle), handle) for handle in handles if handle]
+        yield [(kind, handle) for kind, handle in found if kind not in _SILENT]
     finally:
-        for one in handles:
-            raw.FPDFPage_CloseAnnot(one)
+        for handle in handles:
+            raw.FPDFPage_CloseAnnot(handle)
 
 
 def _field(field: Any, form: Any, label: Callable[..., str]) -> Iterator[str]:
-    """Yield the line of a field. Without a form in the catalog, only its own entries are known."""
+    """Yield a form field as a line of text. Without a `form`, use only the widget's entries."""
     kind = raw.FPDF_FORMFIELD_UNKNOWN
     name = _entry(field, b"T")
     value = _entry(field, b"V")
@@ -74,15 +74,15 @@ def _named(label: str, name: str) -> str:
 
 
 def _label(letters: Any, box: Box, fields: list[Box], *, is_behind: bool = False) -> str:
-    """Return the text on the line of a field, before or behind it, up to the next field."""
+    """Return a field's label: the text to its left (or right), up to the next field."""
     left, bottom, right, top = box
-    beside = [one for one in fields if one[1] < (bottom + top) / 2 < one[3]]
+    beside = [field for field in fields if field[1] < (bottom + top) / 2 < field[3]]
     if is_behind:
-        end = min([right + _LABEL_POINTS, *(one[0] for one in beside if one[0] >= right)])
+        end = min([right + _LABEL_POINTS, *(field[0] for field in beside if field[0] >= right)])
         left = right
         right = end
     else:
-        start = max([left - _LABEL_POINTS, *(one[2] for one in beside if one[2] <= left)])
+        start = max([left - _LABEL_POINTS, *(field[2] for field in beside if field[2] <= left)])
         left, right = start, left
     return one_line(letters.get_text_bounded(left, bottom, right, top)).rstrip(": ")[-100:]
 
@@ -99,7 +99,7 @@ def _entry(annotation: Any, key: bytes) -> str:
 
 
 def _text(function: Callable[..., int], *arguments: Any) -> str:
-    """Return the text of a function of PDFium that fills a buffer with UTF-16."""
+    """Call a PDFium function that fills a UTF-16 buffer, and return the string."""
     size = function(*arguments, None, 0)
     buffer = ctypes.create_string_buffer(max(size, 2))
     function(*arguments, ctypes.cast(buffer, ctypes.POINTER(raw.FPDF_WCHAR)), size)

@@ -1,8 +1,8 @@
-"""The process of the reader: it takes one request after the other, and keeps the last file open.
+"""The reader process, which handles requests one at a time and keeps the last file open.
 
-It has no file and no network. It asks the node for the blocks that a library wants, so a large scan
-costs no more memory than a small one. An answer depends only on the file and on `start`, so that a
-later attempt of a task gets the same one.
+It has no access to documents or the network. It fetches blocks from the node on demand, so a large
+scan needs no more memory than a small one. A result depends only on the file and `start`, which
+keeps replay deterministic.
 """
 
 import io
@@ -28,31 +28,31 @@ from sandbox.reader.outline import SAVE_AGAIN, Finding, NotReadable, Remark, Tex
 if TYPE_CHECKING:
     from sandbox.reader.pdf import PdfFile
 
-STEP_CPU_S: Final = 30.0  # to open a file, or to read a page; an ordinary one takes milliseconds
-ANSWER_BYTES: Final = 192 << 10  # no page or section begins after these
-PAGES_MAX: Final = 200  # of one answer
-RECOGNISED_MAX: Final = 2  # of them, by tesseract
+STEP_CPU_S: Final = 30.0  # per file open or page; these normally take milliseconds
+ANSWER_BYTES: Final = 192 << 10  # no new page or section starts past this size
+PAGES_MAX: Final = 200  # per result
+RECOGNISED_MAX: Final = 2  # OCR pages per result
 _BLOCKS_KEPT: Final = 64
 _SKIPPED_AT_ONCE: Final = 200  # sections before `start`, for each STEP_CPU_S
 _NO_TEXT: Final = Remark("no text is found in it", SAVE_AGAIN)
 
 
 def main() -> NoReturn:
-    """Serve until the node closes the pipe. With the word `shut`, first jail this process."""
+    """Serve until the node closes the pipe. With the argument `shut`, confine itself first."""
     node = _Node(sys.stdin.buffer, os.fdopen(os.dup(1), "wb", buffering=0))
     if "shut" in sys.argv:
         from sandbox.reader.shut import shut
 
         shut()
     node.send(HEAD.pack(ReaderFrame.READY, 0))
-    for descriptor in (1, 2):  # libraries print, and nobody reads that
+    for descriptor in (1, 2):  # libraries may print, and nothing reads that output
         os.close(descriptor)
     sys.stdout = sys.stderr = io.StringIO()
     reading = None
     while True:
         request = ReadRequest(*json.loads(node.receive()))
         first = node.receive()
-        signal.setitimer(signal.ITIMER_PROF, STEP_CPU_S)  # its signal ends the process
+        signal.setitimer(signal.ITIMER_PROF, STEP_CPU_S)  # SIGPROF kills the process
         if reading is None or not reading.goes_on_with(request):
             if reading is not None:
                 reading.close()
@@ -61,7 +61,7 @@ def main() -> NoReturn:
 
 
 class _Node:
-    """The pipes to the node. When they end, so does the process."""
+    """The reader's pipes to the node. The process exits on EOF."""
 
     def __init__(self, incoming: IO[bytes], outgoing: IO[bytes]) -> None:
         self._incoming = incoming
@@ -84,7 +84,7 @@ class _Node:
 
 
 class _Blocks(io.RawIOBase):
-    """A file that the node has. The last blocks are kept: parsers go back and forth."""
+    """A file whose blocks are fetched from the node. It caches recent ones, since parsers seek."""
 
     def __init__(self, node: _Node, size: int, first: bytes) -> None:
         self._node = node
@@ -121,7 +121,7 @@ class _Blocks(io.RawIOBase):
 
 
 class Reading:
-    """An open file, and the place up to which it has been answered."""
+    """An open document, and how much of it has been returned so far."""
 
     def __init__(self, file: IO[bytes], request: ReadRequest, node: Any) -> None:
         self._node = node
@@ -140,7 +140,7 @@ class Reading:
             except NotReadable as unreadable:
                 findings = iter([unreadable.remark])
         for number, _ in enumerate(islice(findings, request.start), 1):
-            if number % _SKIPPED_AT_ONCE == 0:  # earlier answers had time of their own for these
+            if number % _SKIPPED_AT_ONCE == 0:  # restart the CPU timer while skipping
                 node.begin_page(0)
         self._findings = findings
         self._ahead = next(self._findings, None)
@@ -199,7 +199,7 @@ class Reading:
 
 
 def _add(remarks: list[Remark], new: Remark) -> None:
-    """Add a remark, or extend the same one about the page before."""
+    """Add a warning, merging it into an identical one for the previous page."""
     new = new._replace(last_page=new.last_page or new.page)
     if remarks and remarks[-1][:2] == new[:2] and 0 <= new.page - remarks[-1].last_page <= 1:
         remarks[-1] = remarks[-1]._replace(last_page=new.last_page)

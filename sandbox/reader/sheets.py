@@ -1,4 +1,4 @@
-"""What all spreadsheets share, and the binary ones (xls, xlsb), which calamine reads."""
+"""Shared spreadsheet helpers, and a calamine-based reader for the binary xls and xlsb formats."""
 
 import datetime
 import io
@@ -17,7 +17,7 @@ NO_RESULTS: Final = Remark(
     "open it in a spreadsheet program, and save it",
 )
 _PAGE_WORDS: Final = frozenset({"page", "of", "seite", "von", "página", "pagina", "de", "sur"})
-_ROWS_AHEAD: Final = 1_000  # that tell in which column a table begins
+_ROWS_AHEAD: Final = 1_000  # rows to inspect to find a table's first column
 # A TxO record of an xls ([MS-XLS] 2.4.329), and the parts of an xlsb.
 _BESIDE_THE_CELLS: Final = (b"\xb6\x01\x12\x00", b"xl/comments", b"xl/drawings/")
 
@@ -25,11 +25,11 @@ _BESIDE_THE_CELLS: Final = (b"\xb6\x01\x12\x00", b"xl/comments", b"xl/drawings/"
 def sheet_table(
     name: str, rows: Iterator[dict[int, str] | Remark], more: list[Block]
 ) -> Iterator[Block]:
-    """Yield a sheet below its name: its rows, and then `more`, which reading them may fill."""
+    """Yield a sheet's heading and table, then `more`, which iterating `rows` may append to."""
     read: Iterator[dict[int, str] | Remark] = guarded(filter(None, rows), sheet_part(name))
     first = list(islice(read, _ROWS_AHEAD))
     left = min((min(row) for row in first if isinstance(row, dict)), default=0)
-    if not all(isinstance(one, Remark) for one in (*first, *more)):
+    if not all(isinstance(block, Remark) for block in (*first, *more)):
         yield Heading(1, name)
     yield Grid(_shifted(row, left) for row in chain(first, read))
     yield from more
@@ -40,17 +40,17 @@ def _shifted(row: dict[int, str] | Remark, left: int) -> dict[int, str] | Remark
 
 
 def sheet_part(name: str) -> str:
-    """Return how a remark names a sheet."""
+    """Return the phrase that identifies a sheet in a warning."""
     return f"its sheet {clean(name)[:100]}"
 
 
 def counts_pages(margin: str) -> bool:
-    """Return whether a header or a footer, without its fields, is the default of its program."""
+    """Return whether a header or footer is only page-number boilerplate, such as "Page of"."""
     return _PAGE_WORDS.issuperset(re.findall(r"\w+", margin.lower()))
 
 
 def column_name(column: int) -> str:
-    """Return the letters of a column that is counted from 0.
+    """Convert a zero-based column index to letters.
 
     >>> column_name(0), column_name(16_383)
     ('A', 'XFD')
@@ -59,7 +59,7 @@ def column_name(column: int) -> str:
 
 
 def number_text(value: str | float) -> str:
-    """Return a number with the digits that a spreadsheet keeps; what is none stays as it is."""
+    """Format a number with 15 significant digits. Non-numbers are returned unchanged."""
     try:
         return f"{float(value):.15g}"
     except ValueError:
@@ -67,7 +67,7 @@ def number_text(value: str | float) -> str:
 
 
 def binary_blocks(file: IO[bytes]) -> Iterator[Block]:
-    """Yield each sheet of an xls or xlsb as a table below its name."""
+    """Yield each sheet of an xls or xlsb file as a heading and a table."""
     file.seek(0)
     data = file.read()
     try:
@@ -88,7 +88,7 @@ def _binary_rows(book: CalamineWorkbook, name: str) -> Iterator[dict[int, str]]:
 
 
 def _shown(value: object) -> str:
-    """Return the value of a cell as people write it."""
+    """Format a cell's value for display."""
     if isinstance(value, float):
         return number_text(value)
     if isinstance(value, datetime.datetime):

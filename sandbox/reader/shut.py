@@ -1,6 +1,7 @@
-"""Jail the reader as a worker is jailed, on a machine that cannot jail native programs.
+"""Confine the reader like a wasm worker, on hosts that cannot jail native programs.
 
-Such a process opens no file, so all that it may need is loaded first. It cannot run tesseract.
+Such a process cannot open files, so everything that it may need is imported first. It cannot run
+Tesseract.
 """
 
 import ctypes
@@ -15,12 +16,13 @@ from sandbox.kernel import seccomp
 from sandbox.reader.frames import MEMORY_BYTES
 from sandbox.worker import confine
 
-# PDFium calls back for the blocks of a file. This keeps a page on which ctypes can build that call.
+# PDFium reads files through a callback. Creating one now keeps an executable page available to
+# ctypes after new ones are forbidden.
 _CALLBACK: Final = ctypes.CFUNCTYPE(None)(lambda: None)
 
 
 def shut() -> None:
-    """Load all readers, and close the jail. Raises OSError."""
+    """Preload all parsers, then confine this process. Raises `OSError`."""
     import chardet
 
     for name in ("excel", "mail", "markdown", "open_document", "pdf"):
@@ -28,7 +30,7 @@ def shut() -> None:
     for package in (encodings, chardet, import_module("email")):
         for module in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):
             if not module.name.endswith("__main__"):
-                with suppress(ImportError):  # of another system
+                with suppress(ImportError):  # modules for other platforms
                     import_module(module.name)
     for sample in ("Die Gebühr beträgt".encode("cp1252"), "租金是每月".encode("gbk")):
         chardet.detect(sample)  # reads its models
@@ -40,7 +42,7 @@ def shut() -> None:
     confine.enter_jail(lock, memory_bytes=MEMORY_BYTES, jail=confine.Jail.THREADS)
     confine.no_processes()
     if lock is not None:
-        # Other calls fail, and do not kill: PDFium looks for fonts.
+        # Make other system calls fail rather than kill, because PDFium searches for fonts.
         more = [*seccomp.file_calls(lock), (seccomp.RETURN, 0, 0, seccomp.REFUSE)]
         seccomp.install(lock, seccomp.allowlist(lock, own_pid=os.getpid(), more=more))
         confine.forbid_new_code(lock)

@@ -1,4 +1,4 @@
-"""Plain text in any common encoding: its headings, and the tables of CSV."""
+"""Decode plain text in any common encoding, and parse lightweight markup headings and CSV."""
 
 import codecs
 import csv
@@ -12,7 +12,7 @@ from typing import Final
 from sandbox.reader.outline import Block, Grid, Heading, Remark
 
 _MARKS: Final = (
-    (codecs.BOM_UTF32_LE, "utf-32"),  # before UTF-16, whose mark it begins with
+    (codecs.BOM_UTF32_LE, "utf-32"),  # must precede UTF-16, whose BOM is a prefix of it
     (codecs.BOM_UTF32_BE, "utf-32"),
     (codecs.BOM_UTF16_LE, "utf-16"),
     (codecs.BOM_UTF16_BE, "utf-16"),
@@ -20,13 +20,13 @@ _MARKS: Final = (
 )
 _LOOK_BYTES: Final = 4_096
 _SAMPLE_BYTES: Final = 32 << 10
-# Of chardet, measured on single sentences: above the first it was always right; below the second
-# it named rare encodings for western texts.
+# chardet confidence thresholds, measured on single sentences. Above the first it was always right.
+# Below the second it picked rare encodings for Western text.
 _SURE: Final = 0.1
 _GUESS: Final = 0.03
 _AS_UTF8: Final = "save it as UTF-8"
 _CONTROLS: Final = bytes([*range(1, 7), *range(0x10, 0x1A), *range(0x1C, 0x20)])
-_BEYOND_ASCII: Final = re.compile(rb"[\x80-\xff]|\x1b\$")  # the second begins Japanese in ISO 2022
+_BEYOND_ASCII: Final = re.compile(rb"[\x80-\xff]|\x1b\$")  # ESC $ indicates ISO-2022-JP
 _UNDERLINES: Final = frozenset("=-~^\"'`#*+.:_")  # of reStructuredText
 _HEADINGS: Final = {"org": re.compile(r"\A(\*+) (.*)"), "adoc": re.compile(r"\A(=+) (.*)")}
 _LISTING: Final = re.compile(r"-{4,}|\.{4,}")  # begins and ends code in AsciiDoc
@@ -45,20 +45,20 @@ def is_text(data: bytes) -> bool:
     start = data[:_LOOK_BYTES]
     if _wide_encoding(start):
         return True
-    start = start.rstrip(b"\0") or start  # some programs fill a file up
+    start = start.rstrip(b"\0") or start  # some programs pad files with NULs
     controls = len(start) - len(start.translate(None, _CONTROLS))
     return 30 * (start.count(0) + controls) <= len(start)
 
 
 def decoded(data: bytes, declared: str = "") -> tuple[str, list[Remark]]:
-    """Return the text in `data`, and the doubts about it. Files often declare a wrong encoding."""
+    """Decode `data`, and return the text and any warnings. `declared` is only a hint."""
     encoding = _wide_encoding(data[:_LOOK_BYTES])
     doubts = []
     if not encoding and _is_utf8(data):
         encoding = "utf-8"
     if not encoding and declared:
         with suppress(LookupError, ValueError):
-            is_latin = codecs.lookup(declared).name == "iso8859-1"  # as browsers take it
+            is_latin = codecs.lookup(declared).name == "iso8859-1"  # browsers treat it as cp1252
             return data.decode("cp1252" if is_latin else declared), []
     if not encoding:
         encoding, is_sure = _guessed(data)
@@ -72,7 +72,7 @@ def decoded(data: bytes, declared: str = "") -> tuple[str, list[Remark]]:
 
 
 def _wide_encoding(start: bytes) -> str:
-    """Return the encoding that a mark or the zeros of UTF-16 give away, or nothing."""
+    """Detect an encoding from a BOM or from UTF-16's zero bytes. Return "" if there is neither."""
     for mark, encoding in _MARKS:
         if start.startswith(mark):
             return encoding
@@ -93,7 +93,7 @@ def _is_utf8(data: bytes) -> bool:
 
 
 def _guessed(data: bytes) -> tuple[str, bool]:
-    """Return the most likely encoding, and whether it is beyond doubt."""
+    """Return the most likely encoding, and whether the guess is confident."""
     import chardet
 
     first = _BEYOND_ASCII.search(data)
@@ -108,18 +108,18 @@ def _guessed(data: bytes) -> tuple[str, bool]:
 
 
 def is_card(text: str) -> bool:
-    """Return whether `text` is an appointment or a contact (RFC 5545, RFC 6350)."""
+    """Return whether `text` is an iCalendar or vCard file (RFC 5545, RFC 6350)."""
     return _CARD.match(text) is not None
 
 
 def lines_of(text: str) -> list[str]:
-    """Return the lines of `text`; only CR and LF end one."""
+    """Split `text` at CR, LF and CRLF only, unlike `str.splitlines`."""
     return text.replace("\r\n", "\n").replace("\r", "\n").split("\n")
 
 
 def text_blocks(text: str, suffix: str = "") -> Iterator[Block]:
-    """Yield a text that is not Markdown, with the headings of reStructuredText, Org or AsciiDoc."""
-    if is_card(text):  # its lines are folded anywhere, also within a word
+    """Yield the blocks of non-Markdown text, detecting RST, Org and AsciiDoc headings."""
+    if is_card(text):  # lines may be folded anywhere, even within a word
         yield _ESCAPE.sub(lambda sign: sign[1].lower().replace("n", "\n"), _FOLD.sub("", text))
     elif suffix == "rst":
         yield from _underlined(lines_of(text))
@@ -139,7 +139,7 @@ def text_blocks(text: str, suffix: str = "") -> Iterator[Block]:
 
 
 def _underlined(lines: list[str]) -> Iterator[Block]:
-    """Yield reStructuredText: each kind of underline has the rank of its first use."""
+    """Yield reStructuredText blocks. Heading levels follow the order of underline styles."""
     levels = dict[tuple[str, bool], int]()
     waiting = list[str]()
     for line in map(str.rstrip, lines):
@@ -155,7 +155,7 @@ def _underlined(lines: list[str]) -> Iterator[Block]:
 
 
 def csv_blocks(text: str) -> Iterator[Block]:
-    """Yield the table in a text with commas, semicolons, tabs or bars between its cells."""
+    """Parse CSV text as a table, detecting a comma, semicolon, tab or pipe delimiter."""
     csv.field_size_limit(len(text) + 1)
     if text[:4].lower() == "sep=":  # Excel's hint
         text = text.partition("\n")[2]
@@ -164,14 +164,14 @@ def csv_blocks(text: str) -> Iterator[Block]:
         """Return how many of the first rows have the same width, and that width."""
         start = io.StringIO(text[:_SAMPLE_BYTES], newline=None)
         widths = [len(row) for row in islice(csv.reader(start, delimiter=delimiter), 50)]
-        return max(((widths.count(one), one) for one in widths if one > 1), default=(0, 0))
+        return max(((widths.count(width), width) for width in widths if width > 1), default=(0, 0))
 
     lines = io.StringIO(text, newline=None).readlines()
     yield Grid(_csv_rows(lines, max(_DELIMITERS, key=fit)))
 
 
 def _csv_rows(lines: list[str], delimiter: str) -> Iterator[list[str]]:
-    """Yield the rows. A quote that is never closed would make one cell of all later ones."""
+    """Yield CSV rows, recovering from an unclosed quote that would swallow the remaining lines."""
     at = 0
     while at < len(lines):
         start = at

@@ -1,4 +1,4 @@
-"""The text of a web page, as a browser shows it."""
+"""Extract the text of an HTML page, approximately as a browser would display it."""
 
 import re
 from collections.abc import Iterator, Mapping
@@ -12,7 +12,7 @@ from sandbox.reader.markup import Dialect, Element, blocks_in, number_in
 from sandbox.reader.outline import PICTURES, Block, Remark, one_line
 from sandbox.reader.text import decoded
 
-_FEW_CHARS: Final = 200  # with less text, the content of a page is elsewhere
+_FEW_CHARS: Final = 200  # with less text, the content is probably in scripts or frames
 _CHARSET: Final = re.compile(rb"""(?:charset|encoding) ?= ?["']?([\w-]{1,40})""", re.IGNORECASE)
 _REMEDY: Final = "open it in a browser, and print it as PDF"
 _ELSEWHERE: Final = {
@@ -66,7 +66,7 @@ _HTML: Final = Dialect(
 
 
 class _PageBuilder:
-    """Builds the tree for lxml's parser, whose own trees end at a depth of 2,048."""
+    """A tree builder for lxml's parser, which avoids lxml's depth limit of 2,048."""
 
     def __init__(self) -> None:
         self._builder = builder = TreeBuilder()
@@ -83,12 +83,12 @@ class _PageBuilder:
 
 
 def html_blocks(data: bytes, declared: str = "") -> Iterator[Block]:
-    """Yield what a browser shows of a page, without its scripts."""
+    """Yield the paragraphs, headings and tables of an HTML page, without running scripts."""
     named = _CHARSET.search(data[:4_096])
     text, doubts = decoded(data, declared or (named[1].decode() if named else ""))
     yield from doubts
     parser = etree.HTMLParser(encoding="utf-8", huge_tree=True, target=_PageBuilder())
-    # The parser would drop what follows these, and a browser shows it.
+    # The parser drops content after these closing tags, but browsers display it.
     text = re.sub(r"</(?:body|html)>", "", text, flags=re.IGNORECASE)
     root = etree.fromstring(text.encode(errors="replace") or b" ", parser)
     for title in root.findall(".//svg/title"):  # the tooltip of an icon, often within a sentence
@@ -97,8 +97,8 @@ def html_blocks(data: bytes, declared: str = "") -> Iterator[Block]:
     yield from blocks
     if any(error.level == etree.ErrorLevels.FATAL for error in parser.error_log):
         yield Remark("a part of it is broken", _REMEDY)
-    elif len(blocks) <= 2 and sum(len(str(one)) for one in blocks) < _FEW_CHARS:
-        # A short mail with a logo is whole.
+    elif len(blocks) <= 2 and sum(len(str(block)) for block in blocks) < _FEW_CHARS:
+        # Only warn about images if there is no text, since short emails often have a logo.
         reasons = _ELSEWHERE if blocks else {**_ELSEWHERE, "img": PICTURES}
         found = (reasons[element.tag] for element in root.iter() if element.tag in reasons)
         yield from (Remark(why, _REMEDY) for why in dict.fromkeys(found))
