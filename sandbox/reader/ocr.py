@@ -12,9 +12,8 @@ from sandbox.worker import confine
 PROGRAM: Final = "TESSERACT"  # the environment variable with its path, if it is installed
 CPU_S_MAX: Final = 60  # per page; a typical page takes 3 s per language
 LANGUAGES_MAX: Final = 4  # each makes it slower
-_SURE: Final = (
-    70  # of 100: the mean confidence in a clean scan is over 90, in a wrong script below 50
-)
+# Mean confidence out of 100. A clean scan scores over 90, and the wrong script below 50.
+_SURE: Final = 70
 _COLUMNS: Final = 12
 # A space inside Thai, Lao, Burmese, Khmer, Japanese or Chinese text, which do not separate words.
 GAP: Final = re.compile(

@@ -208,7 +208,8 @@ class OpenDocument:
     def _times(self, count: int, cells: int, remarks: list[Block]) -> int:
         """Return `count`, or 1 with a warning if that many repeats would exceed REPEATS_MAX."""
         if self._repeats + (count - 1) * cells > REPEATS_MAX:
-            remarks += [_REPEATED] * (_REPEATED not in remarks[-1:])
+            if _REPEATED not in remarks[-1:]:
+                remarks.append(_REPEATED)
             return 1
         self._repeats += (count - 1) * cells
         return count

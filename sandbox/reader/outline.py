@@ -180,7 +180,8 @@ class _Outline:
             header = clean(waiting.pop(0))
         chars = sum(map(len, waiting))
         for line in lines:
-            if (chars := chars + len(line) + 1) > SECTION_CHARS_MAX:
+            chars += len(line) + 1
+            if chars > SECTION_CHARS_MAX:
                 yield from self._rows(waiting, header)
                 waiting = []
                 chars = len(line)

@@ -90,7 +90,8 @@ def _label(letters: Any, box: Box, fields: list[Box], *, is_behind: bool = False
 def _box_of(annotation: Any) -> Box:
     box = raw.FS_RECTF()
     raw.FPDFAnnot_GetRect(annotation, box)
-    (left, right), (bottom, top) = sorted((box.left, box.right)), sorted((box.bottom, box.top))
+    left, right = sorted((box.left, box.right))
+    bottom, top = sorted((box.bottom, box.top))
     return left, bottom, right, top
 
 

@@ -160,7 +160,8 @@ class Reading:
         pdf = self._pdf
         for step in self._steps() if pdf is None else self._pages(pdf, request):
             for found in step:
-                size += len(data := _json(found))
+                data = _json(found)
+                size += len(data)
                 if isinstance(found, TextSection):
                     sections.append(data)
                 else:
