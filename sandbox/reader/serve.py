@@ -41,9 +41,9 @@ def main() -> NoReturn:
     """Serve until the node closes the pipe. With the argument `shut`, confine itself first."""
     node = _Node(sys.stdin.buffer, os.fdopen(os.dup(1), "wb", buffering=0))
     if "shut" in sys.argv:
-        from sandbox.reader.shut import shut
+        from sandbox.reader.confinement import confine_reader
 
-        shut()
+        confine_reader()
     node.send(HEAD.pack(ReaderFrame.READY, 0))
     for descriptor in (1, 2):  # libraries may print, and nothing reads that output
         os.close(descriptor)

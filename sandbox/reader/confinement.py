@@ -21,7 +21,7 @@ from sandbox.worker import confine
 _CALLBACK: Final = ctypes.CFUNCTYPE(None)(lambda: None)
 
 
-def shut() -> None:
+def confine_reader() -> None:
     """Preload all parsers, then confine this process. Raises `OSError`."""
     import chardet
 
