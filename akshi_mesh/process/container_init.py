@@ -12,7 +12,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 # Do not forward this process's own faults, uncatchable signals, or job control signals.
-_NOT_HANDED_ON = {
+_NOT_FORWARDED = {
     *(signal.SIGSEGV, signal.SIGBUS, signal.SIGFPE, signal.SIGILL, signal.SIGABRT, signal.SIGTRAP),
     *(signal.SIGKILL, signal.SIGSTOP, signal.SIGTTIN, signal.SIGTTOU, signal.SIGCHLD),
 }
@@ -34,7 +34,7 @@ def fork_below_init(program: Callable[[], int]) -> int:
     This function returns twice, as `fork` does: in the child after `program`, and in the parent.
     """
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # if SIGCHLD is ignored, exit codes are lost
-    handled = set(signal.valid_signals()) - _NOT_HANDED_ON
+    handled = set(signal.valid_signals()) - _NOT_FORWARDED
     before = signal.pthread_sigmask(signal.SIG_BLOCK, {*handled, signal.SIGCHLD, signal.SIGTTOU})
     child = os.fork()
     if child == 0:

@@ -66,7 +66,7 @@ TOKEN_BYTES = 32
 TOKEN_BYTES_MAX = 1_024
 _TOKEN = re.compile(rb"[A-Za-z0-9_-]{43,}")
 _PRIVATE_DIRECTORY = 0o700
-_OF_ANOTHER_KIND = {errno.EISDIR, errno.ENOTDIR, errno.EEXIST, errno.ENOTEMPTY, errno.ELOOP}
+_WRONG_FILE_TYPE = {errno.EISDIR, errno.ENOTDIR, errno.EEXIST, errno.ENOTEMPTY, errno.ELOOP}
 DATABASE_LOST = (
     "node.db was missing or empty: its tasks, audit log, spending records, denials and "
     "revocations are lost, so payments are halted"
@@ -238,11 +238,11 @@ class Home:
         if typed is not None:
             path = typed
         elif named:  # in service files and containers, no shell expands a `~`
-            path = _of_user(named) if named.startswith("~/") else Path(named)
+            path = _expand_user(named) if named.startswith("~/") else Path(named)
         elif data.startswith("/"):
             path = Path(data) / "akshi"
         else:
-            path = _of_user("~/.local/share/akshi")
+            path = _expand_user("~/.local/share/akshi")
         runtime = environ.get("XDG_RUNTIME_DIR", "")
         # Resolve symbolic links once, so that changing a link later does not move a running node.
         return cls(Path(os.path.realpath(path)), Path(runtime) if runtime.startswith("/") else None)
@@ -679,10 +679,10 @@ class Home:
 def shared_cache(environ: Mapping[str, str]) -> Path:
     """Return the cache directory that all of this user's nodes share, for the Python runtime."""
     cache = environ.get("XDG_CACHE_HOME", "")
-    return _of_user(cache if cache.startswith("/") else "~/.cache") / "akshi"
+    return _expand_user(cache if cache.startswith("/") else "~/.cache") / "akshi"
 
 
-def _of_user(path: str) -> Path:
+def _expand_user(path: str) -> Path:
     """Return `path` with its `~` replaced by the home directory of this user."""
     try:
         return Path(path).expanduser()
@@ -712,7 +712,7 @@ def _check_private(path: Path, state: os.stat_result) -> None:
 
 def _misplaced(path: Path, failure: OSError) -> UsageError:
     """Convert `failure` to a `UsageError`, with a specific hint if the file has the wrong type."""
-    if failure.errno not in _OF_ANOTHER_KIND:
+    if failure.errno not in _WRONG_FILE_TYPE:
         return _unusable(path, failure)
     return UsageError(f"{path}: exists, but is the wrong type of file", hint=move_away(path))
 

@@ -92,7 +92,7 @@ def find_indexes() -> Indexes:
             found.notes.append(
                 f"found no {installer} index on this machine, so the agent gets none"
             )
-        urls = [url for text in texts if (url := _add(found, installer, text))]
+        urls = _add_all(found, installer, texts)
         if urls and installer == "npm":
             found.environment["NPM_CONFIG_REGISTRY"] = str(urls[0])
         elif urls:
@@ -118,7 +118,8 @@ def _add_go(found: Indexes, variables: dict[str, str]) -> None:
     texts = [
         text if "://" in text else f"https://{text}" for text in texts if "." in text or ":" in text
     ]
-    if not (urls := [url for text in texts if (url := _add(found, "go", text))]):
+    urls = _add_all(found, "go", texts)
+    if not urls:
         found.notes.append("the agent gets no index for go: GOPROXY lists no usable proxy")
         return
     # Omit `direct`: it uses git, which needs POST, and index rules only allow reads.
@@ -132,6 +133,12 @@ def _add_go(found: Indexes, variables: dict[str, str]) -> None:
         found.environment["GOSUMDB"] = sums
     else:
         found.notes.append("your custom GOSUMDB setting for go is not passed to the agent")
+
+
+def _add_all(found: Indexes, installer: str, texts: Sequence[str]) -> list[Url]:
+    """Add the rules for several indexes, and return the URLs of those that an agent can use."""
+    urls = [_add(found, installer, text) for text in texts]
+    return [url for url in urls if url is not None]
 
 
 def _for_python(urls: Sequence[Url]) -> dict[str, str]:
@@ -167,7 +174,7 @@ def _add(found: Indexes, installer: str, text: str) -> Url | None:
     is_private = _is_private(index.host)
     rules = {index.origin: _rule(index, index.path, is_private=is_private)}
     try:
-        for url in _places(index, _SAMPLES[installer], is_private=is_private):
+        for url in _download_urls(index, _SAMPLES[installer], is_private=is_private):
             path = os.path.commonpath((index.path, url.path)) if url.origin == index.origin else "/"
             if url.origin not in rules or not rules[url.origin].covers(url, "GET"):
                 rules[url.origin] = _rule(url, path, is_private=_is_private(url.host))
@@ -193,7 +200,7 @@ def _rule(url: Url, path: str, *, is_private: bool) -> EndpointRule:
     )
 
 
-def _places(index: Url, sample: str, *, is_private: bool) -> Iterator[Url]:
+def _download_urls(index: Url, sample: str, *, is_private: bool) -> Iterator[Url]:
     """Yield each URL visited while following links and redirects to a download of `sample`.
 
     Raises ValueError if a public index points to a private host.
@@ -204,7 +211,7 @@ def _places(index: Url, sample: str, *, is_private: bool) -> Iterator[Url]:
         if _is_private(url.host) and not is_private:
             raise ValueError("a private host")
         yield url
-        location, page = _fetched(url, method)
+        location, page = _fetch(url, method)
         if not location and method == "HEAD":
             return
         if not location:
@@ -238,7 +245,7 @@ class _NoRedirects(urllib.request.HTTPRedirectHandler):
         return None
 
 
-def _fetched(url: Url, method: str) -> tuple[str, str]:
+def _fetch(url: Url, method: str) -> tuple[str, str]:
     """Fetch `url` using the system's proxy settings, and return (redirect target, body)."""
     request = urllib.request.Request(str(url), method=method)  # noqa: S310 - `Url` is http or https
     try:

@@ -19,7 +19,7 @@ from akshi_mesh.process.installer import run_installer
 
 CRATES_IO: Final = "https://index.crates.io/"
 MAVEN_CENTRAL: Final = "https://repo.maven.apache.org/maven2/"
-_ASK_S: Final = 60.0  # long enough for an installer on a busy machine
+_TIMEOUT_S: Final = 60.0  # long enough for an installer on a busy machine
 _REPLACEMENTS_MAX: Final = 8  # maximum length of a cargo `replace-with` chain
 _GO_VARIABLES: Final = ("GOPROXY", "GOSUMDB", "GONOSUMDB")
 _DEFAULT: Final = re.compile(r"--index-url <url>.{1,300}?\(default ?([^) ]{1,2000})\)")
@@ -34,9 +34,9 @@ class UnusableSettings(Exception):
 def of_pip(folder: Path) -> list[str]:
     for pip in (("pip",), ("pip3",), (sys.executable, "-m", "pip")):
         # pip's help shows the effective index URL, even if it is the built-in default.
-        help_text = " ".join(_said(folder, *pip, "install", "--help").split())
+        help_text = " ".join(_output(folder, *pip, "install", "--help").split())
         if first := _DEFAULT.search(help_text):
-            extra = dict(_EXTRA.findall(_said(folder, *pip, "config", "list")))
+            extra = dict(_EXTRA.findall(_output(folder, *pip, "config", "list")))
             more = extra.get(":env:") or extra.get("install") or extra.get("global", "")
             return [first[1], *more.replace("\\n", " ").split()]
     return []
@@ -44,16 +44,16 @@ def of_pip(folder: Path) -> list[str]:
 
 def of_uv(folder: Path) -> list[str]:
     argv = ("pip", "compile", "--offline", "--no-header", "--emit-index-url", "-")
-    return _EMITTED.findall(_said(folder, "uv", *argv))
+    return _EMITTED.findall(_output(folder, "uv", *argv))
 
 
 def of_npm(folder: Path) -> list[str]:
-    return _said(folder, "npm", "config", "get", "registry").split()[:1]
+    return _output(folder, "npm", "config", "get", "registry").split()[:1]
 
 
 def go_variables(folder: Path) -> dict[str, str]:
     """Return the owner's Go settings for downloading and verifying modules."""
-    values = _said(folder, "go", "env", *_GO_VARIABLES).split("\n")
+    values = _output(folder, "go", "env", *_GO_VARIABLES).split("\n")
     return {name: value for name, value in zip(_GO_VARIABLES, values, strict=False) if value}
 
 
@@ -115,13 +115,13 @@ def _mirrors(path: Path) -> list[tuple[set[str], str]]:
     ]
 
 
-def _said(folder: Path, program: str, *argv: str) -> str:
+def _output(folder: Path, program: str, *argv: str) -> str:
     """Return an installer's stdout, or an empty string if it is missing or fails."""
     if path := shutil.which(program):
         with suppress(CommandFailed):
             wide = {"COLUMNS": "4000"}  # stop pip from wrapping long URLs
             done = run_installer(
-                program, (path, *argv), folder=folder, settings=wide, timeout_s=_ASK_S
+                program, (path, *argv), folder=folder, settings=wide, timeout_s=_TIMEOUT_S
             )
             return "" if done.returncode else done.stdout
     return ""

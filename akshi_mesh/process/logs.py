@@ -44,7 +44,7 @@ def configure_logs(telemetry: TelemetryConfig, stream: QueuedStream | None = Non
         renderer,
     ]
     structlog.configure(
-        processors=[_LimitOfSources(), *processors],
+        processors=[_SourceRateLimiter(), *processors],
         wrapper_class=structlog.make_filtering_bound_logger(_LEVELS[telemetry.log_level]),
         logger_factory=structlog.WriteLoggerFactory(file=file),
         cache_logger_on_first_use=True,
@@ -60,17 +60,17 @@ def configure_logs(telemetry: TelemetryConfig, stream: QueuedStream | None = Non
         file.describe_dropped = dropped
 
 
-_searches: list[Callable[[str], str]] = []  # empty until the secrets are decrypted
+_redactors: list[Callable[[str], str]] = []  # empty until the secrets are decrypted
 
 
 def search_logs(cleaned: Callable[[str], str]) -> None:
     """Register `cleaned` as a function that redacts secrets from all future log lines."""
-    _searches.append(cleaned)
+    _redactors.append(cleaned)
 
 
 def redact(text: str) -> str:
     """Return `text` with the node's secrets removed."""
-    for cleaned in _searches:
+    for cleaned in _redactors:
         text = cleaned(text)
     return text
 
@@ -89,7 +89,7 @@ def dropped_lines() -> int:
     return sys.stderr.dropped if isinstance(sys.stderr, QueuedStream) else 0
 
 
-class _LimitOfSources:
+class _SourceRateLimiter:
     """Rate-limits log lines per source, and reports the number dropped in the next line.
 
     A source is an event name combined with one agent or peer, so neither can fill the disk or keep

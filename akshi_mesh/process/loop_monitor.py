@@ -97,13 +97,13 @@ class LoopMonitor(trio.abc.Instrument):
         self._baseline_s = 0.0
         self._baseline = (0.0, 0.0, 0.0)
         self._thread = threading.get_ident()
-        self._wait = _ProcessorWait()
+        self._wait = _RunQueueDelay()
         self._samples: deque[tuple[float, tuple[str, ...]]] = deque(maxlen=SAMPLES_MAX)
         self._ended_s = 0.0  # the end of the last turn
         self._awake_since_s = 0.0  # the end of the last idle period
         self._is_idle = False  # the monitor thread is asleep, so the next turn must set its timer
         self._after_pause = False  # this turn set the timer, shortly after an idle period
-        self._alarm = (_Alarm if sys.platform == "linux" else _CertainAlarm)(held_s / 2)
+        self._alarm = (_Alarm if sys.platform == "linux" else _PortableAlarm)(held_s / 2)
         self.thread = threading.Thread(target=self._watch, name="loop-monitor", daemon=True)
         self.thread.start()
 
@@ -211,7 +211,7 @@ class _Alarm:
         os.read(self._timer, 8)
 
 
-class _CertainAlarm:
+class _PortableAlarm:
     """A portable fallback for `_Alarm`.
 
     It cannot be cancelled, so every `start` wakes the thread.
@@ -275,7 +275,7 @@ class HeldTurns:
         log.error("loop.hangs", ms=round(1_000 * turn.held_s), place=turn.place, stack=stack)
 
 
-class _ProcessorWait:
+class _RunQueueDelay:
     """Reads how long this thread has spent waiting for a CPU, or 0 if that is unknown."""
 
     def __init__(self) -> None:

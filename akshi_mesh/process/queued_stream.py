@@ -107,14 +107,14 @@ class QueuedStream(io.TextIOBase):
         """
         self.flush()
         self._queue.put(None)
-        began_s = able_s = time.monotonic()
-        able = select.poll()
-        able.register(self._descriptor, select.POLLOUT)
+        began_s = writable_at_s = time.monotonic()
+        poller = select.poll()
+        poller.register(self._descriptor, select.POLLOUT)
         while not self._ended.wait(_POLL_MS / 1_000):
             now_s = time.monotonic()
-            if able.poll(0):
-                able_s = now_s  # the reader is fine, and this machine is slow
-            if now_s - able_s > BLOCKED_S or now_s - began_s > END_S:
+            if poller.poll(0):
+                writable_at_s = now_s  # the reader is fine, and this machine is slow
+            if now_s - writable_at_s > BLOCKED_S or now_s - began_s > END_S:
                 return
 
     def _put(self) -> None:
@@ -162,9 +162,9 @@ class QueuedStream(io.TextIOBase):
             try:
                 rest = rest[os.write(self._descriptor, rest) :]
             except BlockingIOError:  # another process has made the shared descriptor non-blocking
-                able = select.poll()
-                able.register(self._descriptor, select.POLLOUT)
-                able.poll()
+                poller = select.poll()
+                poller.register(self._descriptor, select.POLLOUT)
+                poller.poll()
                 time.sleep(_POLL_MS / 1_000)  # the pipe may have space for a part of the line only
             except OSError:
                 self._is_torn = self._is_torn or len(rest) < whole

@@ -103,7 +103,7 @@ class RootGroup(CommandGroup):
             return _root_commands_of(feature).commands[cmd_name]
         if cmd_name in GROUPS and has(GROUPS[cmd_name], "commands"):
             return _commands_of(GROUPS[cmd_name])
-        return next((entry.load() for entry in _joined() if entry.name == cmd_name), None)
+        return next((entry.load() for entry in _plugin_commands() if entry.name == cmd_name), None)
 
     def meant(self, context: click.Context, word: str) -> list[str]:
         if word in TRIED:
@@ -119,7 +119,7 @@ class RootGroup(CommandGroup):
     def list_commands(self, ctx: Any) -> list[str]:
         features = [name for name, feature in GROUPS.items() if has(feature, "commands")]
         roots = [name for name, feature in ROOT_COMMANDS.items() if has(feature, "commands")]
-        joined = sorted(entry.name for entry in _joined())
+        joined = sorted(entry.name for entry in _plugin_commands())
         return [*super().list_commands(ctx), *roots, *features, *joined]
 
 
@@ -148,7 +148,7 @@ def _root_commands_of(feature: str) -> click.Group:
     return commands
 
 
-def _joined() -> "EntryPoints":
+def _plugin_commands() -> "EntryPoints":
     """Return the commands that other installed packages add."""
     from importlib import metadata  # loads 40 modules
 
@@ -192,7 +192,7 @@ app = RootGroup(
 app.headings = HEADINGS
 
 
-def _join(name: str, help_text: str, module: Any) -> None:
+def _add_group(name: str, help_text: str, module: Any) -> None:
     commands = group(help_text)
     module.register(commands)
     app.add_command(commands, name)
@@ -201,7 +201,7 @@ def _join(name: str, help_text: str, module: Any) -> None:
 init.register(app)
 run.register(app)
 load("node", "commands").register(app)
-_join("config", "Check and explain the configuration.", config_check)
+_add_group("config", "Check and explain the configuration.", config_check)
 
 
 def completion(

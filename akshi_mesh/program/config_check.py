@@ -47,7 +47,7 @@ def check(session: Session) -> None:
     config = session.config()
     for known in config.notes:
         output.note(str(known))
-    _look_into_components(config)
+    _check_agent_files(config)
     for name, problem in (
         home_hooks().agent_problems(session.home.database_path, config.agents).items()
     ):
@@ -82,7 +82,7 @@ def check(session: Session) -> None:
     )
 
 
-def _look_into_components(config: "Config") -> None:
+def _check_agent_files(config: "Config") -> None:
     """Raise if an agent's file is missing, or is not a WebAssembly component.
 
     Only the header is read. `akshi-node run` is more lenient: it starts without the agent.
@@ -91,13 +91,13 @@ def _look_into_components(config: "Config") -> None:
     problems = [
         Problem(file, None, f"agent {agent.name!r}: {agent.path}: {why}")
         for agent in config.agents
-        if (why := _why_no_agent(agent))
+        if (why := _agent_file_problem(agent))
     ]
     if problems:
         raise ConfigError(problems)
 
 
-def _why_no_agent(agent: "AgentSpec") -> str:
+def _agent_file_problem(agent: "AgentSpec") -> str:
     path = Path(agent.path)
     if not path.exists():
         return "no such file"

@@ -114,11 +114,11 @@ def run_node_here(
         output.note(str(known))
     session.require_home()
     leave = None
-    is_again = was_restarted()
-    if detach and not is_again:
+    is_restart = was_restarted()
+    if detach and not is_restart:
         leave = fork_until_ready(session.home.log_path, partial(_try_to_link, session, peers))
     try:
-        with session.home.lock("node", timeout_s=START_S if is_again else LOCK_TIMEOUT_S):
+        with session.home.lock("node", timeout_s=START_S if is_restart else LOCK_TIMEOUT_S):
             _run_locked(session, config, options, hold=hold, detach=detach, leave=leave)
     except HomeBusy:
         if not peers or options.listen is not None or options.keeps_peers or hold:

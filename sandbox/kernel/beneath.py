@@ -57,7 +57,7 @@ class _OpenHow(ctypes.Structure):
     )
 
 
-class _ResolvedPlace:
+class _ResolvedPath:
     def __init__(self, descriptor: int, hidden: Sequence[str]) -> None:
         self._link = f"/proc/self/fd/{descriptor}"
         self._hidden = hidden
@@ -82,12 +82,12 @@ def _resolved(root: str, below: str, hidden: Sequence[str]) -> Iterator[FoundPat
     finally:
         os.close(top)
     try:
-        yield _ResolvedPlace(descriptor, hidden)
+        yield _ResolvedPath(descriptor, hidden)
     finally:
         os.close(descriptor)
 
 
-class _WalkedPlace:
+class _WalkedPath:
     """The current position of a walk that opens one path component at a time.
 
     Closing any descriptor of a file drops all of this process's POSIX locks on it, including
@@ -153,7 +153,7 @@ class _WalkedPlace:
 @contextmanager
 def _walked(root: str, below: str, hidden: Sequence[str]) -> Iterator[FoundPath]:
     with ExitStack() as opened:
-        place = _WalkedPlace(root, hidden, opened)
+        place = _WalkedPath(root, hidden, opened)
         for name in below.split("/"):
             if place.is_hidden:
                 break

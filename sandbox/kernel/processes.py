@@ -52,19 +52,19 @@ class ChildWatch:
         if libc.LINUX:
             self.descriptor = libc.pidfd_open(pid)
             return
-        self._let_go()
+        self._close_child_end()
         # macOS may disconnect a socket that is in transit while no process has it open.
         self._channel = channel.dup()
 
     def close(self) -> None:
         """Close all descriptors."""
-        self._let_go()
+        self._close_child_end()
         if self._channel is not None:
             self._channel.close()
         if self.descriptor >= 0:
             os.close(self.descriptor)
 
-    def _let_go(self) -> None:
+    def _close_child_end(self) -> None:
         for descriptor in self.held:
             os.close(descriptor)
         self.held = frozenset()
@@ -119,7 +119,7 @@ def die_with(parent_pid: int) -> None:
         return
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())  # for the new thread
     try:
-        _thread.start_new_thread(_keeper.run, (parent_pid,))
+        _thread.start_new_thread(_watchdog.run, (parent_pid,))
     finally:
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 
@@ -131,7 +131,7 @@ def limit_memory(more_bytes: int) -> None:
     read-only after a write. macOS ignores or rejects both.
     """
     if not libc.LINUX:
-        _keeper.resident_bytes_max = _peak_bytes() + MAPPED_BYTES_MAX + more_bytes
+        _watchdog.resident_bytes_max = _peak_bytes() + MAPPED_BYTES_MAX + more_bytes
         return
     pages = int(Path("/proc/self/statm").read_text().split()[0])
     limit = pages * resource.getpagesize() + more_bytes
@@ -140,7 +140,7 @@ def limit_memory(more_bytes: int) -> None:
     resource.setrlimit(resource.RLIMIT_AS, (limit, limit))
 
 
-class _Keeper:
+class _Watchdog:
     """A thread that kills this process if its parent exits or it exceeds its memory limit.
 
     The thread keeps running while a guest or the compiler is executing.
@@ -156,7 +156,7 @@ class _Keeper:
             os.kill(os.getpid(), signal.SIGKILL)
 
 
-_keeper: Final = _Keeper()
+_watchdog: Final = _Watchdog()
 
 
 def _peak_bytes() -> int:

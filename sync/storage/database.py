@@ -55,7 +55,7 @@ BUSY_TIMEOUT_S = 5.0  # the default time that a write waits for another program
 # The busy timeout on the event loop. It raises `StorageUnavailable`, and the caller retries.
 LOOP_TIMEOUT_S = 0.05
 _BUSY_PAUSE_S = 0.001
-_STEPS_ASKED = 10_000  # instructions of SQLite's virtual machine: about a millisecond
+_PROGRESS_STEPS = 10_000  # instructions of SQLite's virtual machine: about a millisecond
 CACHE_KIB = 8_192  # bounds memory growth on a node with many waiting tasks
 STATEMENTS_CACHED = 400
 # Above this size, a checkpoint restarts the WAL even while the node is writing.
@@ -65,7 +65,7 @@ _RESTARTS_TRIED = 4  # WAL restart attempts per checkpoint; a writer or reader c
 
 # Each pragma is set alone and read back: a call with several statements only runs as far as its
 # rows are fetched, and SQLite ignores unknown pragmas.
-_EVERYWHERE: tuple[tuple[str, str | int, str | int], ...] = (
+_COMMON_PRAGMAS: tuple[tuple[str, str | int, str | int], ...] = (
     ("temp_store", "MEMORY", 2),
     ("cache_size", -CACHE_KIB, -CACHE_KIB),
     ("trusted_schema", "OFF", 0),
@@ -73,7 +73,7 @@ _EVERYWHERE: tuple[tuple[str, str | int, str | int], ...] = (
     ("cell_size_check", "ON", 1),
     ("secure_delete", "FAST", 2),  # no copies of moved or deleted data remain in used pages
 )
-_ON_DISK: tuple[tuple[str, str | int, str | int], ...] = (
+_FILE_PRAGMAS: tuple[tuple[str, str | int, str | int], ...] = (
     ("journal_mode", "WAL", "wal"),
     ("wal_autocheckpoint", 0, 0),
     # A writer truncates the log to this size when it starts over, which takes 1 ms for each MiB.
@@ -91,19 +91,19 @@ class Rows(apsw.Cursor):
         try:
             return super().__next__()
         except apsw.Error as error:
-            raise _explained(error, self.connection) from error
+            raise _as_store_error(error, self.connection) from error
 
     def fetchone(self) -> Any:
         try:
             return super().fetchone()
         except apsw.Error as error:
-            raise _explained(error, self.connection) from error
+            raise _as_store_error(error, self.connection) from error
 
     def fetchall(self) -> list[Any]:
         try:
             return super().fetchall()
         except apsw.Error as error:
-            raise _explained(error, self.connection) from error
+            raise _as_store_error(error, self.connection) from error
 
 
 class Database:
@@ -130,7 +130,7 @@ class Database:
         # the failure is permanent: every later flush raises it, which shuts down the node.
         self._flush_failure: Exception | None = None
         self._flush_lock = threading.Lock()
-        self._knows_vectors = False
+        self._has_vector_extension = False
         self._log: int | None = None  # descriptor of the write-ahead log, if it is open for writing
         self._is_checkpointing = False  # our own checkpoint is blocking writers
         self.stops: Callable[[], bool] = bool
@@ -170,7 +170,7 @@ class Database:
             _refuse_newer(connection, path)
             _configure(connection, path, (("synchronous", *_SYNCHRONOUS[durability]),))
             database = cls(connection, path, durability)
-            connection.set_busy_handler(database._waits(timeout_s))
+            connection.set_busy_handler(database._busy_handler(timeout_s))
             database._prepare(schemas, None if is_derived else database.back_up)
             database._open_log()
         except BaseException:
@@ -429,7 +429,7 @@ class Database:
         This lets a reader thread stop when its caller has been cancelled.
         """
         self.stops = stops
-        self._connection.set_progress_handler(stops, _STEPS_ASKED)
+        self._connection.set_progress_handler(stops, _PROGRESS_STEPS)
 
     def load_vectors(self) -> None:
         """Load the sqlite-vec extension into this connection, unless it is loaded.
@@ -437,7 +437,7 @@ class Database:
         Raises:
             StoreUnreadable: sqlite-vec is not installed, or does not support this machine.
         """
-        if self._knows_vectors:
+        if self._has_vector_extension:
             return
         try:
             package = find_spec("sqlite_vec")  # importing it would spend 150 ms loading numpy
@@ -451,7 +451,7 @@ class Database:
         except (ImportError, apsw.Error) as failure:
             why = f"semantic search requires sqlite-vec: {str(failure).lower()}"
             raise StoreUnreadable(self._path, why) from failure
-        self._knows_vectors = True
+        self._has_vector_extension = True
 
     def checkpoint(self, *, is_idle: bool = False) -> bool:
         """Copy the WAL into the database. Call this in a thread.
@@ -529,7 +529,7 @@ class Database:
                     raise DatabaseDamaged(self._path, "the backup copy failed its integrity check")
             beside.replace(kept)
         except apsw.Error as error:
-            raise _explained(error, self._path) from error
+            raise _as_store_error(error, self._path) from error
         finally:
             source.close()
             beside.unlink(missing_ok=True)
@@ -562,11 +562,11 @@ class Database:
             self._log = None
         self._connection.close()
 
-    def _waits(self, timeout_s: float) -> Callable[[int], bool]:
+    def _busy_handler(self, timeout_s: float) -> Callable[[int], bool]:
         """Return SQLite's busy handler, which waits at most `timeout_s` for a lock."""
         began_s = 0.0
 
-        def go_on(times: int) -> bool:
+        def should_retry(times: int) -> bool:
             nonlocal began_s
             now_s = time.monotonic()
             began_s = now_s if times == 0 else began_s
@@ -576,16 +576,17 @@ class Database:
             time.sleep(_BUSY_PAUSE_S)
             return True
 
-        return go_on
+        return should_retry
 
     def _failed(self, error: apsw.Error) -> Exception:
         self._failure = self._translate(error, self._connection)
-        self.failures += isinstance(self._failure, StoreError)
+        if isinstance(self._failure, StoreError):
+            self.failures += 1
         return self._failure
 
     def _translate(self, error: apsw.Error, connection: apsw.Connection) -> Exception:
         """Convert an SQLite error, and remember it if one of SQLite's own fsync calls failed."""
-        failure = _explained(error, connection)
+        failure = _as_store_error(error, connection)
         if getattr(error, "extendedresult", 0) == apsw.SQLITE_IOERR_FSYNC:
             self._flush_failure = failure
         return failure
@@ -621,7 +622,7 @@ class Database:
             os.close(descriptor)
 
 
-_FAMILIES: dict[int, MakeStoreError] = {  # by the low byte of SQLite's result codes
+_ERROR_TYPES: dict[int, MakeStoreError] = {  # by the low byte of SQLite's result codes
     apsw.SQLITE_FULL: StoreFull,
     apsw.SQLITE_READONLY: StoreReadOnly,
     apsw.SQLITE_PERM: StoreReadOnly,
@@ -644,13 +645,13 @@ def _call_all(functions: Sequence[Callable[[], None]]) -> None:
         function()
 
 
-def _explained(error: apsw.Error, where: apsw.Connection | str) -> Exception:
+def _as_store_error(error: apsw.Error, where: apsw.Connection | str) -> Exception:
     """Return the `StoreError` for `error`, or `error` itself if it is a bug in this program."""
     path = where if isinstance(where, str) else where.filename or MEMORY
     extended = getattr(error, "extendedresult", 0)
     if extended in _DAMAGED:
         return DatabaseDamaged(path, "a page does not match its checksum")
-    family = _FAMILIES.get(getattr(error, "result", extended & 0xFF))
+    family = _ERROR_TYPES.get(getattr(error, "result", extended & 0xFF))
     if family is None:
         return error
     if family is StoreUnreadable and not isinstance(where, str):
@@ -714,7 +715,7 @@ def _connect(path: str, *, writes: bool) -> apsw.Connection:
                 name, flags=flags, vfs="cksmvfs", statementcachesize=STATEMENTS_CACHED
             )
         except apsw.Error as error:
-            raise _explained(error, path) from error
+            raise _as_store_error(error, path) from error
     connection.cursor_factory = Rows
     connection.create_scalar_function("casefold", _casefold, 1, deterministic=True)
     return connection
@@ -735,7 +736,7 @@ def _refuse_newer(connection: apsw.Connection, path: str) -> int:
         check_format(path, found, newest=migrations.FORMAT)
         connection.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 0)
     except apsw.Error as error:
-        raise _explained(error, path) from error
+        raise _as_store_error(error, path) from error
     return found
 
 
@@ -762,7 +763,7 @@ def _configure(
         if on_disk:
             connection.reserve_bytes("main", CHECKSUM_BYTES)  # only a new file uses this value
         is_at_rest = bool(connection.open_flags & apsw.SQLITE_OPEN_URI)
-        for name, value, want in _EVERYWHERE + (_ON_DISK if on_disk else ()) + more:
+        for name, value, want in _COMMON_PRAGMAS + (_FILE_PRAGMAS if on_disk else ()) + more:
             if name == "journal_mode" and is_at_rest:
                 continue  # a read-only disk has no log
             connection.execute(f"PRAGMA {name} = {value}").fetchall()
@@ -771,4 +772,4 @@ def _configure(
         if on_disk and connection.execute("PRAGMA checksum_verification").fetchone() != ("1",):
             raise DatabaseDamaged(path, "not a node database: its pages have no checksums")
     except apsw.Error as error:
-        raise _explained(error, path) from error
+        raise _as_store_error(error, path) from error

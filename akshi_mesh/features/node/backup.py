@@ -53,7 +53,9 @@ STALE_S: Final = 86_400.0  # age at which the leftovers of a killed backup are d
 _TAG_BYTES: Final = sodium.crypto_secretstream_xchacha20poly1305_ABYTES
 _LAST: Final = sodium.crypto_secretstream_xchacha20poly1305_TAG_FINAL
 _MORE: Final = sodium.crypto_secretstream_xchacha20poly1305_TAG_MESSAGE
-_UNREAD: Final = frozenset({"__pycache__", "node_modules"})  # unused by the Python agent runtime
+_SKIPPED_NAMES: Final = frozenset(
+    {"__pycache__", "node_modules"}
+)  # unused by the Python agent runtime
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,7 +125,7 @@ def read_backup(home: Home, file: Path) -> Restored:
                     _unpack(opened, staged)
                 facts = json.loads((staged / FACTS).read_bytes())
                 (staged / FACTS).unlink()
-                waiting = _settle(Home(staged), facts)
+                waiting = _prepare_restored_state(Home(staged), facts)
                 if home.path in made:  # an existing directory may be part of a git repository
                     (staged / ".gitignore").write_text("*\n")
                 _install(staged, home.path)
@@ -148,7 +150,7 @@ def _pack(archive: tarfile.TarFile, home: Home, config: "Config") -> list[str]:
 
     def without_hard_links(member: tarfile.TarInfo) -> tarfile.TarInfo | None:
         archive.inodes.clear()  # type: ignore[attr-defined]  # store hard links as copies
-        return _private(member)
+        return _filter_member(member)
 
     def add(path: Path, name: str) -> None:
         archive.add(path.resolve(), name, filter=without_hard_links)
@@ -171,7 +173,7 @@ def _pack(archive: tarfile.TarFile, home: Home, config: "Config") -> list[str]:
                 with suppress(FileNotFoundError):  # the last task that needed it has just ended
                     add(path, f"{home.code_path.name}/{path.name}")
         if config.source:
-            (copies / home.config_path.name).write_text(_with_agents(home, config, add))
+            (copies / home.config_path.name).write_text(_add_agents(home, config, add))
         for path in _packages(home, config):
             with suppress(FileNotFoundError):  # an update has just deleted it
                 add(path, str(path.relative_to(home.path)))
@@ -243,7 +245,7 @@ def _packages(home: Home, config: "Config") -> list[Path]:
     return sorted(found.union(home.packages_path.glob("*/*.json")))
 
 
-def _private(member: tarfile.TarInfo) -> tarfile.TarInfo | None:
+def _filter_member(member: tarfile.TarInfo) -> tarfile.TarInfo | None:
     """Tar filter that drops links, hidden files, caches, overly deep paths and user names."""
     *folders, name = PurePosixPath(member.name).parts
     if len(folders) >= LEVELS_MAX:
@@ -251,7 +253,7 @@ def _private(member: tarfile.TarInfo) -> tarfile.TarInfo | None:
             escape_text(f"{'/'.join(folders[:3])}: skipped files that are nested too deeply")
         )
         return None
-    if name.startswith(".") or name in _UNREAD or not (member.isreg() or member.isdir()):
+    if name.startswith(".") or name in _SKIPPED_NAMES or not (member.isreg() or member.isdir()):
         return None
     member.uid = member.gid = 0
     member.uname = member.gname = ""
@@ -281,7 +283,7 @@ def _copied(path: Path, folder: Path) -> list[Path]:
     return []
 
 
-def _with_agents(home: Home, config: "Config", add: Any) -> str:
+def _add_agents(home: Home, config: "Config", add: Any) -> str:
     """Add each agent's files to the backup, and return runtime.toml with its paths adjusted."""
     from akshi_mesh.config.edit import ConfigEdit
     from sandbox.runtimes.python.source import LIBRARIES
@@ -350,7 +352,7 @@ def _unpack(opened: "_Opened", staged: Path) -> None:
                     os.fsync(file.fileno())
 
 
-def _settle(staged: Home, facts: dict[str, Any]) -> int:
+def _prepare_restored_state(staged: Home, facts: dict[str, Any]) -> int:
     """Pause unfinished tasks and run the features' restore hooks; return the number of tasks.
 
     Raises:
@@ -425,7 +427,7 @@ class _EncryptingFile:
     def __init__(self, file: IO[bytes], passphrase: str) -> None:
         salt = secrets.token_bytes(SALT_BYTES)
         self._file = file
-        self._held = bytearray()
+        self._buffer = bytearray()
         self._state = sodium.crypto_secretstream_xchacha20poly1305_state()
         header = sodium.crypto_secretstream_xchacha20poly1305_init_push(
             self._state, _key(passphrase, salt)
@@ -433,8 +435,8 @@ class _EncryptingFile:
         file.write(MAGIC + salt + header)
 
     def write(self, data: bytes) -> int:
-        self._held += data
-        while len(self._held) > PART_BYTES:
+        self._buffer += data
+        while len(self._buffer) > PART_BYTES:
             self._push(_MORE)
         return len(data)
 
@@ -443,8 +445,8 @@ class _EncryptingFile:
         self._push(_LAST)
 
     def _push(self, tag: int) -> None:
-        part = bytes(self._held[:PART_BYTES])
-        del self._held[:PART_BYTES]
+        part = bytes(self._buffer[:PART_BYTES])
+        del self._buffer[:PART_BYTES]
         self._file.write(
             sodium.crypto_secretstream_xchacha20poly1305_push(self._state, part, tag=tag)
         )
@@ -456,7 +458,7 @@ class _Opened:
     def __init__(self, file: IO[bytes], passphrase: str, *, name: str) -> None:
         self.name = name
         self._file = file
-        self._held = bytearray()
+        self._buffer = bytearray()
         self._is_over = False
         self._is_begun = False
         key = _key(passphrase, file.read(SALT_BYTES).ljust(SALT_BYTES))
@@ -471,10 +473,10 @@ class _Opened:
         Raises:
             UsageError: The file was modified or truncated.
         """
-        while len(self._held) < size and not self._is_over:
+        while len(self._buffer) < size and not self._is_over:
             self.fill()
-        data = bytes(self._held[:size])
-        del self._held[:size]
+        data = bytes(self._buffer[:size])
+        del self._buffer[:size]
         return data
 
     def fill(self) -> None:
@@ -489,6 +491,6 @@ class _Opened:
                 else "wrong passphrase, or the backup is corrupt"
             )
             raise UsageError(f"{self.name}: {why}") from failure
-        self._held += data
+        self._buffer += data
         self._is_begun = True
         self._is_over = tag == _LAST

@@ -98,7 +98,7 @@ def status(
     if session.as_json:
         output.print_json(now)
         return
-    output.print_table(_facts(now))
+    output.print_table(_status_rows(now))
     for peer in now["peers"]:
         output.print_table([peer_row(peer)], indent="peer     ")
     for agent in now["agents"]:
@@ -106,7 +106,7 @@ def status(
         waiting = output.task_counts(
             agent["tasks_running"], agent["tasks_waiting"], agent.get("tasks_parked", 0)
         )
-        row = (agent["name"], state, waiting, _used(agent))
+        row = (agent["name"], state, waiting, _describe_usage(agent))
         output.print_table([row], indent="agent    ")
     for journal in now["journals"]:
         entries = output.plural(journal["entries"], "entry")
@@ -117,11 +117,11 @@ def status(
     for warning in now["warnings"]:
         output.note(warning)
     if now["agents"]:
-        _note_lacks(now["agents"])
+        _note_unready_agents(now["agents"])
         command_hooks().note_changed_agents(session, False)
 
 
-def _note_lacks(agents: "list[AgentInfo]") -> None:
+def _note_unready_agents(agents: "list[AgentInfo]") -> None:
     lacks = [(agent["name"], lack) for agent in agents for lack in lacks_of(agent)]
     for name, lack in lacks:
         output.note(f"{name} is not ready: {lack['why']}")
@@ -129,7 +129,7 @@ def _note_lacks(agents: "list[AgentInfo]") -> None:
         output.hint(hint)
 
 
-def _used(agent: "AgentInfo") -> str:
+def _describe_usage(agent: "AgentInfo") -> str:
     calls, refused = (sum(counts.values()) for counts in (agent["calls"], agent["calls_refused"]))
     return (
         f"{agent['memory_bytes'] / MIB:.1f} MiB, {agent['fuel_used']} fuel, "
@@ -148,7 +148,7 @@ def _member(own: "OwnMembership") -> str:
     return f"{own['name']}, {tags}, until {output.when(own['until_ms'])}"
 
 
-def _facts(now: "NodeStatus") -> list[tuple[str, str]]:
+def _status_rows(now: "NodeStatus") -> list[tuple[str, str]]:
     sandbox = now["sandbox"]
     why = f" ({sandbox['why']})" if sandbox["why"] else ""
     refusals = ", ".join(f"{name} {count}" for name, count in sorted(now["refusals"].items()))
@@ -162,7 +162,7 @@ def _facts(now: "NodeStatus") -> list[tuple[str, str]]:
         ("sandbox", f"{sandbox['level']}, minimum {sandbox['minimum']}{why}"),
         ("tasks  ", _counts(now["tasks"])),
         ("refused", refusals or "nothing"),
-        ("loop   ", _held(now["loop"])),
+        ("loop   ", _describe_stalls(now["loop"])),
         # A node that has not been restarted since an upgrade has no such key.
         *([("disk   ", _disk(now["disk"]))] if now.get("disk") else []),
         *(
@@ -174,7 +174,7 @@ def _facts(now: "NodeStatus") -> list[tuple[str, str]]:
     ]
 
 
-def _held(loop: "LoopInfo") -> str:
+def _describe_stalls(loop: "LoopInfo") -> str:
     """Describe how often, and where, the event loop was blocked."""
     worst = loop["worst"]
     if worst is None:
@@ -485,12 +485,12 @@ def restore(
     for agent in made.without_database:
         output.note(f"the backup has no database for agent {agent}, which starts with an empty one")
     output.note("secrets and budgets were also reset to their state at backup time")
-    _name_what_is_allowed(session)
+    _list_restored_permissions(session)
     output.note("never run the old home again: peers refuse two nodes with one key")
     output.hint("akshi-node config check")
 
 
-def _name_what_is_allowed(session: Session) -> None:
+def _list_restored_permissions(session: Session) -> None:
     """List the restored permissions, because the owner may have revoked some after the backup."""
     from akshi_mesh.features.grant import operations as grant_operations
     from akshi_mesh.features.trust import operations as trust_operations

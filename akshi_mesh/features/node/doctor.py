@@ -80,7 +80,9 @@ def microvm(
         build(host.image, packages or ())
     with progress("booting a guest"):
         found = trio.run(partial(host.probe, again=True))
-    note = "; agents need allow_emulation = true under [sandbox]" * (found.accelerator == "tcg")
+    note = ""
+    if found.accelerator == "tcg":
+        note = "; agents need allow_emulation = true under [sandbox]"
     works = found.accelerator is not None
     tried = passed("guest", found.why + note) if works else failed("guest", found.why, found.remedy)
     findings = [passed("image", str(host.image)), tried]

@@ -51,7 +51,7 @@ def check_store(path: Path, *, network: str) -> CheckReport:
             for finding in find_in_store(database, network=network):
                 findings.append(finding)
     except DatabaseDamaged as damage:
-        findings.append(_bad("journals" if findings else "store", damage.why))
+        findings.append(_failed("journals" if findings else "store", damage.why))
     return report_of(findings)
 
 
@@ -62,20 +62,20 @@ def find_in_store(reader: Database, *, network: str) -> Iterator[Finding]:
         DatabaseDamaged: Corruption prevents the remaining checks.
     """
     pages = reader.check()
-    yield from (_bad("pages", why) for why in pages[:PAGES_SHOWN_MAX])
+    yield from (_failed("pages", why) for why in pages[:PAGES_SHOWN_MAX])
     if not pages:
         yield _passed("pages", "all checksums match")
     yield from map(_journal, check_journals(reader, network=network).logs)
     wrong = home_hooks().check_audit(reader)
     # Offer no repair: it could not restore an audit record, and must not hide the loss.
-    yield from (_bad("audit", why, remedy="") for why in wrong[:PAGES_SHOWN_MAX])
+    yield from (_failed("audit", why, remedy="") for why in wrong[:PAGES_SHOWN_MAX])
     if not wrong:
         yield _passed("audit", "all records verified")
     # An unreadable row approves nothing; the agent asks again.
     lost = home_hooks().check_approvals(reader)
-    yield from (_bad("approvals", why, remedy="") for why in lost[:PAGES_SHOWN_MAX])
+    yield from (_failed("approvals", why, remedy="") for why in lost[:PAGES_SHOWN_MAX])
     for why, remedy in home_hooks().check_agent_records(reader):
-        yield _bad("records of agents", why, remedy=remedy)
+        yield _failed("records of agents", why, remedy=remedy)
 
 
 def repair_store(path: Path, *, network: str, now_ms: int) -> CheckReport:
@@ -113,10 +113,11 @@ def _salvage(path: Path, *, network: str, now_ms: int) -> CheckReport:
         try:
             with _as_found(path) as damaged:
                 for table in _tables(fresh):
-                    is_whole, why = _copied(damaged, fresh, table)
+                    is_complete, why = _copy_table(damaged, fresh, table)
                     findings.append(_passed(f"table {table}", why))
-                    incomplete -= {table} if is_whole else set()
-                _refuse_cut_journals(damaged, fresh)
+                    if is_complete:
+                        incomplete.discard(table)
+                _require_journal_columns(damaged, fresh)
                 found = salvage_journals(damaged, fresh, network=network)
                 findings += [_finding_of(log) for log in found.logs]
         except DatabaseDamaged as damage:
@@ -140,7 +141,7 @@ def _tables(database: Database) -> list[str]:
     return [name for (name,) in names if not name.startswith(("journal_", "sqlite_", "store_"))]
 
 
-def _copied(damaged: Database, fresh: Database, table: str) -> tuple[bool, str]:
+def _copy_table(damaged: Database, fresh: Database, table: str) -> tuple[bool, str]:
     """Copy a table's readable rows, scanning from both ends to get past a corrupt page.
 
     Returns:
@@ -160,7 +161,7 @@ def _copied(damaged: Database, fresh: Database, table: str) -> tuple[bool, str]:
     names = ", ".join(f'"{column[1]}"' for column in columns)
     marks = ", ".join("?" * len(columns))
     insert = f"INSERT OR IGNORE INTO {quoted} ({names}) VALUES ({marks})"  # noqa: S608
-    is_whole = False
+    is_complete = False
     for order in ("ASC", "DESC"):
         by = ", ".join(f"{column} {order}" for column in key or ["rowid"])
         try:
@@ -168,15 +169,15 @@ def _copied(damaged: Database, fresh: Database, table: str) -> tuple[bool, str]:
                 fresh.execute(insert, row)
         except DatabaseDamaged:
             continue
-        is_whole = True
+        is_complete = True
         break
     kept = fresh.value(f"SELECT count(*) FROM {quoted}")  # noqa: S608
-    if is_whole:  # INSERT OR IGNORE silently skips rows that violate a constraint
-        is_whole = kept >= damaged.value(f"SELECT count(*) FROM {quoted}")  # noqa: S608
-    return is_whole, f"{kept} rows kept" + ("" if is_whole else ", others are lost")
+    if is_complete:  # INSERT OR IGNORE silently skips rows that violate a constraint
+        is_complete = kept >= damaged.value(f"SELECT count(*) FROM {quoted}")  # noqa: S608
+    return is_complete, f"{kept} rows kept" + ("" if is_complete else ", others are lost")
 
 
-def _refuse_cut_journals(damaged: Database, fresh: Database) -> None:
+def _require_journal_columns(damaged: Database, fresh: Database) -> None:
     """Raise `DatabaseDamaged` if a journal table is missing a column."""
     columns = (
         "SELECT t.name, c.name FROM sqlite_schema t, pragma_table_info(t.name) c"
@@ -218,7 +219,7 @@ def _journal(log: LogCheck) -> Finding:
     what = f"journal {log.journal}, log of {Did(log.author)}"
     if log.why is None:
         return _passed(what, f"{log.proven} entries verified")
-    return _bad(what, f"{log.proven} of {log.size} entries verified: {log.why}")
+    return _failed(what, f"{log.proven} of {log.size} entries verified: {log.why}")
 
 
 def _finding_of(log: LogCheck) -> Finding:
@@ -234,7 +235,7 @@ def _passed(what: str, why: str) -> Finding:
     return {"what": what, "ok": True, "why": why, "remedy": ""}
 
 
-def _bad(what: str, why: str, *, remedy: str = REPAIR) -> Finding:
+def _failed(what: str, why: str, *, remedy: str = REPAIR) -> Finding:
     return {"what": what, "ok": False, "why": why, "remedy": remedy}
 
 
@@ -253,10 +254,10 @@ def check_databases_offline(home: Home, *, minimum: Level) -> list[Finding]:
         return [_not_checked(str(missing))]
     if not os.access(home.databases_path, os.W_OK):
         return [_not_checked("this disk is read-only")]
-    return trio.run(_check_alone, home, minimum)
+    return trio.run(_check_with_own_zygote, home, minimum)
 
 
-async def _check_alone(home: Home, minimum: Level) -> list[Finding]:
+async def _check_with_own_zygote(home: Home, minimum: Level) -> list[Finding]:
     async with trio.open_nursery() as nursery:
         zygote = Zygote(jail_required=minimum == "jail")
         await nursery.start(zygote.run)
@@ -279,13 +280,13 @@ async def check_databases(databases: Databases, home: Home) -> list[Finding]:
             "what": f"database of agent {agent}",
             "ok": not wrong,
             "why": "; ".join(wrong) or "sound",
-            "remedy": _start_empty(home, agent) if wrong else "",
+            "remedy": _recovery_hint(home, agent) if wrong else "",
         }
         findings.append(finding)
     return findings
 
 
-def _start_empty(home: Home, agent: str) -> str:
+def _recovery_hint(home: Home, agent: str) -> str:
     """Return a hint on how to restore a corrupt agent database or move it aside."""
     file = shlex.quote(str(home.databases_path / f"{agent}.db"))
     names = [f"{file}*"] if any(home.databases_path.glob(f"{agent}.db*")) else []

@@ -24,7 +24,7 @@ def label_findings(
             why = f"{warning}; to review them: akshi-node agents labels {spec.name}"
             yield {"what": f"rules of {spec.name}", "ok": True, "why": why, "remedy": ""}
         hosts = [host for agent, host in secrets if agent in (None, spec.name)]
-        outside, private, sends = _ways(spec, hosts)
+        outside, private, sends = _data_flows(spec, hosts)
         if spec.labels is None and not spec.url and outside and private and sends:
             why = (
                 f"none, so untrusted text from {', '.join(outside)} can make the agent send "
@@ -34,14 +34,14 @@ def label_findings(
             yield {"what": f"labels of {spec.name}", "ok": True, "why": why, "remedy": ""}
 
 
-def _ways(spec: "AgentSpec", secret_hosts: Sequence[str]) -> tuple[list[str], ...]:
+def _data_flows(spec: "AgentSpec", secret_hosts: Sequence[str]) -> tuple[list[str], ...]:
     """Return three capability lists: reads untrusted text, reads private data, and sends data."""
     rules = spec.endpoints
     servers = spec.mcp_servers
     has_peers = bool(spec.peers_allowed)
     has_secret = any(rule.covers_host(host) for rule in rules for host in secret_hosts)
     has_files = bool(spec.filesystem_allowed)
-    ways = {
+    flows = {
         Capability.HTTP_FETCH: (
             bool(rules),
             has_secret or any(rule.is_private for rule in rules),
@@ -58,7 +58,7 @@ def _ways(spec: "AgentSpec", secret_hosts: Sequence[str]) -> tuple[list[str], ..
         Capability.DATABASE: (False, True, False),
         Capability.SPEND: (False, False, True),
     }
-    held = {str(name): ways[name] for name in ways if name in spec.capabilities}
+    held = {str(name): flows[name] for name in flows if name in spec.capabilities}
     if spec.workspace:
         held["workspace"] = (True, True, False)
-    return tuple([name for name, way in held.items() if way[column]] for column in range(3))
+    return tuple([name for name, flow in held.items() if flow[column]] for column in range(3))

@@ -73,7 +73,7 @@ def check_home(home: "Home") -> "Iterator[Finding]":
 
     yield run_check("key", lambda: str(did_of(home)))
     yield run_check("trust", lambda: f"{len(load_trust(home.path))} trusted")
-    yield run_check("api token", lambda: "there" if home.api_token() else "")
+    yield run_check("api token", lambda: "present" if home.api_token() else "")
     if home.has_lost_database:
         yield failed("database", DATABASE_LOST, LOSS_REMEDY)
     if crash := last_crash(home):  # a past crash does not mean that anything is wrong now
@@ -189,7 +189,8 @@ def _programs(agents: "Sequence[AgentSpec]", host: "HostReport") -> "IsolationIn
     why = f"{found.why}; {_verdict(2, works=found.level == 'full', is_needed=has_programs)}"
     if found.level is None:
         remedies.append("run MCP servers on another machine, and configure them by url")
-        why += "; local MCP servers cannot run" * has_servers
+        if has_servers:
+            why += "; local MCP servers cannot run"
     return {
         "tier": 2,
         "kind": "programs",

@@ -35,10 +35,9 @@ def port_finding(host: str, port: int) -> "Finding":
         except OSError as failure:
             why = f"{host}:{port}: {(failure.strerror or 'unusable').lower()}"
             return {"what": "port", "ok": False, "why": why, "remedy": _ANOTHER}
-    why = (
-        f"{host}:{port} is free"
-        + "; it is only reachable from this machine" * Address(host, port).is_local
-    )
+    why = f"{host}:{port} is free"
+    if Address(host, port).is_local:
+        why += "; it is only reachable from this machine"
     return {"what": "port", "ok": True, "why": why, "remedy": ""}
 
 
@@ -46,7 +45,7 @@ def listens(status: "NodeStatus") -> str:
     """Describe the address that a running node listens on."""
     if not status["listen"]:
         return "does not listen"
-    return f"listens on {status['listen']}" + _ONLY_HERE * _is_only_here(status)
+    return f"listens on {status['listen']}" + (_ONLY_HERE if _is_only_here(status) else "")
 
 
 def locked_out(status: "NodeStatus", config: "Config | None") -> list[str]:

@@ -72,7 +72,9 @@ class ConfigReload:
             before = self.running()
             after = await self._file()
             found = changes(before, after)
-            late = [f"{change.subject} {change.setting}" for change in found if _is_late(change)]
+            late = [
+                f"{change.subject} {change.setting}" for change in found if _needs_restart(change)
+            ]
             if late:
                 why = f"{', '.join(late)} can only change when the node starts"
                 raise Denied(f"nothing has changed: {why}", hint="akshi-node restart")
@@ -124,7 +126,7 @@ class ConfigReload:
             )
 
 
-def _is_late(change: ConfigChange) -> bool:
+def _needs_restart(change: ConfigChange) -> bool:
     """Return whether the change requires a restart."""
     names = {change.subject, f"{change.subject} {change.setting}"}
     return change.subject.startswith("[") and names.isdisjoint(CHANGES_LIVE)
@@ -132,11 +134,11 @@ def _is_late(change: ConfigChange) -> bool:
 
 def changes(before: Config, after: Config) -> list[ConfigChange]:
     """Return the differences between two configurations. They never include secret values."""
-    were = _subjects(before)
+    old_subjects = _subjects(before)
     are = _subjects(after)
     found: list[ConfigChange] = []
-    for subject in dict.fromkeys((*were, *are)):
-        old = were.get(subject)
+    for subject in dict.fromkeys((*old_subjects, *are)):
+        old = old_subjects.get(subject)
         new = are.get(subject)
         if new is None:
             rights = (old or {}).get("capabilities", ())
