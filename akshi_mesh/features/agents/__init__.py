@@ -1,9 +1,11 @@
-"""Add, change and control the agents of this node.
+"""Add, change and control this node's agents.
 
-commands/       the commands: they ask and print, and leave each change to an operation
-changes/        adds, updates and removes agents of runtime.toml, and changes their rights
-running/        runs tasks in a node, and stores their results
-authoring/      recognises, installs, builds and tries the code of an agent
-recipes/        installs other people's coding agents
-packages/       the signed file of an agent, and its unpacked versions
+Start with `operations.py` for the API and `service.py` for its implementation.
+
+    commands/    CLI commands, which prompt and print but leave changes to operations
+    changes/     adds, updates and removes agents and their permissions in runtime.toml
+    running/     runs tasks in a node and stores their results
+    authoring/   detects, installs, builds and test-runs agent code
+    recipes/     installs third-party coding agents
+    packages/    signed agent packages and their unpacked versions
 """

@@ -1,8 +1,7 @@
-"""Tools for those who write or add an agent. Begin with `project.py`.
+"""Tools for writing and adding agents. They run in the CLI, never in a node.
 
-They run in the command line, never in a node: `project.py` recognises a project, `requirements.py`
-and `locks.py` read what it needs, `libraries.py` installs that, and `trial.py` starts it once;
-`coding_trial.py` does so for an agent with a workspace.
-`build.py` makes components, `inspect.py` reads them, and `dev.py`, `plain.py` and `testing.py` try
-an agent while it is written. `compiling.py` says why a first start may take long.
+Start with `project.py`, which detects the project type. `requirements.py` and `locks.py` read the
+dependencies, `libraries.py` installs them, and `trial.py` starts the agent once as a test
+(`coding_trial.py` for coding agents). `build.py` builds WebAssembly components and `inspect.py`
+examines them. `dev.py`, `plain.py` and `testing.py` run an agent during development.
 """

@@ -27,11 +27,11 @@ from sandbox.runtimes.files import WASM_BYTES_MAX
 MANIFEST: Final = "agent.toml"
 MANIFEST_BYTES_MAX: Final = 4_096
 NAME_MARK: Final = "@NAME@"  # the placeholder for the agent's name in templates
-# Files that need another name in the installed package than in a project.
+# Template files that are renamed when they are copied into a project.
 _RENAMED: Final = {"gitignore": ".gitignore"}
 BUILD_S_MAX: Final = 600.0  # the slowest toolchain takes 10 s, and longer on a cold, slow disk
 WORDS_LINES_MAX: Final = 100
-# Build results and files of other tools, which are not copied.
+# Build outputs and other tools' files, which are not copied to the build directory.
 _LEFT_BEHIND: Final = shutil.ignore_patterns(
     "*.wasm", "__pycache__", "node_modules", "target", ".venv", ".git", "test_agent"
 )
@@ -44,7 +44,7 @@ class ToolMissing(UsageError):
 
 
 class BuildFailed(CommandFailed):
-    """A build tool failed; `words` has the lines of its output."""
+    """A build tool failed. `words` contains the last lines of its output."""
 
     def __init__(self, message: str, *, words: tuple[str, ...] = ()) -> None:
         super().__init__(message)
@@ -91,7 +91,7 @@ LANGUAGES: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Project:
-    """A project on the disk, with the settings from its `agent.toml`."""
+    """An agent project directory and the settings from its `agent.toml`."""
 
     directory: Path
     name: str
@@ -117,7 +117,7 @@ def begin(name: str, language: str, directory: Path) -> Project:
     chosen = _language(language)
     is_empty = directory.is_dir() and not any(directory.iterdir())
     if directory.is_symlink() or (directory.exists() and not is_empty):
-        raise UsageError(f"{directory} exists already, and is not an empty directory")
+        raise UsageError(f"{directory} already exists and is not an empty directory")
     directory.mkdir(parents=True, exist_ok=True)
     for path, content in sorted(_contents(name, chosen).items()):
         file = directory / path
@@ -140,14 +140,16 @@ def open_project(directory: Path) -> Project:
             written = file.read(MANIFEST_BYTES_MAX + 1)
     except OSError as failure:
         why = (failure.strerror or "unreadable").lower()
-        raise UsageError(f"{path}: {why}; no agent project", hint=hint) from failure
+        raise UsageError(
+            f"no agent project found: could not read {path}: {why}", hint=hint
+        ) from failure
     if len(written) > MANIFEST_BYTES_MAX:
-        raise UsageError(f"{path}: more than {MANIFEST_BYTES_MAX} bytes")
+        raise UsageError(f"{path} is larger than {MANIFEST_BYTES_MAX} bytes")
     settings = toml_values(decode_text(written, file=str(path)), file=str(path))
     if set(settings) != {"name", "lang"} or not all(isinstance(v, str) for v in settings.values()):
-        raise UsageError(f"{path}: expected exactly two texts, name and lang")
+        raise UsageError(f"{path}: expected exactly two keys with string values, name and lang")
     if not NAME_PATTERN.fullmatch(settings["name"]):
-        raise UsageError(f"{path}: name: expected that of an agent, not {settings['name']!r}")
+        raise UsageError(f"{path}: name: {settings['name']!r} is not a valid agent name")
     return Project(directory, settings["name"], _language(settings["lang"]))
 
 
@@ -199,16 +201,16 @@ def _templates(folder: Traversable, prefix: str, marks: dict[str, str]) -> dict[
 
 @dataclass(frozen=True, slots=True)
 class Tool:
-    """A build tool, which may have any of `names`. `install` is the command that installs it.
+    """A build tool whose executable may have any of `names`.
 
-    The command installs the tested version; other versions may work, too.
+    `install` is the command that installs the tested version. Other versions may also work.
     """
 
     names: tuple[str, ...]
     install: str
 
     def find(self, project: Path) -> str:
-        """Return the path of the tool: beside this Python, in the project, or on PATH.
+        """Find the tool next to this Python, in the project or on PATH, and return its path.
 
         Raises:
             ToolMissing: the tool is not installed.
@@ -223,7 +225,7 @@ class Tool:
         for name in self.names:
             if found := shutil.which(name, path=os.pathsep.join(filter(None, directories))):
                 return found
-        raise ToolMissing(f"{self.names[0]} is not on this machine", hint=self.install)
+        raise ToolMissing(f"{self.names[0]} is not installed", hint=self.install)
 
 
 RUST_TARGETS: Final = ("wasm32-wasip1", "wasm32-wasi")  # the second is its name before Rust 1.78
@@ -247,13 +249,15 @@ def rust() -> tuple[str, str, str]:
         for target in RUST_TARGETS:
             if cargo and rustc and _compiles_for(target, rustc):
                 return cargo, rustc, target
-    raise ToolMissing(f"a rustc with {RUST_TARGETS[0]} is not on this machine", hint=RUST_PACKAGES)
+    raise ToolMissing(
+        f"rustc with the {RUST_TARGETS[0]} target is not installed", hint=RUST_PACKAGES
+    )
 
 
 def _compiles_for(target: str, rustc: str) -> bool:
-    asked = (rustc, "--print", "target-libdir", "--target", target)
+    argv = (rustc, "--print", "target-libdir", "--target", target)
     try:
-        printed = subprocess.run(asked, capture_output=True, text=True, check=False, timeout=30)
+        printed = subprocess.run(argv, capture_output=True, text=True, check=False, timeout=30)
     except (OSError, subprocess.TimeoutExpired):
         return False
     return printed.returncode == 0 and any(Path(printed.stdout.strip()).glob("libstd-*.rlib"))
@@ -280,7 +284,7 @@ def run(command: Sequence[str], directory: Path, **more: str) -> None:
             timeout=BUILD_S_MAX,
         )
     except subprocess.TimeoutExpired as late:
-        raise BuildFailed(f"{name} was not done in {BUILD_S_MAX:.0f} s") from late
+        raise BuildFailed(f"{name} timed out after {BUILD_S_MAX:.0f} s") from late
     if done.returncode:
         lines = tuple(f"{name}: {line}" for line in done.stdout.splitlines()[-WORDS_LINES_MAX:])
         raise BuildFailed(f"{name} failed with exit code {done.returncode}", words=lines)
@@ -304,7 +308,7 @@ def build(project: Project) -> bytes:
         component = (work / _COMPONENT).read_bytes()
     if len(component) > WASM_BYTES_MAX:
         raise BuildFailed(
-            f"the component has {len(component)} bytes, a node takes {WASM_BYTES_MAX}"
+            f"the component is {len(component)} bytes, over the limit of {WASM_BYTES_MAX}"
         )
     return component
 
@@ -324,7 +328,7 @@ def _python(project: Project, work: Path) -> None:
 def _js(project: Project, work: Path) -> None:
     tool = COMPONENTIZE_QJS.find(project.directory)
     node = NODE.find(project.directory)  # runs componentize-qjs
-    # Use the small engine without async, which a node does not link.
+    # Use the small, synchronous engine, because a node does not link async imports.
     run(
         (
             tool,
@@ -368,7 +372,7 @@ def _rust(project: Project, work: Path) -> None:
     )
     built = sorted((work.parent / "target" / target / "release").glob("*.wasm"))
     if len(built) != 1:
-        raise BuildFailed(f"cargo made {len(built)} wasm modules, expected 1")
+        raise BuildFailed(f"cargo built {len(built)} wasm modules, expected 1")
     shutil.copyfile(built[0], work / _COMPONENT)
 
 

@@ -1,6 +1,6 @@
-"""Give a new coding agent one task, in its jail, and see whether it asks the node's model.
+"""Test a new coding agent by giving it one task in its jail and waiting for a model call.
 
-No request gets through, so the trial costs nothing. It ends with the first prompt.
+The test run ends at the first prompt. No request is forwarded, so it costs nothing.
 """
 
 import json
@@ -25,8 +25,8 @@ from sandbox.runtimes.native.loopback.network import JailSockets
 from sandbox.runtimes.native.loopback.server import WebRequest, WebResponse
 from sandbox.runtimes.native.program import Program
 
-PROMPT_S: Final = 240.0  # agents need 2 to 10 s; the client of ACP gives up before this
-_TRAITS: Final = ModelTraits(128_000, 32_000, takes_images=True)  # no model is asked
+PROMPT_S: Final = 240.0  # agents take 2 to 10 s; the ACP client times out before this
+_TRAITS: Final = ModelTraits(128_000, 32_000, takes_images=True)  # placeholder values
 _TEXT: Final = "Say hello."
 _TASK: Final = {
     **dict.fromkeys(("id", "sender", "principal", "context_id", "message_id"), "0"),
@@ -35,18 +35,18 @@ _TASK: Final = {
     "metadata": {},
     "reference_task_ids": [],
 }
-_REMEDY: Final = f"set it to the model at http://{tasks.HOST}/v1"
+_REMEDY: Final = f"configure it to use the model at http://{tasks.HOST}/v1"
 
 
 def refuse_without_jail() -> None:
-    """Raise UsageError if this machine has no jail for agents with a workspace."""
+    """Raise UsageError if the workspace jail is unavailable on this machine."""
     if (obstacle := workspace_jail.probe()) is not None:
-        why = f"a coding agent has no jail on this machine: {obstacle.why}"
+        why = f"the jail for coding agents is unavailable on this machine: {obstacle.why}"
         raise UsageError(why, hint=obstacle.remedy)
 
 
 def try_coding_agent(spec: AgentSpec, *, hidden: Sequence[str], models: Sequence[str]) -> None:
-    """Run the agent until it asks a model. Raises UsageError if it does not."""
+    """Run the agent until it calls a model. Raises UsageError if it never does."""
     directory = Path(tempfile.mkdtemp(prefix="akshi-trial-"))
     try:
         for name in ("project", "home"):
@@ -59,11 +59,11 @@ def try_coding_agent(spec: AgentSpec, *, hidden: Sequence[str], models: Sequence
 
 @dataclass(eq=False)
 class _CodingTrial(ProgramTrial):
-    """The first task of an agent that speaks ACP."""
+    """A test run that sends one task to an ACP agent and mocks the node's endpoints."""
 
     models: Sequence[str] = ()
-    _failure: str = f"it has asked no model within {PROMPT_S:g} s"
-    _elsewhere: str = ""  # the last other host to which it has sent something
+    _failure: str = f"it did not call a model within {PROMPT_S:g} s"
+    _elsewhere: str = ""  # an error suffix that names the last external host it posted to
     _is_over: trio.Event = field(default_factory=trio.Event)
 
     async def _respond(self, request: WebRequest) -> WebResponse:
@@ -85,7 +85,7 @@ class _CodingTrial(ProgramTrial):
             self._end("")
             await trio.sleep_forever()
         elif not is_ours and request.method == "POST":
-            self._elsewhere = f"; it has tried to reach {request.host[:100]}, so {_REMEDY}"
+            self._elsewhere = f"; it tried to connect to {request.host[:100]}, so {_REMEDY}"
         return await super()._respond(request)
 
     def _end(self, failure: str) -> None:
@@ -95,7 +95,7 @@ class _CodingTrial(ProgramTrial):
 
     async def _wait_ended(self, program: Program) -> None:
         await super()._wait_ended(program)
-        self._end(f"it ends with exit code {self._code}{self._last_words()}")
+        self._end(f"it exited with code {self._code}{self._last_words()}")
 
     async def _watch(self, program: Program, sockets: JailSockets) -> int | str:  # noqa: ARG002 - as its base
         with trio.move_on_after(PROMPT_S):
@@ -105,12 +105,12 @@ class _CodingTrial(ProgramTrial):
 
 
 def _why_answered(body: bytes) -> str:
-    """Return why an answer that came without a prompt is a failure."""
+    """Return the error message for an agent that finished its task without calling a model."""
     try:
         answer = json.loads(body)
         if "error" in answer:
             why = str(answer["error"]).removeprefix("AgentFailed: ")
             return why.partition("; its files are kept")[0][:500]
-        return f"it has asked no model, and says {answer['parts'][0]['text'][:300]!r}"
+        return f"it did not call a model, and replied {answer['parts'][0]['text'][:300]!r}"
     except (ValueError, LookupError, TypeError, RecursionError):
-        return "it has asked no model"
+        return "it did not call a model"

@@ -1,4 +1,4 @@
-"""Tell a person that a command waits while a node compiles the Python runtime."""
+"""Show progress while a command waits for a node to compile the Python runtime."""
 
 import fcntl
 import os
@@ -17,15 +17,15 @@ POLL_S: Final = 5.0
 
 @contextmanager
 def noting_compilation() -> Iterator[None]:
-    """Print a note every few seconds of the block in which the runtime is being compiled."""
+    """Within this block, print a note every few seconds while the runtime is being compiled."""
     shared = shared_cache(os.environ)
-    began_s = time.monotonic()
+    started_s = time.monotonic()
     is_over = threading.Event()
 
     def watch() -> None:
         while not is_over.wait(POLL_S):
             if _is_locked(shared):
-                so_far = f"{time.monotonic() - began_s:.0f} s so far, mostly about half a minute"
+                so_far = f"{time.monotonic() - started_s:.0f} s so far, usually about 30 s"
                 output.note(f"compiling the Python runtime, once on this machine: {so_far}")
 
     watcher = threading.Thread(target=watch, daemon=True)

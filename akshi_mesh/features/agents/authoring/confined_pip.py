@@ -1,4 +1,4 @@
-"""Run pip so that it starts no build, and writes only into one folder."""
+"""Run pip with builds disabled and writes restricted to one directory."""
 
 import re
 import subprocess
@@ -11,19 +11,19 @@ from typing import Final
 from akshi_mesh.errors import UsageError
 from akshi_mesh.process.installer import run_installer
 
-RUNTIME: Final = "3.14.0"  # the Python of agents
-PIP_S_MAX: Final = 3_600.0  # the wheels of a native program may have gigabytes
+RUNTIME: Final = "3.14.0"  # the Python version that tier 1 agents run on
+PIP_S_MAX: Final = 3_600.0  # a native agent's wheels can total several gigabytes
 _ALWAYS: Final = ("--disable-pip-version-check", "--no-input", "--no-cache-dir", "--quiet")
 
 
 def pip(verb: str, *arguments: str, into: Path | None = None, python: Path | None = None) -> str:
-    """Run pip, which takes only wheels and may write only below `into`; return its output.
+    """Run pip with wheels only, allowing writes only under `into`, and return its output.
 
-    It chooses for the environment of `python`, or else for the Python of agents.
+    Wheels are selected for the interpreter `python`, or by default for the agents' Python runtime.
 
     Raises:
-        UsageError: with the reason that pip gives.
-        CommandFailed: pip is not done in time.
+        UsageError: pip failed; the message is pip's error.
+        CommandFailed: pip timed out.
     """
     package = find_spec("pip")
     assert package is not None, "pip is a dependency"
@@ -34,29 +34,33 @@ def pip(verb: str, *arguments: str, into: Path | None = None, python: Path | Non
     done = run_python("pip", *confined, verb, *_ALWAYS, "--only-binary", ":all:", *arguments)
     if done.returncode:
         errors = re.findall(r"^ERROR: (.+)", done.stderr, re.M) or done.stderr.splitlines()[-1:]
-        why = "; ".join(errors) or "pip has failed"
+        why = "; ".join(errors) or "pip failed"
         if "No matching distribution" in why:
-            why += "; check its name and version; it needs a wheel, as a build would run its code"
+            why += (
+                "; check the name and version; a wheel is required, because a source build "
+                "would run the library's code"
+            )
         raise UsageError(why)
     return done.stdout
 
 
 def run_python(name: str, *argv: str) -> "subprocess.CompletedProcess[str]":
-    """Run the step `name` of an installation. Raises CommandFailed."""
-    # In another folder, as there may be a pip.py beside the agent, or a file named like a library.
+    """Run the installation step `name`. Raises CommandFailed."""
+    # Use an empty working directory, because the agent's directory could contain a pip.py or a file
+    # named after a library.
     with tempfile.TemporaryDirectory() as empty:
         return run_installer(name, argv, folder=Path(empty), timeout_s=PIP_S_MAX)
 
 
-# With --python-version, pip still reads the markers of dependencies for its own Python. The
-# specification of markers defines their values by these two functions.
+# Even with --python-version, pip evaluates dependency markers for its own interpreter. The marker
+# specification defines the version in terms of these two functions, so patch them.
 _AS_RUNTIME: Final = f"""\
 import platform
 platform.python_version = lambda: {RUNTIME!r}
 platform.python_version_tuple = lambda: {tuple(RUNTIME.split("."))!r}
 """
-# Runs pip with an audit hook (PEP 578). That is enough, as only code of pip runs: the hook refuses
-# the first step with which a wheel would get further.
+# Runs pip under an audit hook (PEP 578). A hook is sufficient because only pip's own code runs: it
+# blocks the subprocess or file write that a wheel would need to run any code itself.
 _CONFINED: Final = """\
 import os, runpy, sys, tempfile
 tempfile.tempdir = os.getcwd()

@@ -34,11 +34,11 @@ from akshi_mesh.process.config_change import config_file
 from sandbox.errors import InvalidAgent
 from sync.tasks.states import TaskState
 
-TRACE_MS: Final = 1_000  # how long a traceback waits for the end of its task
+TRACE_MS: Final = 1_000  # how long a traceback is held back in case its task is about to finish
 POLL_S: Final = 0.02
 STOP_S: Final = 10.0
 STDERR_BYTES: Final = 4_096
-# The node ends if the command is killed.
+# Starts a node that exits if this command is killed.
 _NODE: Final = """
 import os, signal, sys
 from sandbox.kernel import libc
@@ -53,41 +53,42 @@ if os.getppid() == int(sys.argv.pop(1)):
 """
 
 NameOption = Annotated[
-    str | None, Option(metavar="NAME", help="Name of the agent; by default the file's.")
+    str | None, Option(metavar="NAME", help="Name of the agent. Defaults to the file name.")
 ]
 AllowOption = Annotated[
     list[str] | None,
     Option(
         metavar="CAPABILITY",
-        help="Let it use this: journal, http_fetch:HOST, filesystem:DIR, …; repeatable.",
+        help="Grant a capability: journal, http_fetch:HOST, filesystem:DIR, … Repeatable.",
     ),
 ]
 InheritOption = Annotated[
     bool,
-    Option("--inherit", help="Give it the data and secrets of an earlier agent with this name."),
+    Option("--inherit", help="Reuse the data and secrets of an earlier agent with this name."),
 ]
 
 
 def dev(
     session: Session,
-    source: Annotated[Path, Argument("FILE", help="Python file, a folder, or a .wasm file.")],
-    text: Annotated[str, Argument("TEXT", help="Text of the task; by default hello.")] = "hello",
+    source: Annotated[Path, Argument("FILE", help="A Python file, a directory or a .wasm file.")],
+    text: Annotated[str, Argument("TEXT", help="Text of the task. Defaults to hello.")] = "hello",
     *,
     name: NameOption = None,
     allow: AllowOption = None,
     inherit: InheritOption = False,
-    once: Annotated[bool, Option("--once", help="Run it once, and end.")] = False,
+    once: Annotated[bool, Option("--once", help="Run the agent once and exit.")] = False,
     plain: Annotated[
         bool,
         Option(
-            "--plain", help="Run it in this Python, outside the jail; breakpoint() works there."
+            "--plain",
+            help="Run the agent in this process, outside the jail, so that breakpoint() works.",
         ),
     ] = False,
 ) -> None:
-    """Run an agent at each save of its file, and show what it does. Ctrl-C ends it.
+    """Run an agent each time its file is saved, and show what it does. Stop with Ctrl-C.
 
-    An agent that is in runtime.toml runs with its rights there, and answers others meanwhile, too.
-    Any other one exists until the command ends, with the rights that --allow gives.
+    An agent listed in runtime.toml keeps its configured permissions and continues to serve other
+    tasks. Any other agent exists only until the command exits, with the permissions from --allow.
 
     Example: akshi-node agents dev clerk.py "good morning" --allow journal
     """
@@ -117,11 +118,13 @@ def dev(
 
 
 def _refuse_native(session: Session, source: Path) -> None:
-    """Raise `UsageError` for a native program, with the command that runs it."""
+    """Raise `UsageError` if `source` is a native agent; the hint shows how to run it instead."""
     from akshi_mesh.features.agents.authoring.project import needs_process
 
-    why = f"{source} is a native program, and `agents dev` runs only agents of tier 1"
-    spec = next((one for one in session.last_config().agents if one.source == str(source)), None)
+    why = f"{source} is a native program, and `agents dev` only runs tier 1 agents"
+    spec = next(
+        (agent for agent in session.last_config().agents if agent.source == str(source)), None
+    )
     if spec and spec.command:
         hint = f"after each change: akshi-node agents reload {spec.name} --approve"
         raise UsageError(why, hint=hint)
@@ -131,7 +134,7 @@ def _refuse_native(session: Session, source: Path) -> None:
 
 
 class DevLoop:
-    """Runs one agent again and again, and prints what happens."""
+    """Reruns an agent whenever its files change, and prints its log and result."""
 
     def __init__(
         self,
@@ -155,16 +158,19 @@ class DevLoop:
         self._allow = allow
         settings = config_file(config, session.home)
         self._watch = FileWatch([source, settings])
-        self._line = 0  # the number of the last printed line of the agent's log
+        self._line = 0  # number of the last log line printed
         if self._is_configured and allow:
-            raise UsageError(f"{self._name} is in {settings}: write there what it may use")
+            raise UsageError(
+                f"--allow cannot be used because {self._name} is in {settings}; set its "
+                "permissions there"
+            )
         if not self._is_configured:
             refuse_journal_of_others(session, self._name, read_allowed(allow))
             if not inherit:
                 refuse_inheritance(session, self._name, source)
 
     def run(self, *, once: bool) -> None:
-        """Run the agent, and again after each change, until Ctrl-C."""
+        """Run the agent now and after every change, until Ctrl-C."""
         is_known = self._is_configured
         while True:
             began_s = time.perf_counter()
@@ -179,7 +185,7 @@ class DevLoop:
             except (ControlError, InvalidAgent) as refusal:
                 if once:
                     raise
-                if self._watch.has_changed():  # while the node read it
+                if self._watch.has_changed():  # the node may have read a half-saved file
                     continue
                 self._print_refusal(refusal)
             if once:
@@ -191,7 +197,10 @@ class DevLoop:
         from akshi_mesh.features.agents.authoring.plain import run_plain
 
         if self._is_configured:
-            raise UsageError(f"{self._name} is in runtime.toml; choose another --name, and --allow")
+            raise UsageError(
+                f"--plain cannot be used because {self._name} is in runtime.toml; choose "
+                "another --name and pass --allow"
+            )
         options: Any = {"name": self._name, "allow": self._allow, "once": once}
         run_plain(self._node, self._source, self._text, **options)
 
@@ -206,12 +215,12 @@ class DevLoop:
         """Remove the agent from the node, unless it is in runtime.toml."""
         try:
             self._node.call(operations.forget, self._name)
-        except ControlError as gone:  # the node has ended, or does not know it
+        except ControlError as gone:  # the node has stopped, or does not have the agent
             if not isinstance(gone, NotFound):
                 output.note(str(gone))
 
     def _run_task(self, began_s: float) -> None:
-        """Run one task, and print what the agent does. A change of the files ends it."""
+        """Run one task and print its log and result. Restart it if the files change."""
         task = self._node.call(task_operations.send, f"self/{self._name}", self._text)
         last_reason = ""
         while not task["final"]:
@@ -226,7 +235,7 @@ class DevLoop:
                     output.hint(task["hint"])
             if self._watch.has_changed():
                 self._node.call(task_operations.cancel, task["id"])
-                output.note("the file has changed: the task is cancelled")
+                output.note("the file changed, so the task was cancelled")
                 return self._run_again()
         took_ms = (time.perf_counter() - began_s) * 1_000
         self._print_log(task)
@@ -238,12 +247,12 @@ class DevLoop:
         self._run_task(began_s)
 
     def _print_log(self, task: Any) -> None:
-        """Print the new lines of the task, except its traceback, which `_print_end` prints."""
+        """Print the task's new log lines, except for the traceback, which `_print_end` prints."""
         trace = set(task["why"].splitlines()) if task["final"] else set()
         lines = self._node.call(operations.logs, self._name, after=self._line, task=task["id"])
         if not task["final"]:  # a traceback is logged right before the task ends
-            young_ms = time.time_ns() // 1_000_000 - TRACE_MS
-            while lines and lines[-1].kind == "error" and lines[-1].at_ms > young_ms:
+            cutoff_ms = time.time_ns() // 1_000_000 - TRACE_MS
+            while lines and lines[-1].kind == "error" and lines[-1].at_ms > cutoff_ms:
                 lines.pop()
         for line in lines:
             self._line = line.number
@@ -263,7 +272,7 @@ class DevLoop:
             self._print_failure(f"{state} in {took_ms:.0f} ms", task["why"])
 
     def _print_refusal(self, refusal: ControlError | InvalidAgent) -> None:
-        """Print why the node does not run the file as it is."""
+        """Print why the node refused to run the current version of the file."""
         if self._session.as_json:
             output.print_json({"error": str(refusal), "hint": refusal.hint})
             return
@@ -277,7 +286,7 @@ class DevLoop:
 
 
 def print_log_line(line: LogLine, *, about: str = "") -> None:
-    """Print one line of an agent's log. Its own words never begin a line."""
+    """Print an agent log line, prefixed so that the agent cannot imitate the node's output."""
     output.print_wrapped(f"{about}{line.kind:<7} {line.text}")
     if line.remedy:
         output.print_wrapped(f"        to allow it: {line.remedy}")
@@ -285,15 +294,12 @@ def print_log_line(line: LogLine, *, about: str = "") -> None:
         output.hint(line.command)
 
 
-# --- saved files ----------------------------------------------------------------------------------
-
-
-# --- a node of its own ----------------------------------------------------------------------------
+# --- temporary node -------------------------------------------------------------------------------
 
 
 @contextmanager
 def some_node(session: Session) -> Iterator[Client]:
-    """Yield a client of the node. Create its home if there is none, and run it if it does not run.
+    """Yield a node client, creating the home and starting a temporary node if necessary.
 
     Raises:
         Unreachable: the node did not start.
@@ -312,7 +318,7 @@ def some_node(session: Session) -> Iterator[Client]:
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,
             stderr=stderr,
-            start_new_session=True,  # Ctrl-C is for the command, which ends the node itself
+            start_new_session=True,  # only the command gets Ctrl-C; it then stops the node
         )
         try:
             while not session.home.is_served:
@@ -320,7 +326,7 @@ def some_node(session: Session) -> Iterator[Client]:
                     _print_stderr(stderr)
                     raise Unreachable("the node did not start", hint="akshi-node run")
                 time.sleep(POLL_S)
-            output.note("this node runs until the command ends, and does not listen")
+            output.note("started a temporary node for this command; it does not listen for peers")
             yield session.node()
         except NodeBug:
             _print_stderr(stderr)

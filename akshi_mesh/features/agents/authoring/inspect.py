@@ -1,7 +1,7 @@
-"""Inspect a component: its imports, and the rights that an agent's configuration gives it.
+"""Inspect a component's imports and the permissions that an agent's configuration grants it.
 
-The imports and exports are read from the file, without compiling it. To find out if a node would
-run the component, it is compiled in a jailed child process, as a node does.
+Imports and exports are read without compiling the file. To check whether a node would accept the
+component, it is compiled in a jailed child process, as a node would do.
 """
 
 import hashlib
@@ -38,9 +38,9 @@ ALWAYS = "always allowed"
 
 @dataclass(frozen=True, slots=True)
 class Import:
-    """One import of a component; `members` are the functions of an interface.
+    """One import of a component. For an interface, `members` lists its functions.
 
-    What the WASI adapter provides is not listed, but what it uses itself is.
+    Imports that the WASI adapter satisfies are omitted, but the adapter's own imports are listed.
     """
 
     name: str
@@ -48,7 +48,7 @@ class Import:
 
     @property
     def interface(self) -> str | None:
-        """The name of our interface that this imports, or None: then no node can run it."""
+        """The name of the imported Akshi interface, or None if no node provides this import."""
         bare = self.name.removeprefix(PREFIX).removesuffix(SUFFIX)
         known = bare == "types" or bare in _INTERFACES
         return bare if known and self.name == f"{PREFIX}{bare}{SUFFIX}" else None
@@ -69,28 +69,28 @@ class Component:
     def functions(self) -> tuple[str, ...]:
         """The functions of our interfaces that the component imports, as `interface.function`."""
         return tuple(
-            f"{one.interface}.{member}"
-            for one in self.imports
-            if one.interface is not None
-            for member in one.members
+            f"{item.interface}.{member}"
+            for item in self.imports
+            if item.interface is not None
+            for member in item.members
         )
 
     @property
     def capabilities(self) -> frozenset[Capability]:
-        """The capabilities that its imports need."""
+        """The capabilities that the component's imports require."""
         needed = (FUNCTIONS[name].capability for name in self.functions if name in FUNCTIONS)
         return frozenset(capability for capability in needed if capability is not None)
 
     @property
     def problems(self) -> tuple[str, ...]:
-        """The reasons why no node can run the component, as far as the names show."""
+        """Reasons why no node can run the component, judging by its import and export names."""
         if self.fault:
             return (self.fault,)
         return (
             *(
-                f"import {one.name[:200]!r} is not part of the contract"
-                for one in self.imports
-                if one.interface is None
+                f"import {item.name[:200]!r} is not part of the contract"
+                for item in self.imports
+                if item.interface is None
             ),
             *(
                 f"import {name[:200]} is not part of the contract"
@@ -105,7 +105,7 @@ _INTERFACES: Final = frozenset(name.partition(".")[0] for name in FUNCTIONS)
 
 
 def read_component(wasm: bytes) -> Component:
-    """Return the imports and exports of a binary component, or of what a node makes of a program.
+    """Return the imports and exports of a component, or of a module after a node adapts it.
 
     Raises:
         MalformedInput: not a component, truncated, or too large.
@@ -134,7 +134,7 @@ def read_component(wasm: bytes) -> Component:
         members: tuple[str, ...] = ()
         if isinstance(item.ty, component.ComponentInstanceType):
             inside = item.ty.exports(engine).items()
-            members = tuple(m for m, one in inside if isinstance(one.ty, component.FuncType))
+            members = tuple(m for m, export in inside if isinstance(export.ty, component.FuncType))
         if not wasm.startswith(MAGIC):
             # The adapter of a core module imports everything, so list only the functions in use.
             members = tuple(member for member in members if calls(wasm, name, member))
@@ -175,7 +175,7 @@ def inspect(path: Path) -> Inspected:
 
 
 def refusal(path: Path, sha256: bytes, minimum: Level = "jail") -> str | None:
-    """Compile a component in a jailed child process; return the reason of a refusal, or None.
+    """Compile a component in a jailed process. Return why it was rejected, or None on success.
 
     Raises:
         JailMissing, ZygoteLost: the child process could not be started.
@@ -198,13 +198,13 @@ async def _refusal(path: Path, sha256: bytes, needs_jail: bool) -> str | None:
                 nursery.cancel_scope.cancel()
             compiled.close()
             if compiled.sha256 != sha256:
-                raise UsageError(f"{path}: the file changed while it was read")
+                raise UsageError(f"{path}: the file changed while it was being read")
             return None
 
 
 @dataclass(frozen=True, slots=True)
 class Allowed:
-    """One imported function, and the rule for its calls in an agent's configuration."""
+    """An imported function and what the agent's configuration permits for it."""
 
     function: str
     capability: str | None
@@ -216,7 +216,7 @@ class Allowed:
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """The result of `judge`: the reasons why no node would run a component, and its rights."""
+    """The result of `judge`: why a node would reject a component, and its permissions."""
 
     refusals: tuple[str, ...]
     is_quick: bool  # True if only the imports were checked, without compiling
@@ -244,11 +244,11 @@ def judge(
     quick: bool,
     minimum: Level = "jail",
 ) -> Verdict:
-    """Check if a node with this configuration would run the component, and with which rights.
+    """Check whether a node with `config` would run the component, and with which permissions.
 
     Raises:
         UsageError: the configuration has no such agent, or has several and `name` is missing.
-        JailMissing: this machine cannot compile in a jail; with `quick`, that is not necessary.
+        JailMissing: this machine cannot compile in a jail. `quick` skips compilation.
     """
     spec = None if config is None else _spec(made.path, config, name)
     refusals = made.component.problems
@@ -263,28 +263,28 @@ def judge(
         refusals,
         quick,
         agent=spec.name,
-        functions=tuple(_allowed(spec, one) for one in made.component.functions),
+        functions=tuple(_allowed(spec, function) for function in made.component.functions),
         budget=budget(spec),
         notes=_notes(spec, made),
     )
 
 
 def _spec(path: Path, config: Config, name: str | None) -> AgentSpec:
-    fitting: Sequence[AgentSpec] = config.agents
+    matching: Sequence[AgentSpec] = config.agents
     if name is not None:
-        fitting = [spec for spec in config.agents if spec.name == name]
-        if not fitting:
+        matching = [spec for spec in config.agents if spec.name == name]
+        if not matching:
             known = ", ".join(spec.name for spec in config.agents) or "none"
-            raise UsageError(f"no agent {name!r} in {config.source}; it has: {known}")
-    elif len(fitting) > 1:
+            raise UsageError(f"no agent {name!r} in {config.source}; configured agents: {known}")
+    elif len(matching) > 1:
         here = path.resolve()
-        fitting = [spec for spec in fitting if Path(spec.wasm_path).resolve() == here]
-    if len(fitting) != 1:
+        matching = [spec for spec in matching if Path(spec.wasm_path).resolve() == here]
+    if len(matching) != 1:
         raise UsageError(
-            f"{config.source} does not say as which agent",
+            f"could not tell which agent in {config.source} uses this component",
             hint="akshi-node agents inspect FILE.wasm -c runtime.toml --agent NAME",
         )
-    return fitting[0]
+    return matching[0]
 
 
 def _allowed(spec: AgentSpec, function: str) -> Allowed:
@@ -301,8 +301,8 @@ def _allowed(spec: AgentSpec, function: str) -> Allowed:
 
 def _notes(spec: AgentSpec, made: Inspected) -> tuple[str, ...]:
     unused = sorted(spec.capabilities - made.component.capabilities)
-    notes = [f"{one} is granted, but this component does not use it" for one in unused]
-    needs_money = {Capability.SPEND} & made.component.capabilities & spec.capabilities
-    if needs_money and spec.spend is None:
+    notes = [f"{name} is granted, but this component does not use it" for name in unused]
+    needs_budget = {Capability.SPEND} & made.component.capabilities & spec.capabilities
+    if needs_budget and spec.spend is None:
         notes.append("spend is granted, but every payment is refused without a budget")
     return tuple(notes)

@@ -1,16 +1,16 @@
-"""Install the libraries of a Python agent: those that `requirements.py` finds beside its source.
+"""Install a Python agent's dependencies, as found by `requirements.py`.
 
     requirements ── resolved once ──▶ requirements.lock ── unpacked ──▶ site-packages/
 
-The lock has the hash of each wheel. A library that has a wheel in pure Python is taken as that.
-Others lose their native code, and are tried in the agent's runtime: many, such as PyYAML, have the
-same functions in Python.
+The lock file records each wheel's hash. Pure-Python wheels are preferred. Other wheels have their
+native code stripped and are then test-imported in the agent's runtime, because many libraries, such
+as PyYAML, have a pure-Python fallback.
 
-A native program gets its libraries in a virtual environment, with their native code.
+A native agent gets a virtual environment instead, with native code intact.
 
-Nothing of an agent or a library runs outside the jail. So pip only gets names, versions and hashes:
-a URL, a path or an option could make it build a package, which runs code of its author. A wheel can
-name such a URL, too, or a script at any path. So pip starts no build, and writes only where we ask.
+No agent or library code may run outside the jail. pip is therefore given only names, versions and
+hashes: a URL, path or option could trigger a source build, which runs the author's code. A wheel
+can also depend on a URL or place a script at any path, so pip itself is confined as well.
 """
 
 import ast
@@ -53,11 +53,12 @@ from sandbox.runtimes.python.source import LIBRARIES, MAIN_NAMES, NATIVE, SDK, S
 
 LOCK: Final = "requirements.lock"
 ENVIRONMENT: Final = ".venv"
-_INSTALLED: Final = ".lock"  # in `LIBRARIES`: the lock that was unpacked there
+_INSTALLED: Final = ".lock"  # a copy of the installed lock file, inside `LIBRARIES`
 _OURS: Final = "# locks requirements.txt "
 _PYTHON: Final = ("--python-version", RUNTIME)
 _PURE: Final = (*_PYTHON, "--implementation", "py", "--abi", "none", "--platform", "any")
-# The same files on each machine: their native code is not used.
+# Select the same wheels on every machine. The platform is irrelevant because native code is
+# stripped.
 _ANY: Final = (
     *(*_PYTHON, "--implementation", "cp", "--abi", "cp314", "--abi", "abi3", "--abi", "none"),
     *("--platform", "manylinux2014_x86_64", "--platform", "manylinux_2_28_x86_64"),
@@ -65,7 +66,7 @@ _ANY: Final = (
 _PIN: Final = re.compile(r"[A-Za-z0-9][\w.-]*==[\w.+!]+ --hash=sha256:[0-9a-f]{64}", re.ASCII)
 _IMPORT: Final = re.compile(rb"(import|from) .*")
 _LINE_BYTES_MAX: Final = 500
-# The standard library of RUNTIME, whichever Python the node has.
+# Derive the standard library of RUNTIME, regardless of which Python runs the node.
 _REMOVED: Final = """aifc asynchat asyncore audioop cgi cgitb chunk crypt distutils imghdr imp
     lib2to3 mailcap msilib nis nntplib ossaudiodev pipes smtpd sndhdr spwd sunau
     telnetlib uu xdrlib"""
@@ -86,9 +87,9 @@ class Library:
 
 
 def install_libraries(source: Path) -> None:
-    """Install what the source needs and its project names, after a person agreed.
+    """Install the project's declared dependencies if `source` imports any, after confirmation.
 
-    Without a terminal nobody is asked, as the libraries have only the rights of the agent.
+    There is no prompt without a terminal, since libraries only get the agent's own permissions.
 
     Raises:
         UsageError: a library cannot be found, or cannot run in an agent.
@@ -106,18 +107,18 @@ def install_libraries(source: Path) -> None:
         if not (folder / LIBRARIES).exists():
             names = ", ".join(sorted({name for _, name in imports}))
             listed = folder / REQUIREMENTS
-            output.note(f"{source.name} imports {names}: if it needs that, name it in {listed}")
+            output.note(f"{source.name} imports {names}: list any required libraries in {listed}")
         return
     made_for = f"{_OURS}{hashlib.sha256(wanted.text.encode()).hexdigest()}\n"
     locked = read_text(lock) if lock.exists() else ""
     if not locked.startswith(made_for):
         if locked and not locked.startswith(_OURS):
-            raise UsageError(f"{lock} is not from akshi-node, which would replace it")
+            raise UsageError(f"refusing to overwrite {lock}, which was not created by akshi-node")
         libraries = resolve(wanted)
         if wanted.lock.file:
-            output.note(f"the versions are those of {wanted.lock.file}")
+            output.note(f"using the versions pinned in {wanted.lock.file}")
         _ask(libraries)
-        pins = [f"{one.name}=={one.version} --hash=sha256:{one.digest}\n" for one in libraries]
+        pins = [f"{lib.name}=={lib.version} --hash=sha256:{lib.digest}\n" for lib in libraries]
         locked = "".join([made_for, *pins])
     unpacked = folder / LIBRARIES / _INSTALLED
     if unpacked.exists() and read_text(unpacked) == locked:
@@ -125,40 +126,45 @@ def install_libraries(source: Path) -> None:
     with replacing_folder(folder / LIBRARIES, prefix=".libraries") as new:
         unpack(locked, new)
         if refused := try_imports(new, [line for line, _ in imports]):
-            raise UsageError(f"it cannot use a library: {'; '.join(refused)}")
-    # The lock of a cloned project may be a link to a file of this user: replace the link.
+            raise UsageError(f"the agent cannot use a library: {'; '.join(refused)}")
+    # In a cloned project, the lock file could be a symlink to one of the user's files. Replace it
+    # instead of writing through it.
     with tempfile.TemporaryDirectory(dir=folder, prefix=".libraries") as work:
         Path(work, LOCK).write_text(locked)
         Path(work, LOCK).replace(lock)
 
 
 def make_environment(folder: Path, requirements: Requirements) -> None:
-    """Create `.venv` in the folder of a native program, with these libraries as wheels.
+    """Create `.venv` in a native agent's directory and install `requirements` from wheels.
 
     Raises:
-        UsageError: a library has no wheel, or its wheel has another hash.
+        UsageError: a library has no wheel, or a wheel's hash does not match.
         InvalidAgent: the system has no Python.
     """
     environment = folder / ENVIRONMENT
     try:
-        environment.mkdir()  # fails for a link, too
+        environment.mkdir()  # also fails if it is a symlink
     except OSError as failure:
         raise UsageError(f"{environment}: {failure.strerror}") from failure
     try:
-        python = ProgramFolder(environment).program("python3")  # the folder is empty: the system's
+        # The directory is still empty, so this finds the system Python.
+        python = ProgramFolder(environment).program("python3")
         done = run_python("venv", python, "-I", "-m", "venv", "--without-pip", str(environment))
         if done.returncode:
-            raise UsageError(f"{python} makes no virtual environment: {done.stderr.strip()}")
-        # Its Python runs only now, while it is empty: later, each start runs code of libraries.
-        own = environment / "bin" / "python3"
+            raise UsageError(
+                f"{python} could not create a virtual environment: {done.stderr.strip()}"
+            )
+        # Run this interpreter only while the environment is empty. Once libraries are installed,
+        # every start can run their code.
+        venv_python = environment / "bin" / "python3"
         tell_version = "import platform; print(platform.python_version())"
-        version = run_python("python", str(own), "-I", "-c", tell_version)
+        version = run_python("python", str(venv_python), "-I", "-c", tell_version)
         wanted = requirements.on_python(version.stdout.strip().rstrip("+"))
-        pinned = f", as {wanted.lock.file} pins them," if wanted.lock.file else ""
+        pinned = f", as pinned in {wanted.lock.file}," if wanted.lock.file else ""
         named = ", ".join(map(str, wanted.wanted)) or "nothing"
-        output.note(escape_text(f"installs {named}{pinned} into {environment}"))
-        _refuse_other_files(wanted, _install(wanted, into=environment, python=own))
-        if (folder / "src").is_dir():  # as `pip install -e .` would, which runs code of the project
+        output.note(escape_text(f"installing {named}{pinned} into {environment}"))
+        _refuse_other_files(wanted, _install(wanted, into=environment, python=venv_python))
+        if (folder / "src").is_dir():  # emulate `pip install -e .`, which would run project code
             for libraries in environment.glob("lib/*/site-packages"):
                 (libraries / "project.pth").write_text("../../../../src\n")
     except BaseException:
@@ -169,34 +175,36 @@ def make_environment(folder: Path, requirements: Requirements) -> None:
 def _ask(libraries: Sequence[Library]) -> None:
     named = ", ".join(map(str, libraries))
     if not sys.stdin.isatty():
-        output.note(f"installs {named}")
-    elif not click.confirm(f"May it use the libraries {named}?", default=False, err=True):
-        raise UsageError("it needs these libraries")
+        output.note(f"installing {named}")
+    elif not click.confirm(
+        f"Allow the agent to use the libraries {named}?", default=False, err=True
+    ):
+        raise UsageError("installation was declined, but the agent needs these libraries")
 
 
 # --- pip ------------------------------------------------------------------------------------------
 
 
 def resolve(requirements: Requirements) -> list[Library]:
-    """Return the newest versions that fit together and into the lock, by name.
+    """Return the newest compatible versions that satisfy the lock file, sorted by name.
 
     Raises:
-        UsageError: there are none, or a wheel has another hash.
+        UsageError: resolution failed, or a wheel's hash does not match.
     """
     wanted = requirements.on_python(RUNTIME)
     try:
         found = _install(wanted, *_PURE)
-    except UsageError:  # something has native code
-        found = [_pure(one, wanted) if one.is_native else one for one in _install(wanted, *_ANY)]
+    except UsageError:  # some library has no pure-Python wheel
+        found = [_pure(lib, wanted) if lib.is_native else lib for lib in _install(wanted, *_ANY)]
     _refuse_other_files(wanted, found)
     return found
 
 
 def _pure(library: Library, among: Requirements) -> Library:
-    """Return the same version in pure Python, if there is a wheel of it."""
+    """Return the pure-Python wheel of the same version, or `library` if there is none."""
     name = canonicalize_name(library.name)
-    named = (one for one in (*among.wanted, *among.constraints) if one.name == name)
-    hashes = tuple(digest for one in named for digest in one.hashes)
+    named = (lib for lib in (*among.wanted, *among.constraints) if lib.name == name)
+    hashes = tuple(digest for lib in named for digest in lib.hashes)
     alone = Requirements(wanted=[WantedLibrary(Requirement(f"{name}=={library.version}"), hashes)])
     try:
         return _install(alone, *_PURE, "--no-deps")[0]
@@ -205,39 +213,41 @@ def _pure(library: Library, among: Requirements) -> Library:
 
 
 def _refuse_other_files(wanted: Requirements, found: Iterable[Library]) -> None:
-    """Raise UsageError if the project's lock means another file than pip has taken."""
+    """Raise UsageError if a wheel that pip chose does not match the project's lock file."""
     pins = {pin.name: pin for pin in wanted.lock.pins}
     file = wanted.lock.file
     for library in found:
         pin = pins.get(canonicalize_name(library.name))
         if pin is not None and pin.version is None:
-            raise UsageError(f"{file}: {library.name} comes from no index; {BY_HAND}")
+            raise UsageError(
+                f"{file}: {library.name} does not come from a package index; {BY_HAND}"
+            )
         if pin is not None and pin.digests and library.digest not in pin.digests:
             raise UsageError(
-                f"the wheel of {library} has a hash that is not in {file};"
-                " if you trust the index, make the lock anew"
+                f"the wheel of {library} has a hash that is not in {file}; if you trust the "
+                "index, regenerate the lock file"
             )
 
 
 def _install(
     wanted: Requirements, *options: str, into: Path | None = None, python: Path | None = None
 ) -> list[Library]:
-    """Return the libraries that pip chooses, by name. Only with `into` does it install them."""
+    """Return the libraries that pip selects, sorted by name. Without `into`, this is a dry run."""
     if not wanted.wanted:
         return []
     limits = [
-        WantedLibrary(Requirement(f"{one.name}{one.requirement.specifier}"), one.hashes)
-        for one in wanted.constraints
+        WantedLibrary(Requirement(f"{lib.name}{lib.requirement.specifier}"), lib.hashes)
+        for lib in wanted.constraints
     ]
     limits += [WantedLibrary(pin.requirement()) for pin in wanted.lock.pins]
     more: tuple[str, ...] = ()
-    if into is None:  # older releases of pip want a target even where nothing is installed
+    if into is None:  # older pip releases require --target even for a dry run
         more += ("--dry-run", "--target", "unused", "--ignore-installed")
     if wanted.allows_pre:
         more += ("--pre",)
     with tempfile.TemporaryDirectory() as folder:
         for flag, listed in (("-r", wanted.wanted), ("-c", limits)):
-            lines = (" --hash=".join([str(one), *one.hashes]) for one in listed)
+            lines = (" --hash=".join([str(lib), *lib.hashes]) for lib in listed)
             Path(folder, flag[1]).write_text("\n".join(lines))
             more += (flag, str(Path(folder, flag[1])))
         report = json.loads(
@@ -245,26 +255,26 @@ def _install(
         )
     return sorted(
         Library(
-            one["metadata"]["name"],
-            one["metadata"]["version"],
-            _digest(one["download_info"], options, python),
-            is_native=not one["download_info"]["url"].endswith("-any.whl"),
+            item["metadata"]["name"],
+            item["metadata"]["version"],
+            _digest(item["download_info"], options, python),
+            is_native=not item["download_info"]["url"].endswith("-any.whl"),
         )
-        for one in report["install"]
+        for item in report["install"]
     )
 
 
 def _digest(download: Any, options: Sequence[str], python: Path | None) -> str:
-    """Return the SHA-256 of a wheel in pip's report; the index may name another hash, or none.
+    """Return the SHA-256 of a wheel in pip's report, downloading it if the index gave none.
 
     Raises:
-        UsageError: the wheel is not the one that pip has chosen.
+        UsageError: the download does not match the wheel that pip selected.
     """
     hashes: dict[str, str] = download["archive_info"].get("hashes", {})
     if "sha256" in hashes:
         return hashes["sha256"]
-    # pip checks the hash in a URL. So this is the same file as before.
-    url = download["url"] + "".join(f"#{kind}={one}" for kind, one in list(hashes.items())[:1])
+    # pip verifies a hash in the URL fragment, so this downloads the same file as before.
+    url = download["url"] + "".join(f"#{kind}={value}" for kind, value in list(hashes.items())[:1])
     with tempfile.TemporaryDirectory() as folder:
         into = Path(folder)
         pip(
@@ -275,14 +285,14 @@ def _digest(download: Any, options: Sequence[str], python: Path | None) -> str:
 
 
 def unpack(locked: str, into: Path) -> None:
-    """Install exactly the wheels of a lock, without their native code and programs.
+    """Install exactly the locked wheels, stripping native code and scripts.
 
     Raises:
-        UsageError: a wheel cannot be had any more, or has another hash.
+        UsageError: a wheel is no longer available, or its hash does not match.
     """
     for line in locked.splitlines()[1:]:
         if not _PIN.fullmatch(line):
-            raise UsageError(f"{LOCK} is damaged; delete it to make a new one: {line!r}")
+            raise UsageError(f"{LOCK} is corrupt; delete it to regenerate it: {line!r}")
     into.mkdir()
     (into / _INSTALLED).write_text(locked)
     install = partial(pip, "install", "--no-deps", "--no-compile", "--target", str(into), *_ANY)
@@ -291,20 +301,20 @@ def unpack(locked: str, into: Path) -> None:
     except UsageError as failure:
         if "HASHES" not in str(failure):
             raise
-        # Where an index names no SHA-256, pip prefers a native wheel to the locked one.
+        # If the index lists no SHA-256, pip prefers a native wheel over the locked one.
         with tempfile.TemporaryDirectory() as wheels:
             for line in locked.splitlines()[1:]:
                 _download(line, Path(wheels))
             install(*map(str, sorted(Path(wheels).glob("*.whl"))), into=into)
-    for unused in (into / "bin", *into.glob("*.libs")):  # programs, and libraries in C
+    for unused in (into / "bin", *into.glob("*.libs")):  # scripts and bundled C libraries
         shutil.rmtree(unused, ignore_errors=True)
     for path in into.rglob("*"):
         if path.name.endswith(NATIVE):
-            path.write_bytes(b"")  # keep the name, so that a failed import can explain itself
+            path.write_bytes(b"")  # keep the file, so that a failed import can report the cause
 
 
 def _download(pin: str, into: Path) -> None:
-    """Fetch the wheel that a line of the lock means. Raises UsageError."""
+    """Download the wheel for one line of the lock file. Raises UsageError."""
     (listed := into / "pin").write_text(pin)
     options = ("--require-hashes", "--no-deps", "--dest", str(into), "-r", str(listed))
     try:
@@ -317,9 +327,9 @@ def _download(pin: str, into: Path) -> None:
 
 
 def _imports(source: Path) -> list[tuple[str, str]]:
-    """Return the lines that import libraries, each with the name of its library."""
+    """Return the third-party imports in `source` as (statement, top-level module) pairs."""
     below = (Path(directory, name) for directory, _, names in walk_folder(source) for name in names)
-    files = [source] if source.is_file() else sorted(one for one in below if one.suffix == ".py")
+    files = [source] if source.is_file() else sorted(path for path in below if path.suffix == ".py")
     files = [file for file in files if LIBRARIES not in file.relative_to(source.parent).parts]
     own = {file.stem for file in files} | {file.parent.name for file in files}
     known = own | _STANDARD | {path.stem for path in SDK.glob("akshi*.py")}
@@ -332,12 +342,12 @@ def _imports(source: Path) -> list[tuple[str, str]]:
 
 
 def _parsed(code: bytes) -> ast.Module:
-    """Return the module; only its imports if it has syntax that the node's Python lacks."""
+    """Parse `code`. If this Python cannot parse all of it, parse only the import lines."""
     with suppress(SyntaxError):
         return ast.parse(code)
     imports: list[ast.stmt] = []
     for line in filter(_IMPORT.match, map(bytes.strip, code.splitlines())):
-        # Of a statement that goes on in the next line, the module is enough.
+        # For a multi-line `from` import, the module name is enough.
         whole = re.sub(rb"^from (\S+) import [^(\\]*[(\\].*", rb"import \1", line[:_LINE_BYTES_MAX])
         with suppress(SyntaxError):
             imports += ast.parse(whole).body
@@ -348,14 +358,16 @@ def _lines(tree: ast.Module) -> Iterator[tuple[str, str]]:
     for node in ast.walk(tree):
         match node:
             case ast.Import(names=names):
-                yield from ((f"import {one.name}", one.name.partition(".")[0]) for one in names)
+                yield from (
+                    (f"import {alias.name}", alias.name.partition(".")[0]) for alias in names
+                )
             case ast.ImportFrom(module=str(module), level=0, names=names):
-                listed = ", ".join(one.name for one in names)
+                listed = ", ".join(alias.name for alias in names)
                 yield f"from {module} import {listed}", module.partition(".")[0]
 
 
 def try_imports(libraries: Path, lines: Iterable[str]) -> list[str]:
-    """Run each line in the jail with these libraries; return those that fail, with the reason.
+    """Run each import statement in the jail, and return the failed ones with their errors.
 
     Raises:
         UsageError: the libraries are too large.
@@ -372,9 +384,9 @@ def try_imports(libraries: Path, lines: Iterable[str]) -> list[str]:
             refused: str = host.ask(folder, "\n".join(lines))
         except (InvalidAgent, host.Failed) as failure:
             why = failure.why if isinstance(failure, InvalidAgent) else str(failure)
-            if "unreachable" in why:  # so the runtime ends where it gets no more memory
+            if "unreachable" in why:  # the runtime traps like this when it runs out of memory
                 why = f"they need over {PYTHON_MEMORY_MB} MiB of memory"
-            raise UsageError(f"the libraries do not fit into an agent: {why}") from failure
+            raise UsageError(f"could not load the libraries into an agent: {why}") from failure
     return refused.splitlines()
 
 

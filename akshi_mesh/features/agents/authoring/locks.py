@@ -1,7 +1,7 @@
-"""Read the lock files of uv, Poetry, Pipenv and PEP 751 as versions and hashes.
+"""Read versions and hashes from uv, Poetry, Pipenv and PEP 751 lock files.
 
-Their URLs are not used: pip finds each wheel in the user's index, and the hash proves that it is
-the same. A value of the wrong kind raises what Python raises for it.
+URLs in the files are ignored: pip finds each wheel in the user's index, and the hash proves that it
+is the same file. Malformed values raise built-in exceptions, which the caller translates.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -21,11 +21,11 @@ Table = dict[str, Any]
 
 @dataclass(frozen=True, slots=True)
 class Pin:
-    """One library of a lock.
+    """One pinned library in a lock file.
 
     Attributes:
-        version: None if it comes from no index, but from git, a path or a URL.
-        digests: the SHA-256 of its files; empty if the lock has none.
+        version: None if the library comes from git, a path or a URL instead of an index.
+        digests: the SHA-256 of each of its files; empty if the lock file lists none.
     """
 
     name: str
@@ -41,14 +41,14 @@ class Pin:
 
 @dataclass(frozen=True, slots=True)
 class LockFile:
-    """A lock file; `groups` are the dependency groups that its markers take as chosen."""
+    """A parsed lock file. `groups` are the dependency groups enabled when evaluating markers."""
 
     file: str = ""
     pins: tuple[Pin, ...] = ()
     groups: frozenset[str] = frozenset()
 
     def choose(self, holds: Callable[[Marker | None], bool]) -> Self:
-        """Return the lock with one pin for each library: the newest whose marker holds, if any."""
+        """Keep one pin per library, preferring the newest version whose marker applies."""
         ranked = sorted(self.pins, key=lambda pin: (holds(pin.marker), pin.version or Version("0")))
         return replace(self, pins=tuple({pin.name: pin for pin in ranked}.values()))
 
@@ -60,7 +60,7 @@ def _pin(name: str, version: str | None, hashes: Iterable[str], marker: str | No
     return Pin(
         canonicalize_name(name, validate=True),
         Version(version) if version else None,
-        frozenset(one.removeprefix("sha256:") for one in hashes if one.startswith("sha256:")),
+        frozenset(item.removeprefix("sha256:") for item in hashes if item.startswith("sha256:")),
         Marker(marker) if marker else None,
     )
 
@@ -68,43 +68,60 @@ def _pin(name: str, version: str | None, hashes: Iterable[str], marker: str | No
 def _of_uv(lock: Table) -> LockFile:
     pins = (
         _pin(
-            one["name"],
-            one["version"] if "registry" in one["source"] else None,
-            (file.get("hash", "") for file in (*one.get("wheels", []), one.get("sdist", {}))),
-            " or ".join(f"({marker})" for marker in one.get("resolution-markers", [])),
+            package["name"],
+            package["version"] if "registry" in package["source"] else None,
+            (
+                file.get("hash", "")
+                for file in (*package.get("wheels", []), package.get("sdist", {}))
+            ),
+            " or ".join(f"({marker})" for marker in package.get("resolution-markers", [])),
         )
-        for one in lock.get("package", [])
+        for package in lock.get("package", [])
     )
     return LockFile("uv.lock", tuple(pins))
 
 
 def _of_poetry(lock: Table) -> LockFile:
     pins = []
-    files = lock.get("metadata", {}).get("files", {})  # where Poetry 1.2 and older have them
-    for one in lock.get("package", []):
-        is_of_index = one.get("source", {}).get("type", "legacy") == "legacy"
-        hashes = (file["hash"] for file in one.get("files", files.get(one["name"], [])))
-        marker = one.get("markers")
+    files = lock.get("metadata", {}).get("files", {})  # the layout of Poetry 1.2 and older
+    for package in lock.get("package", []):
+        is_of_index = package.get("source", {}).get("type", "legacy") == "legacy"
+        hashes = (file["hash"] for file in package.get("files", files.get(package["name"], [])))
+        marker = package.get("markers")
         marker = marker.get("main") if isinstance(marker, dict) else marker
-        pins.append(_pin(one["name"], one["version"] if is_of_index else None, hashes, marker))
+        pins.append(
+            _pin(package["name"], package["version"] if is_of_index else None, hashes, marker)
+        )
     return LockFile("poetry.lock", tuple(pins))
 
 
 def _of_pylock(lock: Table) -> LockFile:
     read = Pylock.from_dict(lock)
     pins = []
-    for one in read.packages:
-        hashes = [wheel.hashes for wheel in one.wheels or ()]
-        hashes += [one.sdist.hashes] if one.sdist else []
+    for package in read.packages:
+        hashes = [wheel.hashes for wheel in package.wheels or ()]
+        hashes += [package.sdist.hashes] if package.sdist else []
         digests = frozenset(kinds["sha256"] for kinds in hashes if "sha256" in kinds)
-        pins.append(Pin(one.name, None if one.is_direct else one.version, digests, one.marker))
+        pins.append(
+            Pin(
+                package.name,
+                None if package.is_direct else package.version,
+                digests,
+                package.marker,
+            )
+        )
     return LockFile(PYLOCK, tuple(pins), frozenset(read.default_groups or ()))
 
 
 def _of_pipenv(lock: Table) -> LockFile:
     pins = (
-        _pin(name, one.get("version", "").lstrip("="), one.get("hashes", []), one.get("markers"))
-        for name, one in lock.get("default", {}).items()
+        _pin(
+            name,
+            entry.get("version", "").lstrip("="),
+            entry.get("hashes", []),
+            entry.get("markers"),
+        )
+        for name, entry in lock.get("default", {}).items()
     )
     return LockFile(PIPFILE_LOCK, tuple(pins))
 

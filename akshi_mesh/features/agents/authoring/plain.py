@@ -1,8 +1,8 @@
-"""`agents dev --plain`: run an agent in this Python, where only its host calls are real.
+"""`agents dev --plain`: run an agent in this process and forward its host calls to the node.
 
-An agent of the node makes the calls, one in each task. So each of them passes the gate, with its
-allowlists, approvals and records, while `breakpoint()` works in the code that is written. It does
-so only for the owner: other agents and nodes that reach it would otherwise have all its rights.
+A proxy agent on the node makes each call as a separate task. Every call therefore passes the gate's
+allowlists, approvals and audit log, while `breakpoint()` works in the code under development. The
+proxy only serves the owner; otherwise anyone who could reach it would gain all of its permissions.
 """
 
 import json
@@ -45,7 +45,7 @@ def answer(task):
 def run_plain(
     node: Client, source: Path, text: str, *, name: str, allow: Sequence[str], once: bool
 ) -> None:
-    """Run the agent in `source` in this process, and again at each save, until Ctrl-C."""
+    """Run the agent in `source` in this process, now and after every save, until Ctrl-C."""
     sys.path.insert(0, str(SDK))
     host = import_module("akshi_testing")
     host.install()
@@ -63,7 +63,7 @@ def run_plain(
 
 
 def caller_of(owner: str) -> str:
-    """Return the source of the agent that makes the calls for the node with the DID `owner`."""
+    """Return the source code of the proxy agent, which only serves the DID `owner`."""
     return f"{_CALLER}\n\nOWNER = {owner!r}\n"
 
 
@@ -82,7 +82,7 @@ def _run_once(host: Any, source: Path, text: str) -> None:
 
 
 class NodeCalls:
-    """Answers the host calls of an agent as the node answers those of its agent `name`."""
+    """Forwards an agent's host calls to the proxy agent `name` on the node."""
 
     def __init__(self, host: Any, node: Client, name: str) -> None:
         self._host = host  # the module `akshi_testing`
@@ -90,9 +90,9 @@ class NodeCalls:
         self._name = name
 
     def call(self, function: str, arguments: tuple[object, ...]) -> str:
-        """Return the answer of a host function. Raises Err of `akshi_testing` if it is refused."""
-        order = json.dumps([function, arguments])
-        task = self._node.call(task_operations.send, f"self/{self._name}", order)
+        """Call a host function and return its result. Raises `akshi_testing.Err` if refused."""
+        request = json.dumps([function, arguments])
+        task = self._node.call(task_operations.send, f"self/{self._name}", request)
         last_reason = ""
         while not task["final"]:
             task = self._node.call(task_operations.wait, task["id"], wait_s=TASK_POLL_S)

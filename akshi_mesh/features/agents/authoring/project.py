@@ -1,6 +1,6 @@
-"""Recognise a program that becomes a native agent: a Python project, a Node project, a binary.
+"""Detect how to run a Python project, Node project or binary as a native agent.
 
-Its files are read, never run.
+Detection only reads the project's files and never runs them.
 """
 
 import os
@@ -35,10 +35,10 @@ _PYTHON_MAINS: Final = ("__main__.py", *MAIN_NAMES, "app.py", "server.py", "run.
 _NODE_SUFFIXES: Final = (".js", ".mjs", ".cjs")
 _ENVIRONMENTS: Final = (ENVIRONMENT, "venv")
 _PROJECT_FILES: Final = (*FILES, "package.json", *_ENVIRONMENTS)
-# Sources that are searched for what the program uses; larger files are bundles of libraries.
+# Limits on the source files scanned for capability use. Larger files are usually library bundles.
 _SOURCES_MAX: Final = 500
 _SOURCE_BYTES_MAX: Final = 256 << 10
-_HOSTS_MAX: Final = 20  # a person is asked about each
+_HOSTS_MAX: Final = 20  # the user is prompted for each host
 _OF_TIER_1: Final = re.compile(
     r"^((async )?def answer\(|answer ?=|(import|from) akshi\b|from .* answer\b)", re.MULTILINE
 )
@@ -46,12 +46,13 @@ _RUNS_BY_ITSELF: Final = re.compile(r"__main__|\bstdin\b|\binput\(|akshi_agent|u
 _A2A_SERVER: Final = re.compile(r"\ba2a\.server\b|@a2a-js/sdk/server|\bto_a2a\(|\bfasta2a\b")
 _PORT: Final = re.compile(r"(?i)(?:port|listen\()[^\n\d]{0,40}(\d{4,5})\b")
 _RELATIVE_IMPORT: Final = re.compile(r"^\s{0,40}from \.", re.MULTILINE)
-# Runs a folder as a package. `python3 -m` would need the folder above it, which no jail has.
+# Runs a directory as a package. `python3 -m` would need the parent directory, which is not mounted
+# in the jail.
 _AS_PACKAGE: Final = (
     "import runpy, sys, types; package = sys.modules['project'] = types.ModuleType('project');"
     " package.__path__ = ['.']; runpy.run_module('project.{}', run_name='__main__')"
 )
-_SCRIPTS_DEEP_MAX: Final = 4  # `npm run` in a script of package.json
+_SCRIPTS_DEEP_MAX: Final = 4  # nesting depth of `npm run` in package.json scripts
 _SIGNS: Final = {
     Capability.INFERENCE: re.compile(r"openai|anthropic|pydantic_ai|langchain|from agents import"),
     Capability.A2A: re.compile(r"AKSHI_A2A_URL|akshi\.internal/a2a"),
@@ -64,10 +65,10 @@ _OF_THE_NODE: Final = ("api.openai.com", "api.anthropic.com", "http://akshi.inte
 
 @dataclass(frozen=True, slots=True)
 class NativeProject:
-    """A program with the folder that it may read.
+    """A native agent's start command and the directory that it may read.
 
     Attributes:
-        kind: for people.
+        kind: a human-readable project type.
         requirements: the libraries that are not installed yet.
     """
 
@@ -77,22 +78,22 @@ class NativeProject:
     requirements: Requirements = field(default_factory=Requirements)
 
     def a2a_port(self) -> int | None:
-        """Return None unless its sources look like an A2A server; then the port they name, or 0."""
+        """Guess the project's A2A port: 0 if unknown, or None if it is not an A2A server."""
         text = self._text()
         if not _A2A_SERVER.search(text):
             return None
         return next((int(port) for port in _PORT.findall(text) if int(port) < 1 << 16), 0)
 
     def calls_serve(self) -> bool:
-        """Return whether its sources seem to take overlapping tasks from `akshi_agent.serve`."""
+        """Guess whether the project handles concurrent tasks with `akshi_agent.serve`."""
         text = self._text()
         return "akshi_agent" in text and "serve(" in text and "overlap=False" not in text
 
     def uses(self) -> dict[Capability, tuple[str, ...]]:
-        """Return the capabilities that its own sources seem to use, with the hosts they name."""
+        """Guess from the source files which capabilities and hosts the project uses."""
         text = self._text()
         named = dict.fromkeys(url.removeprefix("https://") for url in _HOST.findall(text))
-        # A server names its own address in its card.
+        # An A2A server lists its own address in its agent card, but does not fetch it.
         ignored = (*_OF_THE_NODE, *(_OWN_ADDRESSES if _A2A_SERVER.search(text) else ()))
         hosts = tuple(host for host in named if not host.startswith(ignored))[:_HOSTS_MAX]
         found: dict[Capability, tuple[str, ...]] = {
@@ -114,7 +115,7 @@ class NativeProject:
 
 
 def needs_process(source: Path) -> bool:
-    """Return whether `source` is a program of its own, and no agent for WebAssembly."""
+    """Return whether `source` is a native program rather than a WebAssembly agent."""
     main = _first(source, *MAIN_NAMES) if source.is_dir() else source
     if source.is_dir() and not (main and _OF_TIER_1.search(read_text(main))):
         if _python_start(source):
@@ -132,14 +133,17 @@ def needs_process(source: Path) -> bool:
 
 
 def recognise(source: Path, command: str | None = None) -> NativeProject:
-    """Return the project in a folder, or that of one of its files; `command` starts it.
+    """Detect the project at `source`, a directory or file. `command` overrides how it starts.
 
     Raises:
-        UsageError, InvalidAgent: it cannot be started, or shares its folder with other things.
+        UsageError, InvalidAgent: the project cannot be started, or shares its directory with
+            unrelated files.
     """
     folder = source if source.is_dir() else source.parent
     if source != folder and not _first(folder, *_PROJECT_FILES) and [*folder.iterdir()] != [source]:
-        raise UsageError(f"{source.name} could read all of {folder}; give it a folder of its own")
+        raise UsageError(
+            f"{source.name} would be able to read all of {folder}; move it into its own directory"
+        )
     if command is not None:
         argv = _argv(command)
         script = _first(folder, *(word for word in argv if word.endswith(".py")))
@@ -150,7 +154,7 @@ def recognise(source: Path, command: str | None = None) -> NativeProject:
             and not argv[0].startswith(("/", "./"))
         )
         needs = _missing(folder, script) if is_python else Requirements()
-        if needs.wanted:  # its program may come with them
+        if needs.wanted:  # the executable may be installed with the libraries
             return NativeProject("a Python project", folder, argv, needs)
         project = NativeProject("a program", folder, argv)
     elif source.suffix in _NODE_SUFFIXES or (source / "package.json").exists():
@@ -163,7 +167,9 @@ def recognise(source: Path, command: str | None = None) -> NativeProject:
             "a binary", folder, (f"./{found[0].name}",) if len(found) == 1 else ()
         )
     if not project.command:
-        raise UsageError(f'cannot tell how {source} is started; add --command "PROGRAM ARGUMENTS"')
+        raise UsageError(
+            f'could not detect how to start {source}; add --command "PROGRAM ARGUMENTS"'
+        )
     ProgramFolder(folder).program(project.command[0])
     return project
 
@@ -183,7 +189,7 @@ def _missing(folder: Path, script: Path | None) -> Requirements:
 
 
 def _python_start(folder: Path) -> tuple[str, ...]:
-    """Return the command that starts a project; a file with only definitions starts nothing."""
+    """Return the command that starts a Python project, or () if no entry point is found."""
     files = sorted(folder.glob("*.py"))
     for path in [folder / name for name in _PYTHON_MAINS] + (files if len(files) == 1 else []):
         is_main = path.name == "__main__.py"
@@ -211,7 +217,10 @@ def _run_file(path: Path) -> tuple[str, ...]:
 
 
 def _script(folder: Path, scripts: dict[str, Any]) -> tuple[str, ...]:
-    """Return the command for a project's only script. Installing a project would run its code."""
+    """Return a command that runs the project's only console script, or () if there is none.
+
+    The project is not installed for this, because that would run its code.
+    """
     if len(scripts) != 1:
         return ()
     ((name, entry),) = scripts.items()
@@ -227,15 +236,16 @@ def _script(folder: Path, scripts: dict[str, Any]) -> tuple[str, ...]:
 def _node(source: Path, folder: Path) -> tuple[str, ...]:
     about = settings(folder, "package.json")
     if about.get("dependencies") and not (folder / "node_modules").is_dir():
-        # No hint: with a `.npmrc` or a library from git, npm runs code despite --ignore-scripts.
+        # Do not suggest a command: with a `.npmrc` or a git dependency, npm runs code even with
+        # --ignore-scripts.
         raise UsageError(
-            f"the libraries of {folder} are not installed; npm can run code of the project"
-            " without a jail, so install them in a container unless you trust the project"
+            f"the dependencies of {folder} are not installed; npm can run project code "
+            "without a jail, so install them in a container unless you trust the project"
         )
     node = "node"
     try:
         ProgramFolder(folder).program(node)
-    except InvalidAgent:  # nvm installs it in the home of the user
+    except InvalidAgent:  # nvm installs Node in the user's home directory
         node = shutil.which(node) or node
     if source != folder:
         return (node, source.name)
@@ -243,17 +253,17 @@ def _node(source: Path, folder: Path) -> tuple[str, ...]:
     named = (about.get("bin"), *table(about, "bin").values(), about.get("main"), "index.js")
     return (
         _node_script(folder, node, scripts, "start")
-        or next(((node, one) for one in named if type(one) is str and _first(folder, one)), ())
+        or next(((node, file) for file in named if type(file) is str and _first(folder, file)), ())
         or _node_script(folder, node, scripts, "serve")
         or _node_script(folder, node, scripts, "dev")
     )
 
 
 def _node_script(folder: Path, node: str, scripts: dict[str, Any], name: str) -> tuple[str, ...]:
-    """Return the command for a script of package.json, if it needs no shell."""
+    """Return the command for a package.json script, or () if it cannot run without a shell."""
     for _ in range(_SCRIPTS_DEEP_MAX):
         *before, last = str(scripts.get(name, "")).split("&&")
-        is_build = all(one.split()[-1:] in (["build"], ["tsc"]) for one in before)
+        is_build = all(step.split()[-1:] in (["build"], ["tsc"]) for step in before)
         if not is_build or set(last) & set(";|&<>$`()*\0"):
             return ()
         try:
@@ -270,7 +280,8 @@ def _node_script(folder: Path, node: str, scripts: dict[str, Any], name: str) ->
         if not program or not _first(folder, f"node_modules/.bin/{program}"):
             return ()
         arguments.insert(0, f"node_modules/.bin/{program}")
-    # Through `env`, the jail would lack a Node from outside of the system.
+    # If the command starts with `env`, a Node outside the system directories is not mounted in the
+    # jail.
     if variables and node != "node":
         return ()
     return (*(("env", *variables) if variables else ()), node, *arguments)

@@ -1,12 +1,12 @@
-"""Read which libraries a Python project wants, in the formats that people have.
+"""Read a Python project's dependencies from any of the common formats.
 
-The first of these that names a library counts: the metadata in the script (PEP 723),
-requirements.txt, pyproject.toml (PEP 621 or Poetry), Pipfile, pylock.toml. A lock file beside them
-pins versions and hashes.
+The first source that lists a library wins: inline script metadata (PEP 723), requirements.txt,
+pyproject.toml (PEP 621 or Poetry), Pipfile, pylock.toml. A lock file in the same directory pins
+versions and hashes.
 
-pip, `packaging` and poetry-core parse; none of them opens a file or a URL here. What comes out is
-names, versions and hashes. A URL, a path or another index is refused, as it would let the author
-of a project run code outside the jail, or choose where this machine connects to.
+pip, `packaging` and poetry-core do the parsing, but never open a file or URL. The result contains
+only names, versions and hashes. URLs, paths and other indexes are rejected, because they would let
+the project's author run code outside the jail or choose where this machine connects.
 """
 
 import json
@@ -36,19 +36,19 @@ REQUIREMENTS: Final = "requirements.txt"
 PYPROJECT: Final = "pyproject.toml"
 PIPFILE: Final = "Pipfile"
 FILES: Final = (PYPROJECT, REQUIREMENTS, PIPFILE, locks.PYLOCK)
-FILES_MAX: Final = 64  # that `-r` and `-c` name
+FILES_MAX: Final = 64  # files included with `-r` and `-c`
 BY_HAND: Final = (
-    "name a release of the index instead; or, if you trust the project, install its libraries"
-    " yourself, into .venv for tier 2 or site-packages for tier 1"
+    "use a release from the package index instead or, if you trust the project, install its "
+    "libraries yourself, into .venv for tier 2 or site-packages for tier 1"
 )
 _ELSEWHERE: Final = frozenset({"git", "path", "url", "file", "workspace"})
-_NODE: Final = "akshi-node"  # a project names it for the SDK, which each agent has
+_NODE: Final = "akshi-node"  # projects list this for the SDK, which every agent already has
 Table = dict[str, Any]
 
 
 @dataclass(frozen=True, slots=True)
 class WantedLibrary:
-    """A library with its versions; `hashes`, such as `sha256:…`, are those its wheel may have."""
+    """A requirement and the hashes, such as `sha256:…`, that are accepted for its wheel."""
 
     requirement: Requirement
     hashes: tuple[str, ...] = ()
@@ -58,19 +58,19 @@ class WantedLibrary:
         return canonicalize_name(self.requirement.name)
 
     def __str__(self) -> str:
-        """Return the requirement without its marker, whose texts can hold anything."""
+        """Return the requirement without its marker, which can contain arbitrary strings."""
         extras = ",".join(sorted(self.requirement.extras))
         return f"{self.requirement.name}{extras and f'[{extras}]'}{self.requirement.specifier}"
 
 
 @dataclass(slots=True)
 class Requirements:
-    """The libraries of a project.
+    """A project's dependencies.
 
     Attributes:
         file: the name of the file that lists them.
-        text: changes whenever they change.
-        allows_pre: True if pre-releases may be chosen.
+        text: a string that changes whenever the dependencies do, for detecting a stale lock.
+        allows_pre: whether pre-releases may be selected.
     """
 
     file: str = REQUIREMENTS
@@ -81,7 +81,7 @@ class Requirements:
     allows_pre: bool = False
 
     def on_python(self, version: str) -> "Requirements":
-        """Return those whose markers hold on this machine with Python `version`, such as 3.14.0."""
+        """Return the requirements whose markers match this machine and Python `version`."""
         environment: dict[str, Any] = {
             "python_version": ".".join(version.split(".")[:2]),
             "python_full_version": version,
@@ -96,18 +96,18 @@ class Requirements:
             except (ValueError, KeyError) as failure:
                 raise UsageError(f"{self.file}: marker {marker}: {failure}") from failure
 
-        wanted = [one for one in self.wanted if holds(one.requirement.marker)]
-        constraints = [one for one in self.constraints if holds(one.requirement.marker)]
+        wanted = [lib for lib in self.wanted if holds(lib.requirement.marker)]
+        constraints = [lib for lib in self.constraints if holds(lib.requirement.marker)]
         lock = self.lock.choose(holds)
         return Requirements(self.file, self.text, wanted, constraints, lock, self.allows_pre)
 
 
 def read_requirements(folder: Path, main: Path | None = None) -> Requirements:
-    """Return the libraries of the project in `folder`, which starts with the script `main`.
+    """Return the dependencies of the project in `folder`, whose entry script is `main`.
 
     Raises:
-        UsageError: a file is malformed, or names something else than a library of the index.
-        InvalidAgent, OSError: as `read_file`.
+        UsageError: a file is malformed, or lists a dependency that is not from the index.
+        InvalidAgent, OSError: see `read_file`.
     """
     if main is not None and (found := script_requirements(main)).wanted:
         return found
@@ -119,7 +119,7 @@ def read_requirements(folder: Path, main: Path | None = None) -> Requirements:
             found = Requirements(file)
             with _reading(file):
                 read(folder, found)
-            found.text += "".join(f"{one.requirement}\n" for one in found.wanted)
+            found.text += "".join(f"{lib.requirement}\n" for lib in found.wanted)
     for file, read_lock in locks.READERS.items():
         if (folder / file).exists():
             with _reading(file):
@@ -129,7 +129,7 @@ def read_requirements(folder: Path, main: Path | None = None) -> Requirements:
 
 
 def script_requirements(script: Path) -> Requirements:
-    """Return the libraries in the inline metadata of a script."""
+    """Return the dependencies in a script's inline metadata (PEP 723)."""
     found = Requirements(script.name)
     block = _script_block(read_text(script).replace("\r\n", "\n").split("\n"))
     if block:
@@ -142,7 +142,7 @@ def script_requirements(script: Path) -> Requirements:
 
 
 def _script_block(lines: list[str]) -> list[str]:
-    """Return the lines between the marks of the specification "Inline script metadata".
+    """Return the lines between the PEP 723 `# /// script` and `# ///` delimiters.
 
     >>> _script_block(["# /// script", "# a = 1", "#", "# ///", "# more", "b = 2", "# ///"])
     ['# a = 1', '#']
@@ -154,10 +154,10 @@ def _script_block(lines: list[str]) -> list[str]:
 
 
 def settings(folder: Path, file: str) -> Table:
-    """Return a TOML or JSON file of a project; it is empty if there is none.
+    """Parse a project's TOML or JSON file. A missing file gives an empty table.
 
     Raises:
-        UsageError: it is malformed.
+        UsageError: the file is malformed.
     """
     if not (folder / file).exists():
         return {}
@@ -170,7 +170,7 @@ def settings(folder: Path, file: str) -> Table:
 
 
 def table(outer: Mapping[str, Any], *keys: str) -> Table:
-    """Return the table below `keys`; it is empty if there is none."""
+    """Return the nested table at `keys`, or an empty table if there is none."""
     found: object = outer
     for key in keys:
         found = found.get(key) if isinstance(found, dict) else None
@@ -178,58 +178,58 @@ def table(outer: Mapping[str, Any], *keys: str) -> Table:
 
 
 def read_text(path: Path) -> str:
-    """Return a file beside the source. Raises as `read_file`."""
+    """Read a project file as UTF-8, with a size limit. Raises the same errors as `read_file`."""
     return read_file(path, bytes_max=SOURCE_BYTES_MAX).decode("utf-8-sig", errors="replace")
 
 
 def _read_inside(folder: Path, path: Path) -> str:
-    """Return a file in the encoding that pip finds in it.
+    """Read a file inside `folder`, detecting its encoding as pip does.
 
     Raises:
-        UsageError: it is another file of the user, whose lines pip would send out.
+        UsageError: the file links outside `folder`; pip would leak its lines to the index.
     """
     data = read_file(path, bytes_max=SOURCE_BYTES_MAX)
     real = path.resolve()
     is_shared = path.parent == folder and real.name == path.name == REQUIREMENTS
     if not is_shared and not real.is_relative_to(folder.resolve()):
-        raise UsageError(f"{path} is a link to a file outside of its folder")
+        raise UsageError(f"{path} is a symlink to a file outside the project directory")
     try:
         text = str(_pip_parser()._decode_req_file(data, path.name))
-    except (UnicodeError, LookupError):  # names are ASCII, so only comments can suffer
+    except (UnicodeError, LookupError):  # names are ASCII, so only comments can be garbled
         text = data.decode("latin-1")
     if "\0" in text:
-        raise UsageError(f"{path}: no text, or UTF-16 without a byte order mark; save it as UTF-8")
+        raise UsageError(f"{path} is binary, or UTF-16 without a byte order mark; save it as UTF-8")
     return text
 
 
 def default_index() -> str:
-    """Return the URL of the index that pip uses unless it is told otherwise."""
+    """Return the URL of pip's default package index."""
     return str(import_module("pip._internal.models.index").PyPI.simple_url)
 
 
 def _pip_parser() -> Any:
-    """Return pip's reader of requirements files. The format has no other definition."""
+    """Return pip's requirements file parser, which is the only definition of the format."""
     return import_module("pip._internal.req.req_file")
 
 
 @contextmanager
 def _reading(file: str) -> Iterator[None]:
-    """Report a value of the wrong kind, within the block, as a mistake in `file`."""
+    """Convert parsing and type errors within the block into a UsageError about `file`."""
     try:
         yield
     except (ValueError, RecursionError, PylockValidationError) as failure:
         raise UsageError(f"{file}: {failure}") from failure
     except (LookupError, TypeError, AttributeError) as failure:
-        raise UsageError(f"{file}: a value is missing or wrong: {failure}") from failure
+        raise UsageError(f"{file}: a value is missing or invalid: {failure}") from failure
 
 
 def _wanted(text: str, where: str, hashes: Iterable[str] = ()) -> WantedLibrary:
-    """Raises UsageError unless `text` is the name of a library with its versions."""
-    refusal = f"{where}: expected a library and its versions, not {text[:200]!r}"
+    """Parse a requirement. Raises UsageError if it is malformed or refers to a URL or path."""
+    refusal = f"{where}: expected a library name and version specifier, not {text[:200]!r}"
     try:
         requirement = Requirement(text)
-        for one in requirement.specifier:  # `===` takes any text
-            Version(one.version.removesuffix(".*"))
+        for clause in requirement.specifier:  # `===` would accept any string
+            Version(clause.version.removesuffix(".*"))
     except (ValueError, RecursionError) as malformed:
         is_path = "/" in text or text.startswith(".")
         why = BY_HAND if is_path else str(malformed).partition("\n")[0]
@@ -241,21 +241,21 @@ def _wanted(text: str, where: str, hashes: Iterable[str] = ()) -> WantedLibrary:
 
 def _add(found: Requirements, texts: Iterable[str]) -> None:
     wanted = (_wanted(text, found.file) for text in texts)
-    found.wanted += [one for one in wanted if one.name != _NODE]
+    found.wanted += [lib for lib in wanted if lib.name != _NODE]
 
 
 def _texts(listed: object) -> list[str]:
-    if not isinstance(listed, list) or not all(isinstance(one, str) for one in listed):
-        raise TypeError("expected a list of texts")
+    if not isinstance(listed, list) or not all(isinstance(item, str) for item in listed):
+        raise TypeError("expected a list of strings")
     return listed
 
 
 def _add_lock(found: Requirements, lock: locks.LockFile) -> None:
-    if not found.wanted and lock.file == locks.PYLOCK:  # the only one without development tools
+    if not found.wanted and lock.file == locks.PYLOCK:  # other lock formats include dev tools
         found.file = lock.file
         found.wanted = [WantedLibrary(pin.requirement()) for pin in lock.pins if pin.version]
-    if found.file == REQUIREMENTS:  # what it says itself counts more than an old lock
-        said = {one.name: one.requirement.specifier for one in (*found.wanted, *found.constraints)}
+    if found.file == REQUIREMENTS:  # its explicit versions override a stale lock file
+        said = {lib.name: lib.requirement.specifier for lib in (*found.wanted, *found.constraints)}
         lock = lock.without(
             lambda pin: bool(pin.version and pin.name in said and pin.version not in said[pin.name])
         )
@@ -266,13 +266,13 @@ def _add_lock(found: Requirements, lock: locks.LockFile) -> None:
 def _refuse_index(url: str, where: str) -> None:
     """Raise UsageError unless `url` is PyPI or an index that the user has chosen."""
     names = ("PIP_INDEX_URL", "PIP_EXTRA_INDEX_URL", "PIP_FIND_LINKS")
-    chosen = [one.rstrip("/") for name in names for one in os.environ.get(name, "").split()]
+    chosen = [index.rstrip("/") for name in names for index in os.environ.get(name, "").split()]
     default = default_index()
-    former = default.replace(".", ".python.", 1)  # old projects still name it
+    former = default.replace(".", ".python.", 1)  # old projects still use this URL
     if url.rstrip("/") not in (default, former, *chosen):
         raise UsageError(
-            f"{where}: a project cannot choose where libraries come from; if you trust"
-            f" {url[:200]!r}, name it in PIP_EXTRA_INDEX_URL or PIP_FIND_LINKS"
+            f"{where}: a project cannot choose its own package index; if you trust "
+            f"{url[:200]!r}, add it to PIP_EXTRA_INDEX_URL or PIP_FIND_LINKS"
         )
 
 
@@ -286,24 +286,24 @@ class _PipFiles:
         self._folder = folder
         self._found = found
         self._seen: set[tuple[Path, bool]] = set()
-        self._extras: set[str] | None = None  # of the project itself, if a line names it
+        self._extras: set[str] | None = None  # the project's own extras, if it lists itself
 
     def read(self, path: Path) -> None:
         self._read(path, is_constraint=False)
-        # A file with hashes is complete, and pip refuses further libraries beside it.
-        if self._extras is not None and not any(one.hashes for one in self._found.wanted):
+        # A file with hashes is complete, and pip would reject additional, unhashed requirements.
+        if self._extras is not None and not any(lib.hashes for lib in self._found.wanted):
             own = Requirements(PYPROJECT)
             with _reading(PYPROJECT):
                 _of_project(settings(self._folder, PYPROJECT), own, self._extras)
             self._found.wanted += own.wanted
-            self._found.text += "".join(f"{one.requirement}\n" for one in own.wanted)
+            self._found.text += "".join(f"{lib.requirement}\n" for lib in own.wanted)
 
     def _read(self, path: Path, *, is_constraint: bool) -> None:
         if (path, is_constraint) in self._seen:
             return
         self._seen.add((path, is_constraint))
         if len(self._seen) > FILES_MAX:
-            raise UsageError(f"{REQUIREMENTS} names more than {FILES_MAX} files")
+            raise UsageError(f"{REQUIREMENTS} includes more than {FILES_MAX} files")
         pip = _pip_parser()
         text = _read_inside(self._folder, path)
         errors = import_module("pip._internal.exceptions")
@@ -330,9 +330,11 @@ class _PipFiles:
             named = _wanted(f"project{bracket}{extras}", where).requirement.extras
             self._extras = named | (self._extras or set())
             return
-        hashes = [f"{kind}:{one}" for kind, all_ in (options.hashes or {}).items() for one in all_]
-        if not all(one.replace(":", "", 1).isalnum() for one in hashes):
-            raise UsageError(f"{where}: a hash has only hexadecimal digits")
+        hashes = [
+            f"{kind}:{value}" for kind, all_ in (options.hashes or {}).items() for value in all_
+        ]
+        if not all(value.replace(":", "", 1).isalnum() for value in hashes):
+            raise UsageError(f"{where}: a hash must contain only hexadecimal digits")
         wanted = _wanted(
             f"./{text}" if options.editables and "/" not in text else text, where, hashes
         )
@@ -341,23 +343,26 @@ class _PipFiles:
     def _options(self, options: Any, line: str, where: str) -> None:
         if options.format_control.no_binary:
             raise UsageError(
-                f"{where}: expected a library and its versions, not {line[:200]!r};"
-                " a build would run code outside the jail, so delete the line"
+                f"{where}: expected a library name and version specifier, not "
+                f"{line[:200]!r}; a source build would run code outside the jail, so delete "
+                "the line"
             )
         for url in (options.index_url, *options.extra_index_urls, *options.find_links):
             if url:
                 _refuse_index(url, where)
         if options.no_index and not os.environ.get("PIP_NO_INDEX"):
-            raise UsageError(f"{where}: a project cannot turn the index off; set PIP_NO_INDEX=1")
+            raise UsageError(
+                f"{where}: a project cannot disable the package index; set PIP_NO_INDEX=1"
+            )
         self._found.allows_pre |= bool(options.pre)
 
     def named(self, path: Path, named: str, where: str) -> Path:
-        """Return the file that `path` names. Raises UsageError unless it is in the folder."""
+        """Resolve a file included by `path`. Raises UsageError unless it is in the project."""
         found = Path(os.path.normpath(path.parent / named))
         if "://" in named or not found.is_relative_to(self._folder):
             raise UsageError(f"{where}: {named!r} is outside of {self._folder}; copy it there")
         if not os.path.lexists(found):
-            raise UsageError(f"{where}: there is no file {named!r}")
+            raise UsageError(f"{where}: file {named!r} not found")
         return found
 
 
@@ -379,16 +384,20 @@ def _of_project(about: Table, found: Requirements, extras: Iterable[str]) -> Non
     _add(found, _texts(project.get("dependencies", [])))
     for extra in sorted(extras):
         _add(found, _texts(table(project, "optional-dependencies").get(extra, [])))
-    of_poetry = list(_of_poetry(poetry))  # beside [project], it only says where they come from
+    # If [project] lists dependencies, this only validates their sources.
+    of_poetry = list(_of_poetry(poetry))
     if "dependencies" not in project:
         _add(found, of_poetry)
     _refuse_uv_sources(about, found)
 
 
 def _refuse_uv_sources(about: Table, found: Requirements) -> None:
-    """Raise UsageError for a library from elsewhere: the index may have another of that name."""
-    names = {one.name for one in found.wanted}
-    indexes = {one.get("name"): one for one in table(about, "tool", "uv").get("index", [])}
+    """Raise UsageError if `[tool.uv]` takes a dependency from an untrusted source.
+
+    Ignoring the source would be unsafe: the index may have a different library with that name.
+    """
+    names = {lib.name for lib in found.wanted}
+    indexes = {entry.get("name"): entry for entry in table(about, "tool", "uv").get("index", [])}
     for index in indexes.values():
         if not index.get("explicit"):
             _refuse_index(index["url"], found.file)
@@ -405,17 +414,19 @@ def _refuse_elsewhere(name: str, terms: Table, file: str) -> None:
 
 
 def _of_poetry(poetry: Table) -> Iterator[str]:
-    indexes = {one["name"]: one.get("url", default_index()) for one in poetry.get("source", [])}
-    for one in poetry.get("source", []):
-        if one.get("priority") != "explicit":
-            _refuse_index(indexes[one["name"]], PYPROJECT)
+    indexes = {
+        entry["name"]: entry.get("url", default_index()) for entry in poetry.get("source", [])
+    }
+    for source in poetry.get("source", []):
+        if source.get("priority") != "explicit":
+            _refuse_index(indexes[source["name"]], PYPROJECT)
     for name, choices in table(poetry, "dependencies").items():
         for choice in choices if isinstance(choices, list) else [choices]:
             terms = {"version": choice} if isinstance(choice, str) else {"version": "*", **choice}
             _refuse_elsewhere(name, terms, PYPROJECT)
             _refuse_index(indexes.get(terms.pop("source", None), default_index()), PYPROJECT)
             if name.lower() != "python" and not terms.get("optional"):
-                # A requirement cannot say "or". The last alternative has the newest versions.
+                # PEP 508 cannot express "or". The last alternative usually has the newest versions.
                 terms["version"] = terms["version"].rpartition("|")[2].strip()
                 factory = import_module("poetry.core.factory").Factory
                 yield factory.create_dependency(name, terms).to_pep_508()

@@ -1,7 +1,7 @@
-"""Run the tests of an agent: pytest in this process, and the agent in its real runtime and jail.
+"""Run an agent's tests, with pytest in this process and the agent in its real runtime and jail.
 
-`akshi_testing.ask("clerk.py", "hello")` in a test starts a worker as a node does. The handlers of
-the test answer the agent's host calls, so no node is needed.
+In a test, `akshi_testing.ask("clerk.py", "hello")` starts a worker just as a node does. The test's
+handlers respond to the agent's host calls, so no node is needed.
 """
 
 import os
@@ -49,16 +49,17 @@ def run_tests(
     try:
         pytest = import_module("pytest")
     except ImportError as missing:
-        hint = f"{shlex.quote(sys.executable)} -I -m pip install pytest"  # -I: not a pip.py here
+        # -I ignores a local pip.py
+        hint = f"{shlex.quote(sys.executable)} -I -m pip install pytest"
         raise UsageError("pytest is not installed", hint=hint) from missing
     host: Any = import_module("akshi_testing")
     host.install()
     with ExitStack() as stack:
         if not plain:
             stack.enter_context(JailedAgents(host, needs_jail=trial_needs_jail(minimum)))
-        ended = int(pytest.main([str(folder), "-p", "no:cacheprovider", *arguments]))
-    if ended:
-        raise CommandFailed("no test was found" if ended == 5 else "the tests failed")
+        exit_code = int(pytest.main([str(folder), "-p", "no:cacheprovider", *arguments]))
+    if exit_code:
+        raise CommandFailed("no test was found" if exit_code == 5 else "the tests failed")
 
 
 def show_progress(note: str) -> None:
@@ -67,7 +68,10 @@ def show_progress(note: str) -> None:
 
 
 class JailedAgents:
-    """Runs the agents of `akshi_testing.ask` while it is entered, from a thread with a loop."""
+    """A context manager that makes `akshi_testing.ask` run agents in the jail.
+
+    The workers are driven by a trio loop in a background thread.
+    """
 
     def __init__(self, host: Any, *, needs_jail: bool = True) -> None:
         self._needs_jail = needs_jail
@@ -114,8 +118,8 @@ class JailedAgents:
             self._ready.set()
 
     def run(self, path: str, task: str) -> str:
-        """Return the answer of the agent at `path`. Raises Err of `akshi_testing` if it fails."""
-        assert self._token is not None, "the runtime of agents did not start"
+        """Run the agent at `path` and return its result. Raises `akshi_testing.Err` on failure."""
+        assert self._token is not None, "the agent runtime did not start"
         return trio.from_thread.run(self._run, path, task, trio_token=self._token)
 
     async def _run(self, path: str, task: str) -> str:
@@ -143,7 +147,10 @@ class JailedAgents:
             worker.close()
 
     async def _frames(self, call: Call, ended: list[Answer]) -> list[Answer]:
-        """Return what to send for a call. Started calls end in their order, and wait in `ended`."""
+        """Return the response frames for `call`.
+
+        Results of asynchronous calls queue in `ended`, in order, until `task.next` collects them.
+        """
         if call.function == "task.next":
             first = [ended.pop(0)] if ended else []
             return [*first, Answer(call.number, str(first[0].number) if first else "")]
@@ -153,10 +160,10 @@ class JailedAgents:
         return [] if call.is_started else [answer]
 
     async def _answer(self, call: Call) -> str | Fault:
-        """Answer as a node does what needs no capability, and by the test's handlers the rest."""
+        """Handle a host call with the test's handlers, with defaults for basic `task.*` calls."""
         arguments = tuple(
-            guest_json.write(json_cbor.loads(one, is_long=True)) if isinstance(one, bytes) else one
-            for one in call.arguments
+            guest_json.write(json_cbor.loads(arg, is_long=True)) if isinstance(arg, bytes) else arg
+            for arg in call.arguments
         )
         if call.function not in self._host.host_handlers():
             match call.function, arguments:

@@ -1,7 +1,8 @@
-"""Start a new agent once, in its jail and without any right, to see whether it can start.
+"""Check that a new agent can start by running it once in its jail, with no permissions.
 
-It gets an empty task at most, and each of its requests is refused. So after that, only a missing
-library counts as a failure. The same holds if the network that it will have may be what it lacks.
+The agent gets at most an empty task, and all of its requests are refused. Once either has happened,
+errors are expected, so only a missing library counts as a failure. The same applies if the failure
+may be due to the test run having no network.
 """
 
 import array
@@ -39,9 +40,9 @@ from sandbox.runtimes.native.program import Program, probe, running
 from sandbox.runtimes.native.runtime import NativeRuntime
 from sandbox.runtimes.scan import Level
 
-START_S: Final = 60.0  # large frameworks load for 5 s, and ten times as long on a busy machine
-CARD_S: Final = 10.0  # for a program that listens, to show a card or to ask for a task
-LAST_S: Final = 2.0  # for a program that has begun its work, to miss a library
+START_S: Final = 60.0  # large frameworks take 5 s to load, or ten times that on a busy machine
+CARD_S: Final = 10.0  # time for a listening program to serve an agent card or request a task
+LAST_S: Final = 2.0  # time for a program that has started its task to fail on a missing library
 _POLL_S: Final = 0.05
 _PORTS_MAX: Final = 8
 _TAIL_BYTES: Final = 4_096
@@ -53,7 +54,7 @@ _NO_NETWORK: Final = re.compile(
     r"(?i)connection refused|econnrefused|connecterror|network is unreachable|name resolution"
 )
 _MISTAKE: Final = re.compile(r"(Syntax|Indentation|Name|Import|Reference)Error|can't open file")
-_ANYWAY: Final = "--no-trial adds it as it is"
+_ANYWAY: Final = "use --no-trial to add it anyway"
 
 
 # --- tier 1 ---------------------------------------------------------------------------------------
@@ -63,17 +64,20 @@ def try_agent(source: Path, minimum: Level = "jail") -> None:
     """Import a Python agent in its runtime.
 
     Raises:
-        UsageError: that fails.
+        UsageError: the import failed.
     """
     try:
         why = trio.run(partial(try_alone, minimum=minimum), source, MEMORY_MB_MAX, show_progress)
     except JailMissing as missing:
-        output.note(f"it was not tried: {missing}")
+        output.note(f"skipped the test run: {missing}")
         return
     if why:
-        remedy = "correct that, or try it as a program with --tier 2"
+        remedy = "fix the error, or run it as a native agent with --tier 2"
         if NO_MODULE in why:
-            remedy = "name its library in requirements.txt, or add the folder with its own modules"
+            remedy = (
+                "list the library in requirements.txt, or add the whole directory if the module "
+                "is your own"
+            )
         raise UsageError(f"{source.name} cannot start: {why}; {remedy}; {_ANYWAY}")
 
 
@@ -82,28 +86,31 @@ def try_agent(source: Path, minimum: Level = "jail") -> None:
 
 @dataclass(frozen=True, slots=True)
 class TriedProgram:
-    """What a trial has shown of a native program; None is not known."""
+    """What a test run found out about a native agent. None means unknown."""
 
-    port: int | None = None  # on which it is an A2A server, or 0
-    overlaps: bool | None = None  # it asks for several tasks at once
+    port: int | None = None  # its A2A port, or 0 if it is not a server
+    overlaps: bool | None = None  # whether it handles tasks concurrently
 
 
 def try_program(
     spec: AgentSpec, *, hidden: Sequence[str], is_server: bool, gets: Collection[Capability] = ()
 ) -> TriedProgram:
-    """Run a native program until it waits for a task.
+    """Run a native agent until it waits for a task.
 
-    `is_server` says that its sources look like an A2A server. `gets` is what it may use later.
+    `is_server` indicates that its source looks like an A2A server. `gets` lists the capabilities
+    that it will be granted.
 
     Raises:
-        UsageError: it ends with an error, or can get no task.
+        UsageError: the agent exited with an error, or has no way to receive a task.
     """
     jail = probe()
-    if not libc.LINUX:  # its owner may still pack it for another node
-        output.note(f"it will not start here, as programs need Linux: {jail.remedy}")
+    if not libc.LINUX:  # the user may still want to package it for another node
+        output.note(
+            f"the agent will not start here, because native agents need Linux: {jail.remedy}"
+        )
         return TriedProgram()
-    if spec.tier != 2 or jail.level != "full":  # never with less isolation than its owner wants
-        output.note(f"it was not tried: {jail.why if spec.tier == 2 else 'it needs a microVM'}")
+    if spec.tier != 2 or jail.level != "full":  # never run with less isolation than configured
+        output.note(f"skipped the test run: {jail.why if spec.tier == 2 else 'it needs a microVM'}")
         return TriedProgram()
     is_server = is_server or bool(spec.a2a_port)
     lacks_network = not _NETWORK.isdisjoint(gets)
@@ -112,13 +119,13 @@ def try_program(
 
 @dataclass(eq=False)
 class ProgramTrial:
-    """One start of a native program."""
+    """A single test run of a native agent."""
 
     spec: AgentSpec
     hidden: tuple[str, ...]
     is_server: bool
-    lacks_network: bool  # which the agent will have
-    directory: Path | None = None  # of its conversation, if it speaks ACP
+    lacks_network: bool  # the real agent will have network access that this run does not
+    directory: Path | None = None  # the conversation directory, for an ACP agent
     _wants_task: bool = False
     _wants_many: bool = False
     _was_refused: bool = False
@@ -127,7 +134,7 @@ class ProgramTrial:
     _printed: dict[str, bytes] = field(default_factory=lambda: {"out": b"", "err": b""})
 
     def log_guest_line(self, *, agent: str, task_id: bytes, level: str, text: str) -> None:
-        """Do nothing: the trial reads the output itself."""
+        """Ignore the line, because the test run reads the program's output directly."""
 
     async def run(self) -> TriedProgram:
         image = await NativeRuntime(lines=self).prepare(self.spec)
@@ -160,12 +167,12 @@ class ProgramTrial:
             self._wants_task, self._wants_many = True, request.target.endswith("tasks=many")
             await trio.sleep_forever()
         self._was_refused = True
-        return refusal(Fault(FaultCode.UNAVAILABLE, "this is a trial"))
+        return refusal(Fault(FaultCode.UNAVAILABLE, "requests are disabled during the test run"))
 
     async def _wait_ended(self, program: Program) -> None:
         async def read(name: str, stream: trio.abc.ReceiveStream) -> None:
-            async for piece in stream:
-                self._printed[name] = (self._printed[name] + piece)[-_TAIL_BYTES:]
+            async for chunk in stream:
+                self._printed[name] = (self._printed[name] + chunk)[-_TAIL_BYTES:]
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(read, "out", program.stdout)
@@ -177,7 +184,7 @@ class ProgramTrial:
         """Return `TriedProgram.port`, or the reason why the program cannot start."""
         was_sent = False
         with suppress(trio.BrokenResourceError):
-            await program.stdin.send_all(b" ")  # it is gone when the program reads its task
+            await program.stdin.send_all(b" ")  # if this byte is consumed, the program reads stdin
             was_sent = True
         port = self.spec.a2a_port
         ports = list[int]()
@@ -185,7 +192,7 @@ class ProgramTrial:
         card_deadline = math.inf
         while trio.current_time() < min(deadline, card_deadline):
             if self._code is not None:
-                # A program that reads one byte, or does not wait for it, can fail on that task.
+                # A program that does not wait for EOF may have failed on the probe byte.
                 is_begun = not self.is_server and was_sent and _is_read(program)
                 return await self._finish(program) if is_begun else self._ended(self._code)
             if not port and self._wants_task:
@@ -193,25 +200,28 @@ class ProgramTrial:
             if (not port and _is_read(program)) or (self._was_refused and not self.is_server):
                 return await self._finish(program)
             ports = _listening(program.pid, sockets)
-            for one in dict.fromkeys([port, *ports] if port else ports):
-                if await _has_card(sockets.way_in, one):
-                    wrong = f"it listens on port {one}, not {port}: write --a2a-port {one}"
-                    return one if port in (0, one) else wrong
+            for candidate in dict.fromkeys([port, *ports] if port else ports):
+                if await _has_card(sockets.way_in, candidate):
+                    wrong = (
+                        f"it listens on port {candidate}, not {port}: use --a2a-port {candidate}"
+                    )
+                    return candidate if port in (0, candidate) else wrong
             if ports:
                 card_deadline = min(card_deadline, trio.current_time() + CARD_S)
             await trio.sleep(_POLL_S)
         if ports:
             return (
-                f"it listens on port {ports[0]}, but has no A2A card at {LOOPBACK}{_CARDS[0]};"
-                " a program gets tasks by A2A, on standard input, or from akshi_agent.serve"
+                f"it listens on port {ports[0]}, but has no A2A card at {LOOPBACK}{_CARDS[0]}; a "
+                "native agent must receive tasks over A2A, on standard input, or from "
+                "akshi_agent.serve"
             )
         if self.is_server and not self._may_need_network():
-            return f"it does not listen within {START_S:g} s{self._last_words()}; check --command"
-        output.note(f"it has not asked for a task within {START_S:g} s")
+            return f"it did not listen within {START_S:g} s{self._last_words()}; check --command"
+        output.note(f"the agent did not request a task within {START_S:g} s")
         return None
 
     async def _finish(self, program: Program) -> int | str:
-        """Let a program go on with an empty task, as it may import its libraries only now."""
+        """Let the program continue with an empty task, in case it imports libraries lazily."""
         await program.stdin.aclose()
         with trio.move_on_after(LAST_S):
             await self._has_ended.wait()
@@ -222,37 +232,47 @@ class ProgramTrial:
         if not self._code or not any(sign in words for sign in _MISSING):
             return ""
         remedy = "list that library in the project, or install it into .venv or node_modules"
-        return f"it ends with exit code {self._code}{words}; {remedy}"
+        return f"it exited with code {self._code}{words}; {remedy}"
 
     def _ended(self, code: int) -> int | str | None:
         if why := self._missing_library():
             return why
         if self._was_refused:
-            output.note("it needs the network to start, so the trial proves nothing")
+            output.note("the test run was inconclusive: the agent needs the network to start")
             return None
         if code == EXIT_MEMORY:
             return f"it needs over {self.spec.memory_mb} MiB; raise memory_mb in [agents.limits]"
         if code and self._may_need_network():
-            ending = f"it ends with exit code {code}{self._last_words()}"
-            output.note(escape_text(f"the trial has no network, so it proves nothing; {ending}"))
+            ending = f"it exited with code {code}{self._last_words()}"
+            output.note(
+                escape_text(
+                    f"the test run was inconclusive because the agent had no network; {ending}"
+                )
+            )
             return None
         if code == 0 and self.spec.a2a_port:
-            return f"it ends without listening on port {self.spec.a2a_port}; check --command"
+            return f"it exited without listening on port {self.spec.a2a_port}; check --command"
         if code == 0 and self.is_server:
-            return "it ends without starting its A2A server; name what starts it in --command"
+            return "it exited without starting its A2A server; set the start command with --command"
         if code == 0:
             return 0
-        remedy = "correct that, or name what starts it in --command"
-        return f"it ends with exit code {code}{self._last_words()}; {remedy}"
+        remedy = "fix the error, or set the start command with --command"
+        return f"it exited with code {code}{self._last_words()}; {remedy}"
 
     def _may_need_network(self) -> bool:
-        """Return whether the trial may have caused a failure; it sees no call to a closed port."""
+        """Guess whether the program failed only because the test run has no network.
+
+        Connections to closed ports are invisible to us, so this also checks the program's output.
+        """
         printed = (self._printed["err"] + self._printed["out"]).decode(errors="replace")
         is_cut_off = self.lacks_network and not _MISTAKE.search(self._last_words())
         return self._was_refused or is_cut_off or bool(_NO_NETWORK.search(printed))
 
     def _last_words(self) -> str:
-        """Return the line that says most: Node prints its version after an error."""
+        """Return the last error line of the output, or else the last line, as a message suffix.
+
+        The last line alone is not enough, because Node prints its version after an error.
+        """
         text = (self._printed["err"] or self._printed["out"]).decode(errors="replace")
         lines = [line.strip() for line in text.splitlines() if line.strip()]
         errors = [line for line in lines if "Error" in line.partition(":")[0] and ": " in line]
@@ -267,14 +287,14 @@ def _is_read(program: Program) -> bool:
 
 
 def _listening(launcher: int, sockets: JailSockets) -> list[int]:
-    """Return the ports on which the program listens in its own network."""
-    ours = {str(os.fstat(one.fileno()).st_ino) for one in sockets.listeners}
+    """Return the ports that the program listens on in its network namespace."""
+    ours = {str(os.fstat(listener.fileno()).st_ino) for listener in sockets.listeners}
     for pid in _family(launcher):
         rows: list[list[str]] = []
         for name in ("tcp", "tcp6"):
             with suppress(OSError):
                 rows += map(str.split, Path(f"/proc/{pid}/net/{name}").read_text().splitlines()[1:])
-        if any(row[9] in ours for row in rows):  # else the process is outside of that network
+        if any(row[9] in ours for row in rows):  # otherwise the process is in another namespace
             theirs = (row for row in rows if row[3] == _LISTENING and row[9] not in ours)
             return sorted({int(row[1].rpartition(":")[2], 16) for row in theirs})[:_PORTS_MAX]
     return []

@@ -1,4 +1,4 @@
-"""Notice when a person saves the files of an agent."""
+"""Detect when an agent's source files are saved."""
 
 import time
 from collections.abc import Iterator, Sequence
@@ -7,35 +7,35 @@ from typing import Final
 
 from sandbox.runtimes.files import walk_folder
 
-TASK_POLL_S: Final = 0.1  # between two polls of a running task and of the files
+TASK_POLL_S: Final = 0.1  # polling interval for a running task and its files
 PAUSE_S: Final = 0.01  # one poll of a file takes 10 µs
-EMPTY_NS: Final = 1_000_000_000  # how long a file may be empty while it is saved
-SHARE: Final = 0.02  # of a core, for looking at large folders
+EMPTY_NS: Final = 1_000_000_000  # how long a file may be empty in the middle of a save
+SHARE: Final = 0.02  # fraction of a CPU core spent polling large directories
 
 
 class FileWatch:
-    """Looks at `paths`. It polls, as editors replace files in many ways."""
+    """Watches `paths` for changes. It polls, because editors replace files in many ways."""
 
     def __init__(self, paths: Sequence[Path]) -> None:
         self._paths = paths
         self._seen = self._snapshot()
 
     def has_changed(self) -> bool:
-        """Return whether a file differs from the last call that returned True.
+        """Return whether any file has changed since this method last returned True.
 
-        A file that has just become empty does not count: an editor is about to write it.
+        A file that was just truncated is ignored, because an editor is about to write it.
         """
         now = self._snapshot()
-        young_ns = time.time_ns() - EMPTY_NS
+        cutoff_ns = time.time_ns() - EMPTY_NS
         if now == self._seen:
             return False
-        if any(size == 0 and saved_ns > young_ns for _, saved_ns, size, _ in now - self._seen):
+        if any(size == 0 and saved_ns > cutoff_ns for _, saved_ns, size, _ in now - self._seen):
             return False
         self._seen = now
         return True
 
     def wait_changed(self) -> None:
-        """Return when a file has changed."""
+        """Block until a file changes."""
         while True:
             began = time.perf_counter()
             if self.has_changed():

@@ -1,6 +1,6 @@
-"""Change the agents of runtime.toml, for commands, the dashboard and deployments alike.
+"""Edit the agents in runtime.toml on behalf of commands, the dashboard and deployments.
 
-`local.py` runs one change at a time in a thread, on a running or a stopped node. `rights.py` gives
-and takes rights, `install.py` adds, updates and rolls back, and `remove.py` removes. None of them
-prints, or asks a person.
+Start with `local.py`, which runs one change at a time in a thread, on a running or stopped node.
+`rights.py` grants and revokes permissions, `install.py` adds, updates and rolls back agents, and
+`remove.py` removes them. Nothing here prints or prompts.
 """

@@ -1,4 +1,4 @@
-"""Set the instructions and the model of a built-in assistant, and give it the Python tool."""
+"""Configure a built-in assistant's instructions, model and Python tool."""
 
 from dataclasses import dataclass
 
@@ -16,7 +16,7 @@ from sandbox.builtin import FOLDER, PYTHON, PYTHON_ADDRESS
 
 @dataclass(frozen=True, slots=True)
 class AssistantChange:
-    """New settings; None leaves one as it is."""
+    """New assistant settings. None leaves a setting unchanged."""
 
     instructions: str | None = None
     model: str | None = None
@@ -29,7 +29,7 @@ def settings_of(spec: AgentSpec) -> AssistantSettings:
 
 
 def configure(node: EditedNode, name: str, change: AssistantChange) -> AssistantSettings:
-    """Write the settings, and let a running node use them. Raises UsageError."""
+    """Save the assistant's settings and reload the node if it is running. Raises UsageError."""
     edit = node.edit()
     write_change(node, edit, name, change)
     edit.write()
@@ -38,7 +38,7 @@ def configure(node: EditedNode, name: str, change: AssistantChange) -> Assistant
 
 
 def write_change(node: EditedNode, edit: ConfigEdit, name: str, change: AssistantChange) -> None:
-    """Write the settings into `edit`, with the agent that runs Python if it is missing."""
+    """Apply `change` to `edit`, adding the built-in Python agent if the tool needs it."""
     set_assistant(edit, name, instructions=change.instructions, model=change.model)
     specs = edit.check().agents
     right = f"{Capability.A2A}:{PYTHON_ADDRESS}"
@@ -47,9 +47,13 @@ def write_change(node: EditedNode, edit: ConfigEdit, name: str, change: Assistan
         if runner is None:
             refuse_inheritance(node, PYTHON, FOLDER / PYTHON)
             add_builtin(edit, PYTHON, name=PYTHON, folders=())
-            add_labels(edit, PYTHON)  # else an assistant with labels would have to ask for each run
+            # Otherwise an assistant with labels needs approval for every run.
+            add_labels(edit, PYTHON)
         elif (runner.name, runner.builtin) != (PYTHON, PYTHON):
-            why = f"the tool needs the name {PYTHON}, which another agent has; rename that one"
+            why = (
+                f"the Python tool needs the name {PYTHON}, which another agent has; rename that "
+                "agent"
+            )
             raise UsageError(why)
         add_rights(node, edit, name, [right])
     elif change.python is False and any(settings_of(s).python for s in specs if s.name == name):

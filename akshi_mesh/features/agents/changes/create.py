@@ -1,7 +1,7 @@
-"""Add an agent that comes with the node, or one from a file of this machine.
+"""Add a built-in agent, or an agent from a local file.
 
-These rules hold for the command line and the dashboard alike. The command first asks a person and
-installs libraries; it calls `name_for` before that, so that it does neither in vain.
+The CLI and the dashboard share these rules. The CLI calls `name_for` first, so that a name conflict
+is reported before it prompts the user and installs libraries.
 """
 
 from collections.abc import Sequence
@@ -36,7 +36,7 @@ from sandbox.builtin import BUILTINS, FOLDER
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FileTerms:
-    """The arguments of the operation `add_file` that say how the agent runs."""
+    """The arguments of the `add_file` operation that control how the agent runs."""
 
     allow: Sequence[str]
     budget: str | None
@@ -60,14 +60,14 @@ def from_builtin(
     approval_s: int | None,
     change: AssistantChange,
 ) -> InstalledAgent:
-    """Write the agent with the capabilities that it needs, and run it. Raises UsageError."""
+    """Add a built-in agent with the capabilities that it needs, and start it. Raises UsageError."""
     if builtin not in BUILTINS:
-        raise UsageError(f"no agent {builtin[:64]!r} comes with the node: {', '.join(BUILTINS)}")
+        raise UsageError(f"no built-in agent {builtin[:64]!r}; choose from: {', '.join(BUILTINS)}")
     reads = Capability.FILESYSTEM in BUILTINS[builtin].needs
     _refuse_taken(node, name, hint=f"akshi-node agents allow {name} filesystem:DIR" * reads)
     if not inherits:
         refuse_inheritance(node, name, FOLDER / builtin)
-    rights = _checked(node, [f"{Capability.FILESYSTEM}:{one}" for one in folders])
+    rights = _checked(node, [f"{Capability.FILESYSTEM}:{folder}" for folder in folders])
     edit = node.edit()
     daily = read_budget(budget) if budget else None
     directories = [right.partition(":")[2] for right in rights]
@@ -80,17 +80,17 @@ def from_builtin(
     cid = file_cid(next(spec for spec in edit.check().agents if spec.name == name))
     run_new(node, edit, name, cid)
     if change.python:
-        node.reload()  # starts the agent that runs it
+        node.reload()  # starts the built-in Python agent
     return InstalledAgent(name, "", "", cid, str(FOLDER / builtin), AgentWishes(), "")
 
 
 def name_for(node: EditedNode, path: str, name: str | None, *, inherits: bool, once: bool) -> str:
-    """Return the name under which the code at `path` may become an agent. Raises UsageError."""
+    """Choose and validate the name of a new agent whose code is at `path`. Raises UsageError."""
     source = _source(path)
     name = name or (source.parent.name if source.stem == "agent" and not once else source.stem)
     for spec in node.last_config().agents if once else ():
         if spec.path == str(source):
-            why = f"{source} is agent {spec.name} in {node.path()} already"
+            why = f"{source} is already configured as agent {spec.name} in {node.path()}"
             raise UsageError(why, hint=f"akshi-node agents reload {spec.name}")
     _refuse_taken(node, name)
     if not inherits:
@@ -101,15 +101,15 @@ def name_for(node: EditedNode, path: str, name: str | None, *, inherits: bool, o
 def from_file(
     node: EditedNode, path: str, name: str | None, terms: FileTerms, *, inherits: bool, once: bool
 ) -> InstalledAgent:
-    """Run a Python file, its folder, a component or a native program as a new agent.
+    """Add and start an agent from a Python file or directory, a component or a native program.
 
     Raises:
-        UsageError, InvalidAgent: it cannot start; nothing was written.
+        UsageError, InvalidAgent: the agent cannot start; nothing was written.
     """
     name = name_for(node, path, name, inherits=inherits, once=once)
     source = _source(path)
     allowed = read_allowed(_checked(node, terms.allow))
-    spec_of(name, str(source), allowed)  # raises if an allowlist is wrong
+    spec_of(name, str(source), allowed)  # validates the allowlists
     refuse_journal_of_others(node, name, allowed)
     native: dict[str, Any] = {}
     if terms.native is not None:
@@ -121,7 +121,7 @@ def from_file(
         edit.set((*edit.agent(name), "spend", "daily"), read_budget(terms.budget))
     if terms.defaults:
         edit.set((*edit.agent(name), "defaults"), terms.defaults)
-    node.forget(name)  # an earlier one
+    node.forget(name)  # drop the state of any earlier agent with this name
     set_approval_timeout(edit, name, terms.approval_s)
     if terms.labels:
         add_labels(edit, name)
@@ -129,32 +129,33 @@ def from_file(
         edit.set((*edit.agent(name), "labels", "allow"), list(terms.native.unasked))
     cid = file_cid(spec)
     if terms.cid not in (None, cid):
-        raise UsageError(f"{source} has changed meanwhile; add it again")
+        raise UsageError(f"{source} changed while it was being added; add it again")
     if terms.trial and not native and (why := trio.from_thread.run(node.trial, spec)):
-        hint = f"akshi-node agents add {source}" if "ModuleNotFound" in why else ""  # it installs
+        # Unlike this operation, the command installs missing libraries.
+        hint = f"akshi-node agents add {source}" if "ModuleNotFound" in why else ""
         raise UsageError(f"{source.name} cannot start: {why}", hint=hint)
     run_new(node, edit, name, cid)
     return InstalledAgent(name, "", "", cid, str(source), AgentWishes(), "")
 
 
 def _refuse_taken(node: EditedNode, name: str, *, hint: str = "") -> None:
-    """Raise UsageError unless a new agent may have this name; one of `agents dev` gives way."""
-    spec_of(name, "agent.py", {})  # raises if the name is wrong
+    """Raise UsageError if `name` is invalid or taken. An `agents dev` agent does not count."""
+    spec_of(name, "agent.py", {})  # validates the name
     for spec in node.last_config().agents:
         if spec.name.lower() == name.lower():
-            why = f"there is an agent {spec.name} already; choose another --name"
+            why = f"agent {spec.name} already exists; choose another --name"
             raise UsageError(why, hint=hint)
 
 
 def _source(path: str) -> Path:
     source = Path(placed(_whole(path), base=Path("/")))
     if not source.exists():
-        raise UsageError(f"nothing at {source}")
+        raise UsageError(f"{source} does not exist")
     return source
 
 
 def _checked(node: EditedNode, rights: Sequence[str]) -> list[str]:
-    """Return `rights`, whose directories must be whole paths. Raises UsageError."""
+    """Normalize the permissions in `rights`. Raises UsageError for a relative directory."""
     for name, _, target in (right.partition(":") for right in rights):
         if name == Capability.FILESYSTEM and target:
             _whole(target)
@@ -163,5 +164,5 @@ def _checked(node: EditedNode, rights: Sequence[str]) -> list[str]:
 
 def _whole(path: str) -> str:
     if not path.startswith(("/", "~")) or "\0" in path:
-        raise UsageError(f"{path[:200]!r}: write the whole path, from / or ~")
+        raise UsageError(f"{path[:200]!r}: expected an absolute path, starting with / or ~")
     return path

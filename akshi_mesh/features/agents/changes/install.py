@@ -1,4 +1,4 @@
-"""Add the agent of a package, update it, and roll it back. What fails leaves all as it was."""
+"""Install, update and roll back packaged agents. A failed change is undone."""
 
 import time
 from collections.abc import Iterator, Sequence
@@ -56,7 +56,7 @@ from identity.errors import AkshiError
 from sandbox.agent_spec import FUEL_DEFAULT, MEMORY_MB_MAX, AgentSpec
 from sandbox.errors import InvalidAgent, JailMissing
 
-READY_S: Final = 120.0  # for the first worker; the trial has compiled its code
+READY_S: Final = 120.0  # time for the first worker to start; the test run already compiled it
 _POLL_S: Final = 0.05
 
 
@@ -79,7 +79,7 @@ class Terms:
 def add(
     node: EditedNode, upload: str, name: str | None, terms: Terms, *, inherits: bool
 ) -> InstalledAgent:
-    """Unpack a package, write its agent into runtime.toml, and run it."""
+    """Unpack a package, add its agent to runtime.toml and start it."""
     package = load(node, upload, terms.signer)
     name = name or package.manifest.name
     refuse_taken(node, name)
@@ -87,7 +87,7 @@ def add(
     edit = node.edit()
     if not inherits:
         refuse_inheritance(node, name, store.source_of(package))
-    node.forget(name)  # an earlier one
+    node.forget(name)  # drop the state of any earlier agent with this name
     edit.append(("agents",), entry(name, package.manifest.main or name, {}))
     return _install(node, edit, name, package, terms, old=None)
 
@@ -95,21 +95,22 @@ def add(
 def update(
     node: EditedNode, upload: str, name: str | None, terms: Terms, *, replaces: str | None
 ) -> InstalledAgent:
-    """Run an agent with the code of a package."""
+    """Replace an existing agent's code with the uploaded package."""
     package = load(node, upload, terms.signer)
     spec = node.spec(name or package.manifest.name)
     before = PackageStore(node.home, spec.name).manifest(spec.path)
     refuse_other_kind(spec)
     if replaces not in (None, spec.path):
-        raise UsageError(f"{spec.name} was changed meanwhile; look at the package again")
+        raise UsageError(f"{spec.name} has changed since the preview; review the package again")
     if terms.signer is None and (before is None or before.signer != package.manifest.signer):
         raise Refused(
-            f"{spec.name} has not come from this signer, whose code would get its rights and"
-            f" data; if you trust it, add --signer {package.manifest.did}"
+            f"{spec.name} did not come from this signer, whose code would get the agent's "
+            "permissions and data; if you trust the signer, add --signer "
+            f"{package.manifest.did}"
         )
     edit = node.edit()
     drop_rights(edit, spec.name, terms.deny)
-    if terms.deployer:  # the allowlist of a capability that is off must not come back with it
+    if terms.deployer:  # re-enabling a capability must not revive its old allowlist
         drop_rights(edit, spec.name, read_allowed(terms.allow).keys() - spec.capabilities)
     if terms.settings and before:
         _drop_settings(edit, spec.name, before)
@@ -117,38 +118,38 @@ def update(
 
 
 def refuse_taken(node: EditedNode, name: str) -> None:
-    """Raise UsageError unless a new agent may have this name."""
-    spec_of(name, "agent.py", {})  # raises if the name is wrong
+    """Raise UsageError if `name` is invalid or already used by an agent."""
+    spec_of(name, "agent.py", {})  # validates the name
     names = [spec.name for spec in node.last_config().agents]
-    names += [one["name"] for one in node.call(operations.list_)] if node.is_running else []
+    names += [agent["name"] for agent in node.call(operations.list_)] if node.is_running else []
     if name.lower() in map(str.lower, names):
         raise UsageError(
-            f"there is an agent {name} already; update it, or choose another --name",
+            f"agent {name} already exists; update it, or choose another --name",
             hint=f"akshi-node agents update {name} FILE",
         )
 
 
 def run_new(node: EditedNode, edit: ConfigEdit, name: str, cid: str) -> None:
-    """Write the file with a new agent, and run its code `cid`; or leave all as it was."""
+    """Save `edit` and start the new agent with the code `cid`. Undo the edit on failure."""
     _switch(node, edit, name, cid, back=None)
 
 
 def refuse_other_kind(spec: AgentSpec) -> None:
     """Raise UsageError unless a package can replace the code of this agent."""
     if spec.builtin:
-        raise UsageError(f"{spec.name} comes with the node, so no package replaces it")
+        raise UsageError(f"{spec.name} is a built-in agent, so a package cannot replace it")
     if spec.command or spec.url:
-        raise UsageError(f"{spec.name} has a command or a url, which no package replaces")
+        raise UsageError(f"{spec.name} has a command or a url, so a package cannot replace it")
 
 
 def rollback(node: EditedNode, name: str) -> InstalledAgent:
-    """Run the agent with its code from before the last update or rollback. Raises UsageError."""
+    """Restore the code that the agent had before its last update or rollback. Raises UsageError."""
     spec = node.spec(name)
     store = PackageStore(node.home, name)
     edit = node.edit()
     previous = node.on_loop(node.records.previous, name)
     if previous is None:
-        raise UsageError(f"{name} has no earlier version: it was not updated here")
+        raise UsageError(f"{name} has no earlier version: it has not been updated on this node")
     current = _current(node, spec)
     _write_version(edit, name, previous, spec)
     _switch(node, edit, name, previous.cid, back=current)
@@ -169,7 +170,9 @@ def _install(
     agent = edit.agent(name)
     denied = denied_permissions(node, manifest, name) if terms.deployer else AgentWishes()
     if {*denied.rights} & {*terms.allow} or (denied.daily and terms.budget):
-        raise UsageError(f"a right of {name} was denied meanwhile; deploy the package again")
+        raise UsageError(
+            f"a permission of {name} was denied during the deployment; deploy the package again"
+        )
     add_rights(node, edit, name, terms.allow)
     set_approval_timeout(edit, name, terms.approval_s)
     if terms.labels:
@@ -187,7 +190,8 @@ def _install(
             edit.remove((*agent, "schedule"))
             edit.set((*agent, "schedule"), table_of(manifest.schedule))
     if terms.deployer and edit.get((*agent, "limits", "fuel")) is None:
-        edit.set((*agent, "limits", "fuel"), FUEL_DEFAULT)  # unwritten, no ceiling would bound it
+        # Deploy limits only bound values that are written in the file.
+        edit.set((*agent, "limits", "fuel"), FUEL_DEFAULT)
     current = _current(node, old) if old else None
     with _unpacked(node, store, package) as new:
         _write_version(edit, name, new, old)
@@ -198,12 +202,12 @@ def _install(
 
 
 def _drop_settings(edit: ConfigEdit, name: str, before: Manifest) -> None:
-    """Remove the limits and the schedule that are as the last package has wanted them."""
+    """Remove the limits and schedule that the previous package set, unless edited since."""
     agent = edit.agent(name)
     for key, value in table_of(before.limits).items():
         if edit.get((*agent, "limits", key)) != value:
             continue
-        if key == "memory_mb":  # a component has less by default
+        if key == "memory_mb":  # a component's default would be lower
             edit.set((*agent, "limits", key), MEMORY_MB_MAX)
         else:
             edit.remove((*agent, "limits", key))
@@ -215,7 +219,7 @@ def _drop_settings(edit: ConfigEdit, name: str, before: Manifest) -> None:
 def _unpacked(
     node: EditedNode, store: PackageStore, package: AgentPackage
 ) -> Iterator[AgentVersion]:
-    """Yield the unpacked version; afterwards delete those that nothing uses."""
+    """Unpack `package` and yield its version. Unused versions are deleted on exit."""
     manifest = package.manifest
     try:
         source = str(store.unpack(package).resolve())
@@ -225,24 +229,24 @@ def _unpacked(
             raise DoesNotStart(manifest.name, manifest.version, why=unfit.why) from unfit
         yield AgentVersion(source, cid, manifest.version, manifest.description)
     finally:
-        with suppress(RecordUnreadable):  # then any of them may be the previous version
+        with suppress(RecordUnreadable):  # keep everything: any could be the previous version
             previous = node.on_loop(node.records.previous, store.path.name)
-            store.prune(one.path for one in (*node.last_config().agents, previous) if one)
+            store.prune(used.path for used in (*node.last_config().agents, previous) if used)
 
 
 def _try(node: EditedNode, spec: AgentSpec) -> str:
-    """Start the code once; return a note if this machine cannot. Raises DoesNotStart."""
+    """Test-run the agent. Return a note if the run had to be skipped. Raises DoesNotStart."""
     try:
         why = trio.from_thread.run(node.trial, spec)
     except JailMissing as missing:
-        return f"it was not tried: {missing}"
+        return f"skipped the test run: {missing}"
     if why:
         raise DoesNotStart(spec.name, spec.version, why=why)
     return ""
 
 
 def _current(node: EditedNode, spec: AgentSpec) -> AgentVersion | None:
-    """Return the version of an agent that its owner has approved; None if its files are gone."""
+    """Return the agent's currently approved version, or None if its files are missing."""
     try:
         cid = node.call(operations.approved, spec.name) or file_cid(spec)
     except (InvalidAgent, OSError):
@@ -279,17 +283,18 @@ def _switch(
     back: AgentVersion | None,
     deployer: str = "",
 ) -> None:
-    """Write the file, and run its agent; if that fails, go `back`. A crash leaves one of them."""
+    """Save `edit` and start the agent, reverting to the version `back` on failure."""
     spec = next(spec for spec in edit.check().agents if spec.name == name)
     new = AgentVersion(spec.path, cid, spec.version, spec.description)
     change = VersionChange(new, back, deployer)
     section = node.written(name)
+    # Record the intent first, so that recovery after a crash ends on the old or the new version.
     node.on_loop(node.records.begin, name, change)
     try:
         commit(edit)
         _run_or_undo(node, edit, name, change, section)
     except (OperatorError, AkshiError, OSError):
-        with suppress(OperatorError, AkshiError):  # or at the next start
+        with suppress(OperatorError, AkshiError):  # otherwise it is settled at the next start
             node.on_loop(node.settle, node.last_config().agents)
         raise
     node.on_loop(node.records.finish, name, change)
@@ -298,7 +303,7 @@ def _switch(
 def _run_or_undo(
     node: EditedNode, edit: ConfigEdit, name: str, change: VersionChange, section: dict[str, Any]
 ) -> None:
-    """Run the agent of the written file; if that fails, give it its old `section` and code."""
+    """Start the newly configured agent. On failure, restore its old `section` and code."""
     try:
         _run(node, name, change.new.cid)
         if node.is_running and (change.deployer or node.spec(name).workspace):
@@ -308,7 +313,7 @@ def _run_or_undo(
             _put_back(node, edit, name, section)
         if not isinstance(failure, OperatorError | AkshiError | OSError):
             raise
-        with suppress(OperatorError, AkshiError, OSError):  # the first failure says more
+        with suppress(OperatorError, AkshiError, OSError):  # the original error is more useful
             if change.old is not None:
                 trio.from_thread.run(node.approve, node.spec(name), change.old.cid)
         with suppress(OperatorError, AkshiError):
@@ -317,7 +322,7 @@ def _run_or_undo(
 
 
 def _put_back(node: EditedNode, edit: ConfigEdit, name: str, section: dict[str, Any]) -> None:
-    """Undo `edit`. If somebody has changed the file since, undo only the agent's `section`."""
+    """Undo `edit`. If the file has changed since, restore only the agent's `section`."""
     now = node.edit()
     if now.text == edit.text:
         undo(edit)
@@ -335,9 +340,9 @@ def _put_back(node: EditedNode, edit: ConfigEdit, name: str, section: dict[str, 
 
 
 def _run(node: EditedNode, name: str, cid: str) -> None:
-    """Approve the code of an agent, and let a running node use its section of the file."""
+    """Approve an agent's code, and reload its configuration if the node is running."""
     if node.is_running:
-        with suppress(Denied):  # a new budget or schedule comes only with the whole file
+        with suppress(Denied):  # a new budget or schedule requires a full reload
             node.call(operations.reload, name, cid=cid)
             return
     trio.from_thread.run(node.approve, node.spec(name), cid)
@@ -346,13 +351,13 @@ def _run(node: EditedNode, name: str, cid: str) -> None:
 
 
 def _wait_ready(node: EditedNode, spec: AgentSpec) -> None:
-    """Return when the agent has a worker, or its owner holds it. Raises DoesNotStart."""
+    """Wait until the agent is ready or has been stopped by its owner. Raises DoesNotStart."""
     until_s = time.monotonic() + READY_S
     while (info := node.call(operations.show, spec.name))["state"] != "ready":
         if info["why"] in (HELD, HELD_AT_START):
             return
         if info["state"] != "starting" or time.monotonic() > until_s:
-            why = info["why"] or f"it is not ready within {READY_S:g} s"
+            why = info["why"] or f"it was not ready within {READY_S:g} s"
             raise DoesNotStart(spec.name, spec.version, why=why.replace(spec.path, spec.name))
         time.sleep(_POLL_S)
 
@@ -374,9 +379,9 @@ def _installed(
         lacks = AgentWishes(
             tuple(missing_rights(spec, manifest)),
             "" if has.daily else wants.daily,
-            {key: one for key, one in wants.limits.items() if key not in has.limits},
+            {key: value for key, value in wants.limits.items() if key not in has.limits},
             {} if has.schedule else wants.schedule,
-            tuple(one for one in wants.servers if one not in has.servers),
+            tuple(server for server in wants.servers if server not in has.servers),
         )
     return InstalledAgent(
         name, spec.version, old.version if old else "", cid, spec.path, lacks, note

@@ -1,4 +1,4 @@
-"""Show the labels of an agent and of a task, change their rules, and clear those of stores."""
+"""Show agent and task labels, edit label rules, and clear the labels on an agent's stores."""
 
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 
 def switch(node: EditedNode, name: str, *, on: bool) -> Done:
-    """Write or remove [agents.labels], also for a running node. Raises UsageError."""
+    """Add or remove [agents.labels], and reload the node if it is running. Raises UsageError."""
     with changing(node.path()) as edit:
         if on:
             add_labels(edit, name)
@@ -46,10 +46,10 @@ def change(
     *,
     only: str | None,
 ) -> Done:
-    """Change the lists of [agents.labels], all or none. `added` has the new entries of each.
+    """Atomically edit the lists in [agents.labels]. `added` maps each list to its new entries.
 
     Raises:
-        BadRequest, UsageError: an entry is malformed, has no effect, or is not there.
+        BadRequest, UsageError: an entry is malformed, has no effect, or was not found.
     """
     spec = node.spec(name)
     hint = f"akshi-node agents labels {name}"
@@ -67,9 +67,14 @@ def change(
         keys = [key for key in added if only in (None, key)]
         for entry in dict.fromkeys(removed):
             lists = {key: edit.get((*section, key), []) for key in keys}
-            found = [(key, at) for key in keys for at, one in enumerate(lists[key]) if one == entry]
+            found = [
+                (key, at) for key in keys for at, item in enumerate(lists[key]) if item == entry
+            ]
             if not found:
-                raise BadRequest(f"the labels of {name} have no entry {entry[:200]!r}", hint=hint)
+                raise BadRequest(
+                    f"the label rules of {name} have no entry {entry[:200]!r}", hint=hint
+                )
+            # Remove from the end, so that the remaining indexes stay valid.
             for place in reversed(found):
                 edit.remove((*section, *place))
         for key, entries in added.items():
@@ -77,13 +82,17 @@ def change(
                 if entry not in edit.get((*section, key), ()):
                     edit.append((*section, key), entry)
     node.reload()
-    return {"note": f"the labels of {name} are changed"}
+    return {"note": f"updated the label rules of {name}"}
 
 
 def shown(agents: "StoppedAgents", spec: AgentSpec) -> AgentLabels:
-    """Return the rules of an agent, and the labels of its stores."""
+    """Return an agent's label rules and the labels on its stores."""
     rules = spec.labels or LabelRules()
-    worlds = {one.name: str(one.world) for one in spec.mcp_servers if one.network or one.url}
+    worlds = {
+        server.name: str(server.world)
+        for server in spec.mcp_servers
+        if server.network or server.url
+    }
     store = LabelStore(agents.components.database)
     is_on = spec.labels is not None
     labels = store.of_stores(spec.name) if is_on else {}
@@ -91,24 +100,24 @@ def shown(agents: "StoppedAgents", spec: AgentSpec) -> AgentLabels:
         if name not in labels and store.has_data(spec.name, name, agents.local.home):
             labels[name] = Label.unknown(f"{name} from before its labels")
     stores = tuple(LabelledStore(name, _shown(label)) for name, label in labels.items())
-    closed = (f"mcp:{one.name}" for one in spec.mcp_servers if one.name not in worlds)
+    closed = (f"mcp:{server.name}" for server in spec.mcp_servers if server.name not in worlds)
     lists = (rules.trusted, rules.public, rules.allow)
     return AgentLabels(spec.name, is_on, *lists, worlds, stores, (*folders_of(spec), *closed))
 
 
 def clear(agents: "StoppedAgents", spec: AgentSpec) -> Done:
-    """Make the labels of an agent's stores clean, on record. Raises BadRequest."""
+    """Clear the labels on an agent's stores and write an audit record. Raises BadRequest."""
     if spec.labels is None:
         hint = f"akshi-node agents labels {spec.name} --on --clear"
-        raise BadRequest(f"{spec.name} has no labels", hint=hint)
+        raise BadRequest(f"labels are not enabled for {spec.name}", hint=hint)
     database = agents.components.database
     stores = shown(agents, spec).stores
-    detail = "; ".join(f"{one.name}: {one.label.in_words()}" for one in stores)
+    detail = "; ".join(f"{store.name}: {store.label.in_words()}" for store in stores)
     with database.transaction(fsync=True):
         note = agents.components.audit.note
         note(AuditEvent.AGENT, subject=spec.name, code="cleared", detail=detail, agent=spec.name)
         LabelStore(database).clear(spec.name)
-    return {"note": f"the stores of {spec.name} count as clean"}
+    return {"note": f"cleared the labels on the stores of {spec.name}"}
 
 
 def of_task(agents: "StoppedAgents", task_id: bytes) -> LabelledTask | None:
@@ -116,8 +125,8 @@ def of_task(agents: "StoppedAgents", task_id: bytes) -> LabelledTask | None:
     if (found := LabelStore(agents.components.database).of_task(task_id)) is None:
         return None
     provenance = (
-        WayStep(one.what, ShownLabel(one.outside, one.private), one.place)
-        for one in found.provenance
+        WayStep(step.what, ShownLabel(step.outside, step.private), step.place)
+        for step in found.provenance
     )
     return LabelledTask(_shown(found.label), tuple(provenance))
 

@@ -1,4 +1,4 @@
-"""Let a change of runtime.toml, which blocks, use its node from a thread."""
+"""Run blocking edits of runtime.toml in a worker thread that can call back into the node."""
 
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass, field
@@ -25,16 +25,18 @@ ResultT = TypeVar("ResultT")
 
 @dataclass(eq=False, repr=False, kw_only=True)
 class EditedNode:
-    """A running or stopped node. `run` is for its loop, the other methods are for the change.
+    """A running or stopped node whose configuration is being edited.
+
+    Call `run` from the event loop, and the other methods from the change's worker thread.
 
     Attributes:
-        path: returns the file of its configuration.
-        me: returns its public key.
-        records: of its agents; a change calls their methods through `on_loop`.
-        settle: finishes or drops interrupted changes, as these agents of the file say.
-        approve: approves this CID for an agent, whose files must have it.
-        trial: returns why the code of an agent cannot start, or an empty text. Raises JailMissing.
-        forget: drops what the node knows of a removed agent beside the file.
+        path: returns the path of the configuration file.
+        me: returns the node's public key.
+        records: the stored agent records; access them through `on_loop`.
+        settle: completes or discards interrupted changes to match the given agents.
+        approve: approves a CID for an agent, whose files must match it.
+        trial: returns why an agent cannot start, or "" if it can. Raises JailMissing.
+        forget: deletes a removed agent's state outside the configuration file.
     """
 
     home: Home
@@ -56,7 +58,7 @@ class EditedNode:
         *args: P.args,
         **kwargs: P.kwargs,
     ) -> ResultT:
-        """Run `change` in a thread, after the earlier ones."""
+        """Run `change` in a worker thread, once all earlier changes have finished."""
         async with self._one_at_a_time:
             try:
                 return await trio.to_thread.run_sync(partial(change, self, *args, **kwargs))
@@ -73,33 +75,33 @@ class EditedNode:
     def on_loop(
         self, function: Callable[P, ResultT], /, *args: P.args, **kwargs: P.kwargs
     ) -> ResultT:
-        """Call a function that uses the node's database, which belongs to the loop."""
+        """Call `function` on the event loop's thread, which owns the node's database."""
         return trio.from_thread.run_sync(partial(function, *args, **kwargs))
 
     def edit(self) -> ConfigEdit:
         return ConfigEdit(self.path())
 
     def last_config(self) -> Config:
-        """Return the configuration as its file is now. Raises UsageError."""
+        """Read the current configuration from disk. Raises UsageError."""
         return self.edit().check()
 
     def written(self, name: str) -> dict[str, Any]:
-        """Return the section of an agent; empty if the file has none. Raises UsageError."""
+        """Return an agent's raw runtime.toml table, or {} if it has none. Raises UsageError."""
         edit = self.edit()
         edit.check()
-        return next((one for one in edit.get(("agents",), []) if one["name"] == name), {})
+        return next((agent for agent in edit.get(("agents",), []) if agent["name"] == name), {})
 
     def find(self, name: str) -> AgentSpec | None:
         return next((spec for spec in self.last_config().agents if spec.name == name), None)
 
     def spec(self, name: str) -> AgentSpec:
-        """Return an agent of the file. Raises UnknownAgent."""
+        """Return the configured agent `name`. Raises UnknownAgent."""
         if (spec := self.find(name)) is None:
             raise UnknownAgent(name)
         return spec
 
     def reload(self) -> None:
-        """Let a running node use the file as it is written. Raises CommandFailed."""
+        """Reload the configuration if the node is running. Raises CommandFailed."""
         if self.is_running:
             with reloading():
                 self.call(node_operations.reload)

@@ -1,4 +1,4 @@
-"""Say who has signed a package, what it wants, and what it would change on this node."""
+"""Report who signed a package, what it requests, and what it would change on this node."""
 
 import math
 from collections.abc import Iterable
@@ -25,33 +25,33 @@ from sandbox.runtimes.python.source import LIBRARIES
 
 
 def preview(node: EditedNode, upload: str, agent: str | None, signer: str | None) -> PackagePreview:
-    """Compare a package with the agent of its name, or with `agent`. Raises as `load`."""
+    """Compare an uploaded package with `agent`, by default the agent of the same name."""
     package = load(node, upload, signer)
     return compared(node, package, agent or package.manifest.name)
 
 
 def load(node: EditedNode, upload: str, signer: str | None) -> AgentPackage:
-    """Return the checked package of an upload.
+    """Read and verify an uploaded package.
 
     Raises:
-        UsageError: it is no package.
-        Refused: its key is revoked, or another node than `signer`, a DID or a name, has signed it.
+        UsageError: the upload is not a valid package.
+        Refused: the signing key is revoked, or does not match `signer` (a DID or a name).
     """
     try:
         package = read_package(Uploads(node.home).path(upload).read_bytes())
     except Malformed as wrong:
-        raise UsageError(f"this is no valid package: {wrong.why}") from wrong
+        raise UsageError(f"not a valid package: {wrong.why}") from wrong
     manifest = package.manifest
     if manifest.signer in load_trust(node.home.path).revoked:
         raise Refused(f"the key that signed the package is revoked: {manifest.did}")
     if signer not in (None, manifest.did, _signer_name(node, manifest) or None):
-        raise Refused(f"the package is signed by {manifest.did}, and not by {signer}")
+        raise Refused(f"the package is signed by {manifest.did}, not by {signer}")
     return package
 
 
 def compared(node: EditedNode, package: AgentPackage, name: str) -> PackagePreview:
-    """Return the preview of a package as the agent `name`."""
-    spec_of(name, "agent.py", {})  # raises if the name is wrong
+    """Return a preview of installing `package` as the agent `name`."""
+    spec_of(name, "agent.py", {})  # validates the name
     new = package.manifest
     spec = node.find(name)
     store = PackageStore(node.home, name)
@@ -78,7 +78,7 @@ def compared(node: EditedNode, package: AgentPackage, name: str) -> PackagePrevi
         has=settings_of(node, spec) if spec else AgentWishes(),
         deployer=deployer if is_deployed else "",
         left=[] if spec else left_behind(node, name),
-        wants_more=[one for one in _wants(new) if one not in wanted],
+        wants_more=[request for request in _wants(new) if request not in wanted],
         missing=missing_rights(spec, new) if spec else sorted(new.wants),
         unused=sorted(rights_of(spec) - new.wants) if spec else [],
         files=_changed_files(old, new) if old else [],
@@ -88,9 +88,9 @@ def compared(node: EditedNode, package: AgentPackage, name: str) -> PackagePrevi
 
 
 def denied_permissions(node: EditedNode, manifest: Manifest, name: str) -> AgentWishes:
-    """Return what a package wants of that which the owner has taken from its agent."""
+    """Return the permissions that a package requests but the owner has revoked from its agent."""
     denied = node.on_loop(node.records.denied, name)
-    rights = sorted(one for one in manifest.wants if is_denied(one, denied))
+    rights = sorted(right for right in manifest.wants if is_denied(right, denied))
     return AgentWishes(tuple(rights), manifest.daily if BUDGET in denied else "")
 
 
@@ -105,7 +105,7 @@ def requested_permissions(manifest: Manifest) -> AgentWishes:
 
 
 def settings_of(node: EditedNode, spec: AgentSpec) -> AgentWishes:
-    """Return what an agent has, in the words of a package."""
+    """Return an agent's current permissions and settings, in the form that packages request."""
     written = node.written(spec.name)
     return AgentWishes(
         tuple(sorted(rights_of(spec))),
@@ -117,7 +117,7 @@ def settings_of(node: EditedNode, spec: AgentSpec) -> AgentWishes:
 
 
 def missing_rights(spec: AgentSpec, manifest: Manifest) -> list[str]:
-    """Return the capabilities that a package wants and the agent does not have."""
+    """Return the permissions that a package requests and the agent does not have."""
     return sorted(manifest.wants - rights_of(spec) - set(map(str, spec.capabilities)))
 
 
@@ -139,8 +139,8 @@ def _changed(old: Iterable[str], new: Iterable[str]) -> list[str]:
 
 
 def _changed_files(old: Manifest, new: Manifest) -> list[str]:
-    """Name each changed file, also of a library whose version is the same."""
-    before, after = ({one.path: one.digest for one in side.files} for side in (old, new))
+    """List the changed files. Library files are included only if no library version changed."""
+    before, after = ({file.path: file.digest for file in side.files} for side in (old, new))
     same_libraries = old.libraries == new.libraries
     return [
         f"{'+' * (path not in before)}{'-' * (path not in after)}{path}"

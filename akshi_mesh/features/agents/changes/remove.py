@@ -1,4 +1,4 @@
-"""Take an agent out of the node, and name what refers to it."""
+"""Remove an agent from the node, and list what still refers to it."""
 
 import shlex
 import shutil
@@ -22,15 +22,15 @@ from sandbox.rules.names import NAME_PATTERN
 
 
 def references(node: EditedNode, name: str, *, purges: bool) -> list[AgentReference]:
-    """Return what refers to an agent that `remove` would take. Raises UsageError."""
+    """List the references to an agent without removing it. Raises UsageError."""
     return _without(node, node.edit(), name, purges=purges)
 
 
 def remove(node: EditedNode, name: str, *, purges: bool, deployer: str) -> RemovedAgent:
-    """Remove an agent; `purges` deletes its data, also if it was removed before.
+    """Remove an agent. `purges` also deletes its data, even if the agent was removed earlier.
 
     Raises:
-        UsageError: there is no such agent, or `deployer` has not deployed it.
+        UsageError: there is no such agent, or `deployer` did not deploy it.
     """
     edit = node.edit()
     spec = node.find(name)
@@ -38,14 +38,14 @@ def remove(node: EditedNode, name: str, *, purges: bool, deployer: str) -> Remov
     if deployer and (
         not spec or node.on_loop(node.records.deployer, name) != (deployer, spec.path)
     ):
-        raise UsageError(f"{deployer[:80]} has not deployed {name}")
+        raise UsageError(f"{deployer[:80]} did not deploy {name}")
     if spec:
         commit(edit)
         node.reload()
         node.forget(name)
-    if deployer:  # or it could fill the disk with the code of ever new names
+    if deployer:  # otherwise a deployer could fill the disk by cycling through agent names
         node.on_loop(node.records.forget_previous, name)
-        PackageStore(node.home, name).prune(one.path for one in node.last_config().agents)
+        PackageStore(node.home, name).prune(agent.path for agent in node.last_config().agents)
     purged, note = _purge(node, edit, name) if purges else ([], "")
     return RemovedAgent(name, tuple(found), tuple(purged), note)
 
@@ -53,13 +53,13 @@ def remove(node: EditedNode, name: str, *, purges: bool, deployer: str) -> Remov
 def _without(
     node: EditedNode, edit: ConfigEdit, name: str, *, purges: bool
 ) -> list[AgentReference]:
-    """Take the agent out of `edit`, and return what refers to it."""
+    """Remove the agent from `edit`, and return the references to it."""
     may_be_gone = purges and not node.find(name) and bool(NAME_PATTERN.fullmatch(name))
     found = []
     if not (may_be_gone and node.call(operations.approved, name)):
         key_path = edit.agent(name)  # raises if there is none
         if edit.get((*key_path, "schedule")):
-            found.append(AgentReference("its schedule, which ends with it"))
+            found.append(AgentReference("its schedule, which is removed with it"))
         # An empty `agents = []` would make each later [[agents]] an error.
         edit.remove(key_path if len(edit.get(("agents",))) > 1 else ("agents",))
     return [*found, *_in_config(edit, name), *_rights(node, name)]
