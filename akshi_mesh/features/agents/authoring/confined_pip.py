@@ -64,14 +64,14 @@ platform.python_version_tuple = lambda: {tuple(RUNTIME.split("."))!r}
 _CONFINED: Final = """\
 import os, runpy, sys, tempfile
 tempfile.tempdir = os.getcwd()
-places = tuple(os.path.join(os.path.realpath(one), "") for one in (sys.argv[1], "."))
+places = tuple(os.path.join(os.path.realpath(path), "") for path in (sys.argv[1], "."))
 changes = {"os.chmod": 1, "os.link": 2, "os.mkdir": 1, "os.remove": 1, "os.rename": 2}
 
 def is_inside(path):
     return os.path.join(os.path.realpath(os.fsdecode(path)), "").startswith(places)
 
 def hook(event, args):
-    if event == "subprocess.Popen":  # pip needs only these two, and goes on without others
+    if event == "subprocess.Popen":  # pip needs only these two and tolerates other failures
         if not os.path.basename(args[0]).startswith(("keyring", "ld-musl-")):
             raise PermissionError("a library needs a build, which would run its code")
     paths = args[: changes.get(event, 0)]
@@ -83,7 +83,7 @@ def hook(event, args):
         if not isinstance(path, int) and path != os.devnull and not is_inside(path):
             raise PermissionError("a library would write outside of its folder")
 
-sys.path[:] = [one for one in sys.path if not is_inside(one)]  # pip imports no new library
+sys.path[:] = [path for path in sys.path if not is_inside(path)]  # never import what pip installs
 sys.addaudithook(hook)
 del sys.argv[:2]
 runpy.run_path(sys.argv[0], run_name="__main__")

@@ -315,7 +315,8 @@ def unpack(locked: str, into: Path) -> None:
 
 def _download(pin: str, into: Path) -> None:
     """Download the wheel for one line of the lock file. Raises UsageError."""
-    (listed := into / "pin").write_text(pin)
+    listed = into / "pin"
+    listed.write_text(pin)
     options = ("--require-hashes", "--no-deps", "--dest", str(into), "-r", str(listed))
     try:
         pip("download", *options, *_PURE, into=into)

@@ -164,7 +164,8 @@ class ProgramTrial:
 
     async def _respond(self, request: WebRequest) -> WebResponse:
         if request.host == tasks.HOST and request.path in tasks.PATHS:
-            self._wants_task, self._wants_many = True, request.target.endswith("tasks=many")
+            self._wants_task = True
+            self._wants_many = request.target.endswith("tasks=many")
             await trio.sleep_forever()
         self._was_refused = True
         return refusal(Fault(FaultCode.UNAVAILABLE, "requests are disabled during the test run"))

@@ -64,7 +64,8 @@ def from_builtin(
     if builtin not in BUILTINS:
         raise UsageError(f"no built-in agent {builtin[:64]!r}; choose from: {', '.join(BUILTINS)}")
     reads = Capability.FILESYSTEM in BUILTINS[builtin].needs
-    _refuse_taken(node, name, hint=f"akshi-node agents allow {name} filesystem:DIR" * reads)
+    hint = f"akshi-node agents allow {name} filesystem:DIR" if reads else ""
+    _refuse_taken(node, name, hint=hint)
     if not inherits:
         refuse_inheritance(node, name, FOLDER / builtin)
     rights = _checked(node, [f"{Capability.FILESYSTEM}:{folder}" for folder in folders])

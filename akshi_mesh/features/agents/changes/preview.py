@@ -135,7 +135,9 @@ def _signer_name(node: EditedNode, manifest: Manifest) -> str:
 def _changed(old: Iterable[str], new: Iterable[str]) -> list[str]:
     before = set(old)
     after = set(new)
-    return [f"-{one}" for one in sorted(before - after)] + [f"+{x}" for x in sorted(after - before)]
+    removed = [f"-{name}" for name in sorted(before - after)]
+    added = [f"+{name}" for name in sorted(after - before)]
+    return removed + added
 
 
 def _changed_files(old: Manifest, new: Manifest) -> list[str]:
@@ -143,7 +145,7 @@ def _changed_files(old: Manifest, new: Manifest) -> list[str]:
     before, after = ({file.path: file.digest for file in side.files} for side in (old, new))
     same_libraries = old.libraries == new.libraries
     return [
-        f"{'+' * (path not in before)}{'-' * (path not in after)}{path}"
+        ("+" if path not in before else "-" if path not in after else "") + path
         for path in sorted(before | after)
         if before.get(path) != after.get(path)
         and (same_libraries or not path.startswith(f"{LIBRARIES}/"))
