@@ -1,4 +1,4 @@
-"""Name the code of an agent by its content, as its owner approves it."""
+"""Compute the content identifier (CID) under which the owner approves an agent's code."""
 
 import hashlib
 from pathlib import Path
@@ -11,10 +11,10 @@ from sandbox.runtimes.python.source import agent_source
 
 
 def file_cid(spec: AgentSpec) -> str:
-    """Return the CID of an agent's component, of its Python source, or of its program's folder.
+    """Return the CID of an agent's component, Python source or program directory.
 
     Raises:
-        InvalidAgent: not valid source, or no regular file.
+        InvalidAgent: the source is invalid, or is not a regular file.
         OSError: a file cannot be read.
     """
     if spec.command:

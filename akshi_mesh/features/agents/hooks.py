@@ -1,4 +1,4 @@
-"""Serve `config check`, `fsck`, `logs` and `backup` with what is known of agents."""
+"""Hooks that supply agent information to `config check`, `fsck`, `logs` and `backup`."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 def fill(hooks: HomeHooks) -> None:
-    """Offer the functions below."""
+    """Register this feature's hooks. Each imports its code lazily, to keep CLI startup fast."""
     hooks.agent_problems.fill(_problems)
     hooks.check_agent_records.fill(_check_records)
     hooks.on_backup.append(_copy_labels)
@@ -38,7 +38,7 @@ def _check_records(database: Database) -> list[tuple[str, str]]:
     from akshi_mesh.process.home import Home
 
     records = AgentRecords(database, Home(Path(database.path).parent))
-    return [(str(one), one.hint or "") for one in records.unreadable()]
+    return [(str(error), error.hint or "") for error in records.unreadable()]
 
 
 def _copy_labels(database: Database, copy: Database) -> None:

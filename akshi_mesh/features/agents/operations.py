@@ -1,4 +1,4 @@
-"""Ask a node about its agents, and tell them to start, to stop, or to take a new file."""
+"""Operations to inspect, control, add, update and remove a node's agents."""
 
 import shlex
 from collections.abc import Sequence
@@ -15,15 +15,16 @@ if TYPE_CHECKING:
     from akshi_mesh.features.agents.service import AgentService, StoppedAgents
 
 RELOAD_S = 180.0  # includes the time to compile a new component
-INSTALL_S = 600.0  # a trial and a start, perhaps behind those of another package
+INSTALL_S = 600.0  # a test run and a start, possibly queued behind another install
 # The `why` of an agent that its owner has stopped.
 HELD = "stopped by its owner"
-PERSON_APPROVAL_S = 24 * 3_600  # for an answer to an agent that a person adds, who may be away
+# Approval timeout for agents added interactively; the user may be away.
+PERSON_APPROVAL_S = 24 * 3_600
 HELD_AT_START = "the node was started with --hold"
 
 
 class DoesNotStart(BadRequest):
-    """The code of a package cannot start; the agent is as it was."""
+    """A package's code could not start. The agent is unchanged."""
 
     def __init__(self, agent: str, version: str, *, why: str) -> None:
         super().__init__(f"{agent} {version} cannot start: {why}")
@@ -32,14 +33,14 @@ class DoesNotStart(BadRequest):
 
 @dataclass(frozen=True, slots=True)
 class AgentCaps:
-    """The rights of one agent.
+    """The permissions of one agent.
 
     Attributes:
         capabilities: the targets of each granted capability.
-        approval: the rules for asking a person.
-        rates: the maximum rate of calls for each capability.
-        budget: the limits for spending; empty if the agent may spend nothing.
-        workspace: the repository of which it gets clones, or empty.
+        approval: when each capability requires approval.
+        rates: the rate limit of each capability.
+        budget: the spending limits; empty if the agent may not spend.
+        workspace: the repository that is cloned for the agent, or empty.
     """
 
     name: str
@@ -62,13 +63,13 @@ class ApprovedAgent:
 
 @dataclass(frozen=True, slots=True)
 class AgentBuild:
-    """The file of an agent as it is now, beside the one that runs.
+    """A comparison of an agent's code on disk with the code that is running.
 
     Attributes:
-        running: the CID of the component that runs, or empty.
-        found: the CID of the file; empty if it cannot be read.
+        running: the CID of the running code, or empty.
+        found: the CID of the code on disk; empty if it cannot be read.
         why: why `found` may not run, or empty.
-        can_approve: True if `agents reload --cid` approves it.
+        can_approve: whether `agents reload --cid` can approve `found`.
     """
 
     name: str
@@ -83,11 +84,11 @@ class LogLine:
     """One line of an agent's log.
 
     Attributes:
-        number: of the line; pass the last one as `after` to get those that follow.
-        task: the id of the task.
-        kind: the level of what the agent said, or `called` or `refused` for a host call.
-        remedy: the line of runtime.toml that would allow a refused call, or empty.
-        command: the command that would allow it, or empty.
+        number: the sequence number; pass the last one as `after` to get later lines.
+        task: the task ID.
+        kind: the log level, or `called` or `refused` for a host call.
+        remedy: the runtime.toml setting that would allow a refused call, or empty.
+        command: the command that would allow a refused call, or empty.
     """
 
     number: int
@@ -101,13 +102,13 @@ class LogLine:
 
 @dataclass(frozen=True, slots=True)
 class PackedAgent:
-    """The package of an agent.
+    """A newly created agent package.
 
     Attributes:
-        digest: the SHA-256 of its signed part, which names the package.
-        left_out: the files of the agent's folder that are not code, and were not included.
-        data: the file.
-        not_packed: the settings of the agent that no package holds.
+        digest: the SHA-256 of the signed header, which identifies the package.
+        left_out: non-code files in the agent's directory that were not included.
+        data: the contents of the package file.
+        not_packed: agent settings that a package cannot carry.
     """
 
     name: str
@@ -121,11 +122,11 @@ class PackedAgent:
 
 @dataclass(frozen=True, slots=True)
 class AgentWishes:
-    """What a package wants; also what an agent has, or lacks, of that.
+    """Permissions and settings that a package requests, or that an agent has or is missing.
 
     Attributes:
-        rights: capabilities, as `allow` takes them, but without directories.
-        daily: the budget for a day, or empty.
+        rights: capabilities in the format of `allow`, but without directories.
+        daily: the daily budget, or empty.
         limits, schedule: keys of [agents.limits] and [agents.schedule].
         servers: the names of MCP servers.
     """
@@ -137,7 +138,7 @@ class AgentWishes:
     servers: tuple[str, ...] = ()
 
     def in_words(self) -> list[str]:
-        """Return each item for people, on one line."""
+        """Return a one-line, human-readable description of each item."""
         schedule = " ".join(f"{key} {value!r}" for key, value in sorted(self.schedule.items()))
         return [
             *self.rights,
@@ -148,7 +149,7 @@ class AgentWishes:
         ]
 
     def commands(self, agent: str) -> list[str]:
-        """Return the commands that give all this to `agent`."""
+        """Return the commands that grant these permissions and settings to `agent`."""
         options = [
             f"{one}:DIRECTORY" if one == "filesystem" else shlex.quote(one)
             for one in self.rights
@@ -165,22 +166,22 @@ class AgentWishes:
 
 @dataclass(frozen=True, slots=True)
 class PackagePreview:
-    """A package, and what it would change as the agent `name`.
+    """A package, and what would change if it were installed as the agent `name`.
 
     Attributes:
-        signer_name: `self`, the name or DID of a trusted node, or empty for an unknown one.
-        has_libraries: all of its libraries, with their versions.
-        source: the path of the agent's code now; empty if there is no such agent.
-        is_installed: True if that code is this package.
-        old_signer, old_wishes: of the agent's package; empty if it has not come as one.
-        has: what the agent has now.
-        deployer: the DID of the node that has deployed the last agent with this name, or empty.
-        left: the kinds of data that a new agent with this name would get, such as `database`.
-        wants_more: what the old package has not wanted, for people.
-        missing: the rights that it wants, and the agent does not have.
-        unused: the rights that the agent has, and it does not want.
-        files, libraries: those that differ, with + if new and - if gone.
-        denied: the requested permissions that no deployment gives, since the owner has denied them.
+        signer_name: `self`, the name or DID of a trusted node, or empty for an unknown signer.
+        has_libraries: all libraries in the package, with their versions.
+        source: the path of the agent's current code; empty if there is no such agent.
+        is_installed: whether the agent already runs this package.
+        old_signer, old_wishes: from the agent's current package; empty if it has none.
+        has: the agent's current permissions and settings.
+        deployer: the DID of the node that last deployed an agent with this name, or empty.
+        left: the kinds of data that a new agent with this name would inherit, such as `database`.
+        wants_more: human-readable requests that the old package did not make.
+        missing: permissions that the package requests and the agent does not have.
+        unused: permissions that the agent has and the package does not request.
+        files, libraries: those that differ, prefixed with + if added and - if removed.
+        denied: requested permissions that the owner revoked, which a deployment cannot grant.
     """
 
     name: str
@@ -209,7 +210,7 @@ class PackagePreview:
 
 @dataclass(frozen=True, slots=True)
 class AssistantSettings:
-    """The settings of a built-in assistant; an empty text is the default."""
+    """The settings of a built-in assistant. An empty string means the default."""
 
     instructions: str
     model: str
@@ -218,7 +219,7 @@ class AssistantSettings:
 
 @dataclass(frozen=True, slots=True)
 class InstalledAgent:
-    """An agent after `add`, `update` or `rollback`; it `lacks` what only its package wants."""
+    """The result of `add`, `update` or `rollback`. `lacks` lists requests that were not granted."""
 
     name: str
     version: str
@@ -231,10 +232,10 @@ class InstalledAgent:
 
 @dataclass(frozen=True, slots=True)
 class NativeStart:
-    """How the program in a folder is started; with `a2a_port`, it is an A2A server.
+    """How to start a native agent. If `a2a_port` is set, the agent is an A2A server.
 
-    With `workspace`, the whole path of a git repository, it speaks ACP. `unasked` are lines for
-    `allow` of its labels, if it gets some.
+    If `workspace`, the absolute path of a git repository, is set, the agent speaks ACP. `unasked`
+    lists the allow rules to add if the agent has labels.
     """
 
     command: tuple[str, ...]
@@ -247,7 +248,7 @@ class NativeStart:
 
     @property
     def settings(self) -> dict[str, Any]:
-        """Its keys in [[agents]]."""
+        """The corresponding keys of an [[agents]] table."""
         protocol = "acp" if self.workspace else ""
         given = {"a2a_port": self.a2a_port, "protocol": protocol, "workspace": self.workspace}
         keys = {
@@ -262,7 +263,7 @@ class NativeStart:
 
 @dataclass(frozen=True, slots=True)
 class RightsGiven:
-    """The rights that were written into `file`."""
+    """The permissions that were added to the configuration file `file`."""
 
     agent: str
     allow: tuple[str, ...]
@@ -272,7 +273,7 @@ class RightsGiven:
 
 @dataclass(frozen=True, slots=True)
 class RightsTaken:
-    """The rights that were taken out of `file`."""
+    """The permissions that were removed from the configuration file `file`."""
 
     agent: str
     deny: tuple[str, ...]
@@ -282,7 +283,7 @@ class RightsTaken:
 
 @dataclass(frozen=True, slots=True)
 class AgentReference:
-    """Something that names an agent, and the command that ends it, if one does."""
+    """Something that refers to an agent, and the command that removes the reference, if any."""
 
     what: str
     command: str = ""
@@ -290,7 +291,7 @@ class AgentReference:
 
 @dataclass(frozen=True, slots=True)
 class RemovedAgent:
-    """A removed agent, with the kinds of data that were deleted, and a `note` on what stays."""
+    """A removed agent, the kinds of data that were deleted, and a `note` on what was kept."""
 
     name: str
     references: tuple[AgentReference, ...]
@@ -300,13 +301,13 @@ class RemovedAgent:
 
 @dataclass(frozen=True, slots=True)
 class ShownLabel:
-    """The sources that others may have written, and those that others must not read."""
+    """A label: the untrusted (`outside`) and `private` sources that the data came from."""
 
     outside: tuple[str, ...]
     private: tuple[str, ...]
 
     def in_words(self) -> str:
-        """Return both lists for people, on one line."""
+        """Return both lists as one human-readable line."""
         kinds = {"outside": self.outside, "private": self.private}
         named = [f"{kind}: {', '.join(sources)}" for kind, sources in kinds.items() if sources]
         return "; ".join(named) or "clean"
@@ -314,20 +315,20 @@ class ShownLabel:
 
 @dataclass(frozen=True, slots=True)
 class WayStep:
-    """A call that has `added` sources to the label of its task, or has asked to go to `place`."""
+    """A call that `added` sources to its task's label, or needed approval to reach `place`."""
 
     what: str
     added: ShownLabel
     place: str
 
     def in_words(self) -> str:
-        """Return what has followed from the call."""
-        return f"asked you, for {self.place}" if self.place else self.added.in_words()
+        """Return a human-readable description of the call's effect."""
+        return f"needed approval for {self.place}" if self.place else self.added.in_words()
 
 
 @dataclass(frozen=True, slots=True)
 class LabelledTask:
-    """The label of a task, and its `way` from sources to acts, oldest first."""
+    """A task's label and its provenance (`way`), from sources to actions, oldest first."""
 
     label: ShownLabel
     way: tuple[WayStep, ...]
@@ -343,12 +344,12 @@ class LabelledStore:
 
 @dataclass(frozen=True, slots=True)
 class AgentLabels:
-    """The section [agents.labels] of an agent, and what its stores hold.
+    """An agent's [agents.labels] table and the labels on its stores.
 
     Attributes:
-        worlds: the `world` of each MCP server with a network.
-        sources: its folders, and its MCP servers without a network: the owner may have written all
-            that is there.
+        worlds: the `world` setting of each MCP server that has network access.
+        sources: the agent's directories and offline MCP servers, which the owner may want to
+            mark as trusted.
     """
 
     agent: str
@@ -372,7 +373,7 @@ async def list_(agents: "AgentService") -> list[AgentInfo]:
 
 @operations.reads()
 async def show(agents: "AgentService", agent: str) -> AgentInfo:
-    """Show an agent's limits, and its use since the node started.
+    """Show an agent's limits and its resource usage since the node started.
 
     Example: akshi-node agents show reader
     """
@@ -383,7 +384,7 @@ async def show(agents: "AgentService", agent: str) -> AgentInfo:
 async def caps(agents: "AgentService", agent: str) -> AgentCaps:
     """Show what an agent may do.
 
-    That is its capabilities, allowlists, approvals, rates and budget.
+    This lists its capabilities, allowlists, approval rules, rate limits and budget.
 
     Example: akshi-node agents caps reader
     """
@@ -392,22 +393,22 @@ async def caps(agents: "AgentService", agent: str) -> AgentCaps:
 
 @operations.reads()
 async def build(agents: "AgentService", agent: str) -> AgentBuild:
-    """Compare the file of an agent with the one that is approved."""
+    """Compare an agent's code on disk with its approved code."""
     return await agents.build(agent)
 
 
 @operations.reads(timeout_s=RELOAD_S)
 async def changed(agents: "AgentService", *, thorough: bool = False) -> list[AgentBuild]:
-    """List the agents that run although their files are not the approved ones any more.
+    """List running agents whose files no longer match their approved code.
 
-    Only `thorough` reads the folders of native programs, which can take seconds.
+    Native agents are only checked with `thorough`, because hashing them can take seconds.
     """
     return await agents.changed(thorough=thorough)
 
 
 @operations.changes()
 async def start(agents: "AgentService", agent: str) -> AgentInfo:
-    """Start a stopped agent, and reset its count of failures.
+    """Start a stopped agent and reset its failure count.
 
     Example: akshi-node agents start reader
     """
@@ -416,7 +417,7 @@ async def start(agents: "AgentService", agent: str) -> AgentInfo:
 
 @operations.changes(urgent=True)
 async def stop(agents: "AgentService", agent: str) -> AgentInfo:
-    """Stop an agent at once. Its tasks wait until it is started again.
+    """Stop an agent immediately. Its tasks wait until it is started again.
 
     Example: akshi-node agents stop reader
     """
@@ -425,9 +426,9 @@ async def stop(agents: "AgentService", agent: str) -> AgentInfo:
 
 @operations.changes(timeout_s=RELOAD_S)
 async def restart(agents: "AgentService", agent: str) -> AgentInfo:
-    """Restart an agent, and run its interrupted tasks again.
+    """Restart an agent and rerun its interrupted tasks.
 
-    Its open prompts, requests and tools get up to 30 s to arrive first.
+    In-flight model calls, HTTP requests and tool calls get up to 30 s to finish first.
 
     Example: akshi-node agents restart reader
     """
@@ -436,10 +437,10 @@ async def restart(agents: "AgentService", agent: str) -> AgentInfo:
 
 @operations.changes(timeout_s=RELOAD_S)
 async def reload(agents: "AgentService", agent: str, *, cid: str | None = None) -> AgentInfo:
-    """Load the changed file of an agent. Running tasks finish with the old one.
+    """Load an agent's changed code. Running tasks finish on the old code.
 
-    The file must be approved; `cid` approves that component and no other. If the agent has other
-    rights in runtime.toml than before, or is new there, it starts anew with them.
+    The code must be approved; `cid` approves exactly that version. If the agent's settings in
+    runtime.toml are new or have changed, it is restarted with them.
     """
     return await agents.reload(agent, cid=cid)
 
@@ -448,16 +449,16 @@ async def reload(agents: "AgentService", agent: str, *, cid: str | None = None) 
 async def develop(
     agents: "AgentService", agent: str, source: str, *, allow: list[str] | None = None
 ) -> AgentInfo:
-    """Run a Python file or folder as an agent that is not in runtime.toml, until `forget`.
+    """Run a Python file or directory as a temporary agent, until `forget` is called.
 
-    `allow` has its capabilities, such as ``journal`` or ``http_fetch:example.org``.
+    `allow` lists its capabilities, such as ``journal`` or ``http_fetch:example.org``.
     """
     return await agents.develop(agent, source, allow=allow or [])
 
 
 @operations.changes(urgent=True)
 async def forget(agents: "AgentService", agent: str) -> Done:
-    """End an agent that `develop` has started. One that is in runtime.toml goes on."""
+    """Stop an agent that `develop` started. Agents in runtime.toml are not affected."""
     return agents.forget(agent)
 
 
@@ -471,29 +472,29 @@ async def logs(
     wait_s: float = 0.0,
     limit: int | None = None,
 ) -> list[LogLine]:
-    """Return the newest lines of an agent: what it said, and its host calls.
+    """Return an agent's recent log lines and host calls.
 
-    Only lines after the number `after`, and of tasks whose id begins with `task`; only the last
-    `limit` of them, if that is given. If there is none, wait for one up to `wait_s` seconds.
+    The result is limited to lines numbered above `after`, from tasks whose ID starts with `task`,
+    and to the last `limit` lines if given. If there are none, wait up to `wait_s` seconds.
     """
     return await agents.logs(agent, after=after, task=task, wait_s=wait_s, limit=limit)
 
 
 @operations.reads(offline=True)
 async def was_another(agents: "StoppedAgents", agent: str, source: str) -> bool:
-    """Say whether the last agent with this name ran from another place than `source`."""
+    """Return whether the last agent with this name ran from a path other than `source`."""
     return agents.components.was_another(agent, source)
 
 
 @operations.reads(offline=True)
 async def approved(agents: "StoppedAgents", agent: str) -> str:
-    """Return the CID that was approved last for this name, or an empty text."""
+    """Return the most recently approved CID for this agent name, or an empty string."""
     return agents.components.approved(agent) or ""
 
 
 @operations.changes(offline=True)
 async def approve(agents: "StoppedAgents", agent: str, cid: str) -> ApprovedAgent:
-    """Approve the file of an agent, which must be the component `cid`, for its next start."""
+    """Approve an agent's code for its next start. The code on disk must match `cid`."""
     await agents.approve(agent, cid)
     return ApprovedAgent(agent, cid)
 
@@ -502,18 +503,18 @@ async def approve(agents: "StoppedAgents", agent: str, cid: str) -> ApprovedAgen
 async def pack(
     agents: "StoppedAgents", agent: str, *, version: str | None = None, include: Sequence[str] = ()
 ) -> PackedAgent:
-    """Return the package of an agent, signed by this node.
+    """Return an agent's package, signed by this node.
 
-    `include` has patterns for the files of its folder that are not code, and belong into it.
+    `include` lists patterns of non-code files in the agent's directory to pack as well.
     """
     return await agents.pack(agent, version, include)
 
 
 @operations.changes(offline=True)
 async def upload(agents: "StoppedAgents", data: bytes, *, more_of: str = "") -> str:
-    """Hand the node a package, and return its id for `preview`, `add`, `update` and a deployment.
+    """Upload a package, and return an ID for `preview`, `add`, `update` or a deployment.
 
-    A request has room for 96 KiB. Send further pieces with the id as `more_of`.
+    One request can carry 96 KiB. To send more chunks, pass the ID as `more_of`.
     """
     from akshi_mesh.process.uploads import Uploads
 
@@ -522,7 +523,7 @@ async def upload(agents: "StoppedAgents", data: bytes, *, more_of: str = "") -> 
 
 @operations.changes(timeout_s=INSTALL_S)
 async def download(agents: "AgentService", url: str) -> str:
-    """Let the node download a package, and return its id as `upload` does."""
+    """Have the node download a package, and return an upload ID."""
     from akshi_mesh.features.agents.packages.download import fetch
     from akshi_mesh.process.uploads import Uploads
 
@@ -545,9 +546,9 @@ async def add_builtin(
     model: str | None = None,
     python: bool = False,
 ) -> InstalledAgent:
-    """Add an agent that comes with the node, such as `documents`, with the rights that it needs.
+    """Add a built-in agent, such as `documents`, with the permissions that it needs.
 
-    The last three arguments are for `assistant`, as in `configure`.
+    `instructions`, `model` and `python` only apply to `assistant`; see `configure`.
     """
     from akshi_mesh.features.agents.changes.assistant import AssistantChange
     from akshi_mesh.features.agents.changes.create import from_builtin
@@ -568,7 +569,7 @@ async def add_builtin(
 
 @operations.reads()
 async def settings(agents: "AgentService", name: str) -> AssistantSettings | None:
-    """Return the settings of a built-in assistant; nothing for another agent."""
+    """Return the settings of a built-in assistant, or None for any other agent."""
     from akshi_mesh.features.agents.changes.assistant import settings_of
     from sandbox.builtin import ASSISTANT
 
@@ -585,9 +586,10 @@ async def configure(
     model: str | None = None,
     python: bool | None = None,
 ) -> AssistantSettings:
-    """Change the instructions or the model of a built-in assistant; an empty text is the default.
+    """Change a built-in assistant's instructions or model. An empty string restores the default.
 
-    With `python`, its model can run Python in the agent `python`, which is added if it is missing.
+    With `python`, the assistant can run code in the built-in `python` agent, which is added if
+    necessary.
     """
     from akshi_mesh.features.agents.changes import assistant
 
@@ -612,13 +614,14 @@ async def add_file(
     approval_s: int | None = None,
     defaults: Defaults | None = None,
 ) -> InstalledAgent:
-    """Add a Python file, its folder, a component or a program of this machine as an agent.
+    """Add a local Python file or directory, component or native program as an agent.
 
-    It gets only `allow` and `budget`. By default it has the name of the file, and an `agent.py`
-    that of its folder. With `once`, as in `agents add` and the dashboard, the name is always that
-    of the file, and code that is an agent already is refused. With `cid`, only that code is taken.
-    A `native` program is not tried. `defaults` is written as its key of that name. With `labels`,
-    it gets [agents.labels]. `approval_s` is the time for an answer to its questions.
+    The agent is granted only `allow` and `budget`. By default it is named after the file, or after
+    the directory if the file is `agent.py`. With `once`, which `agents add` and the dashboard use,
+    the default is always the file name, and code that is already an agent is refused. With `cid`,
+    the code must match that CID. A `native` program gets no test run. `defaults` sets the
+    configuration key of that name, `labels` adds [agents.labels], and `approval_s` is the timeout
+    for approval requests.
     """
     from akshi_mesh.features.agents.changes import create
 
@@ -644,7 +647,7 @@ async def name_for(
     inherit: bool = False,
     once: bool = False,
 ) -> str:
-    """Return the name that `add_file` would give, or refuse the name or the place as it would."""
+    """Return the name that `add_file` would use, after the same checks of the name and path."""
     from akshi_mesh.features.agents.changes import create
 
     return await agents.local.run(create.name_for, path, name, inherits=inherit, once=once)
@@ -654,10 +657,10 @@ async def name_for(
 async def preview(
     agents: "StoppedAgents", upload: str, *, agent: str | None = None, signer: str | None = None
 ) -> PackagePreview:
-    """Check a package, and say who has signed it, what it wants, and what it would change.
+    """Verify a package, and report its signer, its requests and what it would change.
 
-    It is compared with `agent`, by default with the agent of its own name. With `signer`, a DID
-    or a name, a package of anybody else is refused.
+    The package is compared with `agent`, by default the agent of the same name. If `signer` (a DID
+    or a name) is given, a package signed by anyone else is refused.
     """
     from akshi_mesh.features.agents.changes import preview
 
@@ -681,12 +684,12 @@ async def add(
     approval_s: int | None = None,
     defaults: Defaults | None = None,
 ) -> InstalledAgent:
-    """Add the agent of a package to runtime.toml, and start it if the node runs.
+    """Add a packaged agent to runtime.toml, and start it if the node is running.
 
-    It gets only `allow` and `budget`, and with `settings` the limits and the schedule that it
-    wants. `inherit` lets it have the data of an earlier agent with its name. `deployer` is the
-    node that has sent it; then it stays only if it becomes ready. With `labels`, it gets
-    [agents.labels]. `defaults` is its key.
+    The agent is granted only `allow` and `budget`, plus its requested limits and schedule if
+    `settings` is true. `inherit` reuses the data of an earlier agent with the same name. `deployer`
+    is the node that sent the package; a deployed agent is only kept if it becomes ready. `labels`
+    adds [agents.labels], and `defaults` sets the configuration key of that name.
     """
     from akshi_mesh.features.agents.changes import install
 
@@ -720,11 +723,11 @@ async def update(
     deployer: str = "",
     labels: bool = False,
 ) -> InstalledAgent:
-    """Give an agent the code of a package. It keeps its data, and its rights but for `deny`.
+    """Update an agent from a package, keeping its data and all permissions except `deny`.
 
-    Another signer than before must be named. An empty `budget` takes the budget away. With
-    `replaces`, the `source` of a preview, nothing happens if the agent has other code by now. The
-    rest is as for `add`.
+    If the signer has changed, it must be passed as `signer`. An empty `budget` removes the budget.
+    Pass a preview's `source` as `replaces` to refuse the update if the agent's code has changed
+    since. See `add` for the other arguments.
     """
     from akshi_mesh.features.agents.changes import install
 
@@ -743,7 +746,7 @@ async def update(
 
 @operations.changes(offline=True, timeout_s=INSTALL_S)
 async def rollback(agents: "StoppedAgents", agent: str) -> InstalledAgent:
-    """Go back to the code that an agent had before its last update. Its rights and data stay."""
+    """Restore an agent's previous code, keeping its permissions and data."""
     from akshi_mesh.features.agents.changes import install
 
     return await agents.local.run(install.rollback, agent)
@@ -753,11 +756,11 @@ async def rollback(agents: "StoppedAgents", agent: str) -> InstalledAgent:
 async def allow(
     agents: "StoppedAgents", agent: str, rights: Sequence[str] = (), *, budget: str | None = None
 ) -> RightsGiven:
-    """Give an agent further capabilities or a budget.
+    """Grant an agent more capabilities or a budget.
 
-    They count in runtime.toml and in the running node.
+    The change is saved in runtime.toml and applied to the running node.
 
-    A right is such as ``journal``, ``http_fetch:HOST`` or ``filesystem:/DIRECTORY``.
+    Examples of `rights` are ``journal``, ``http_fetch:HOST`` and ``filesystem:/DIRECTORY``.
     """
     from akshi_mesh.features.agents.changes.rights import allow
 
@@ -773,11 +776,11 @@ async def deny(
     budget: bool = False,
     cwd: str = "",
 ) -> RightsTaken:
-    """Take capabilities or the budget from an agent, at once.
+    """Revoke an agent's capabilities or budget immediately.
 
-    Its running tasks lose them, too.
+    The change also applies to running tasks.
 
-    A relative directory is looked for in `cwd`, and beside runtime.toml.
+    A relative directory is resolved against both `cwd` and the directory of runtime.toml.
     """
     from akshi_mesh.features.agents.changes.rights import deny
 
@@ -786,7 +789,7 @@ async def deny(
 
 @operations.reads(offline=True, timeout_s=INSTALL_S)
 async def labels(agents: "StoppedAgents", agent: str) -> AgentLabels:
-    """Return the rules for the labels of an agent, and the labels of its stores."""
+    """Return an agent's label rules and the labels on its stores."""
     from akshi_mesh.features.agents.changes import labels
 
     return labels.shown(agents, await agents.local.run(lambda node: node.spec(agent)))
@@ -794,7 +797,7 @@ async def labels(agents: "StoppedAgents", agent: str) -> AgentLabels:
 
 @operations.changes(offline=True, timeout_s=INSTALL_S)
 async def set_labels(agents: "StoppedAgents", agent: str, *, on: bool) -> Done:
-    """Give an agent the section [agents.labels], or remove it with all its lines."""
+    """Add an agent's [agents.labels] table, or remove it along with all of its rules."""
     from akshi_mesh.features.agents.changes import labels
 
     return await agents.local.run(labels.switch, agent, on=on)
@@ -811,7 +814,7 @@ async def change_labels(
     remove: Sequence[str] = (),
     only: str | None = None,
 ) -> Done:
-    """Add entries to the lists of [agents.labels], or remove some, in all or `only` in one list."""
+    """Add or remove entries in [agents.labels]. `only` restricts removal to one list."""
     from akshi_mesh.features.agents.changes import labels
 
     added = {"trusted": trusted, "public": public, "allow": allow}
@@ -820,7 +823,7 @@ async def change_labels(
 
 @operations.changes(offline=True, timeout_s=INSTALL_S)
 async def clear_labels(agents: "StoppedAgents", agent: str) -> Done:
-    """Vouch for all that the stores of an agent hold: their labels are clean again."""
+    """Reset the labels on an agent's stores, so that their contents count as trusted and public."""
     from akshi_mesh.features.agents.changes import labels
 
     return labels.clear(agents, await agents.local.run(lambda node: node.spec(agent)))
@@ -828,7 +831,7 @@ async def clear_labels(agents: "StoppedAgents", agent: str) -> Done:
 
 @operations.reads()
 async def task_label(agents: "AgentService", task_id: bytes) -> LabelledTask | None:
-    """Return what a task of this node has read, and where it has asked; None without labels."""
+    """Return a local task's label and provenance, or None if its agent has no labels."""
     from akshi_mesh.features.agents.changes import labels
 
     return labels.of_task(agents, task_id)
@@ -838,7 +841,7 @@ async def task_label(agents: "AgentService", task_id: bytes) -> LabelledTask | N
 async def references(
     agents: "StoppedAgents", agent: str, *, purge: bool = False
 ) -> list[AgentReference]:
-    """List the rights, schedules, secrets and agents that name an agent, before its removal."""
+    """List the permissions, schedules, secrets and agents that refer to an agent."""
     from akshi_mesh.features.agents.changes import remove
 
     return await agents.local.run(remove.references, agent, purges=purge)
@@ -848,9 +851,9 @@ async def references(
 async def remove(
     agents: "StoppedAgents", agent: str, *, purge: bool = False, deployer: str = ""
 ) -> RemovedAgent:
-    """Remove an agent from runtime.toml and the running node; `purge` deletes its data, too.
+    """Remove an agent from runtime.toml and the running node. `purge` also deletes its data.
 
-    With `deployer`, it is removed only if that node has deployed it.
+    With `deployer`, the agent is only removed if that node deployed it.
     """
     from akshi_mesh.features.agents.changes import remove
 
@@ -859,13 +862,13 @@ async def remove(
 
 @operations.changes(offline=True, urgent=True)
 async def purge(agents: "StoppedAgents", agent: str) -> list[str]:
-    """Delete the database and the packages of a removed agent, and say which of them it had."""
+    """Delete a removed agent's database and packages, and return which of them existed."""
     return agents.purge(agent)
 
 
 @operations.changes(offline=True)
 async def accept_runtime(agents: "StoppedAgents") -> list[str]:  # noqa: ARG001 - names its service
-    """Do nothing: a new Python runtime comes with the node, and needs no approval.
+    """Do nothing. The Python runtime ships with the node and no longer needs approval.
 
     Example: akshi-node agents accept-runtime
     """

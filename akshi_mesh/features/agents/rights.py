@@ -1,4 +1,4 @@
-"""Read the rights of agents: those that a person types, and those of runtime.toml as it is now."""
+"""Parse agent permissions from the command line, and read the current ones from runtime.toml."""
 
 import re
 from collections.abc import Callable, Iterable, Mapping
@@ -27,16 +27,16 @@ if TYPE_CHECKING:
     from akshi_mesh.config.edit import ConfigEdit
 
 COMPILED: Final = ".wasm"
-# What hints write where they cannot know the target, and an example of what belongs there.
+# Placeholders that hints use for an unknown target, and an example of a real value for each.
 _PLACEHOLDER: Final = re.compile(r"(?:HOST|TARGET|DIR|DIRECTORY|NODE/AGENT|PATH)(?=/|$)")
 _EXAMPLES: Final = {"http_fetch": "example.org", "filesystem": "~/notes", "a2a": "self/reader"}
-Allowed = Mapping[Capability, tuple[str, ...]]  # each with the lines of its allowlist
+Allowed = Mapping[Capability, tuple[str, ...]]  # capabilities and their allowlist entries
 P = ParamSpec("P")
 ResultT = TypeVar("ResultT")
 
 
 class NodeAccess(Protocol):
-    """A node, as the `Session` of a command or a `EditedNode` reaches it."""
+    """The node interface that a command's `Session` and an `EditedNode` have in common."""
 
     @property
     def home(self) -> Home: ...
@@ -49,10 +49,10 @@ class NodeAccess(Protocol):
 
 
 def read_allowed(texts: Iterable[str]) -> Allowed:
-    """Return the capabilities in `texts`. What stands behind a colon is for the allowlist.
+    """Parse `CAPABILITY[:TARGET]` strings into capabilities and their allowlists.
 
     Raises:
-        BadRequest: there is no such capability, or it has no allowlist.
+        BadRequest: a capability is unknown, or has a target but no allowlist.
     """
     found: dict[Capability, tuple[str, ...]] = {}
     for text in texts:
@@ -61,17 +61,17 @@ def read_allowed(texts: Iterable[str]) -> Allowed:
             raise BadRequest(f"capability {name[:40]!r}: expected one of {', '.join(Capability)}")
         capability = Capability(name)
         if target and DECLARATIONS[capability].section is None:
-            raise BadRequest(f"{name} has no allowlist: write only {name}")
+            raise BadRequest(f"{name} has no allowlist: specify {name} without a target")
         found[capability] = (*found.get(capability, ()), *([target] if target else []))
     return found
 
 
 def from_here(session: NodeAccess, texts: Iterable[str]) -> list[str]:
-    """Return `texts` with the directories of `filesystem` as absolute paths.
+    """Return `texts` with each `filesystem` directory made absolute.
 
     Raises:
-        UsageError: an MCP server could replace one of them by a link to any other place, or a
-            target is still the placeholder of a hint.
+        UsageError: an MCP server could replace a directory with a symlink, or a target is a
+            placeholder copied from a hint.
     """
     texts = tuple(texts)
     for text in texts:
@@ -91,16 +91,14 @@ def _refuse_placeholder(text: str) -> None:
     name, _, target = text.partition(":")
     found = _PLACEHOLDER.match(target)
     if found and name in _EXAMPLES and not (name == "filesystem" and Path(target).exists()):
-        raise UsageError(
-            f"write your own value in the place of {found[0]}, as in {name}:{_EXAMPLES[name]}"
-        )
+        raise UsageError(f"replace {found[0]} with a real value, as in {name}:{_EXAMPLES[name]}")
 
 
 def spec_of(name: str, source: str, allowed: Allowed) -> AgentSpec:
-    """Return an agent, in Python or compiled, that may use what is allowed.
+    """Return the spec of a Python or compiled agent with the `allowed` permissions.
 
     Raises:
-        MalformedInput: the name or a line of an allowlist is invalid.
+        MalformedInput: the name or an allowlist entry is invalid.
         BadRequest: the name is reserved.
     """
     if why := why_reserved(name):
@@ -114,12 +112,12 @@ def spec_of(name: str, source: str, allowed: Allowed) -> AgentSpec:
         peers_allowed=allowed.get(Capability.A2A, ()),
         filesystem_allowed=allowed.get(Capability.FILESYSTEM, ()),
         endpoints=tuple(map(EndpointRule.parse, allowed.get(Capability.HTTP_FETCH, ()))),
-        memory_mb=MEMORY_MB_MAX,  # compilers, too, expect that much
+        memory_mb=MEMORY_MB_MAX,  # the output of many compilers also needs this much
     )
 
 
 def read_budget(text: str) -> str:
-    """Return a daily amount as runtime.toml has it. Raises UsageError.
+    """Normalize a daily budget to the format of runtime.toml. Raises UsageError.
 
     >>> read_budget("2,50 EUR"), read_budget("2USD/day")
     ('2.50EUR', '2.00USD')
@@ -127,21 +125,21 @@ def read_budget(text: str) -> str:
     try:
         return str(Money.parse_written(text.strip().removesuffix("/day")))
     except MalformedInput as malformed:
-        raise UsageError("a budget is an amount a day, such as 2.00USD") from malformed
+        raise UsageError("invalid budget: expected a daily amount, such as 2.00USD") from malformed
 
 
 def entry(name: str, source: str, allowed: Allowed, **native: Any) -> dict[str, Any]:
-    """Return the [[agents]] section of an agent; `native` are further keys, such as `command`.
+    """Return an agent's [[agents]] table. `native` contains extra keys, such as `command`.
 
     >>> entry("clerk", "clerk.py", {Capability.JOURNAL: ()})
     {'name': 'clerk', 'source': 'clerk.py', 'capabilities': {'journal': True}}
     """
     is_compiled = source.endswith(COMPILED) and "command" not in native
     section = {"name": name, "wasm_path" if is_compiled else "source": source, **native}
-    if is_compiled:  # the default for `source`, which many compilers need, too
+    if is_compiled:  # use the default for `source`, which many compiled components also need
         section["limits"] = {"memory_mb": MEMORY_MB_MAX}
     if allowed:
-        section["capabilities"] = {one.value: True for one in allowed}
+        section["capabilities"] = {granted.value: True for granted in allowed}
     for capability, targets in allowed.items():
         if targets:
             section[str(DECLARATIONS[capability].section)] = {"allowed": list(targets)}
@@ -151,33 +149,35 @@ def entry(name: str, source: str, allowed: Allowed, **native: Any) -> dict[str, 
 def with_agent(
     edit: "ConfigEdit", name: str, source: Path, allowed: Allowed, **native: Any
 ) -> AgentSpec:
-    """Add an agent to `edit`, and return it as it is read there. The caller writes the file.
+    """Add an agent to `edit` and return its parsed spec. The caller saves the file.
 
     Raises:
-        UsageError: the file would not be valid with it.
+        UsageError: the resulting configuration would be invalid.
     """
     folder = edit.path.parent
     written = source.relative_to(folder) if source.is_relative_to(folder) else source
     edit.append(("agents",), entry(name, str(written), allowed, **native))
     made = next((spec for spec in edit.check().agents if spec.name == name), None)
     if made is None or made.path != str(source) or made.capabilities != frozenset(allowed):
-        raise UsageError(f"{source} cannot be written into {edit.path}; write it by hand")
+        raise UsageError(f"could not add {source} to {edit.path}; add it by hand")
     return made
 
 
 def refuse_program_folder(home: Home, folder: Path) -> None:
-    """Raise UsageError if a native program in `folder` would see what is not its own."""
+    """Raise UsageError if `folder` would expose the node's or the user's home to a native agent."""
     for private in (home.path.resolve(), Path.home().resolve()):
         if private.is_relative_to(folder.resolve()):
-            raise UsageError(f"the program could read {private}; give it a folder of its own")
+            raise UsageError(
+                f"the program would be able to read {private}; move it into its own directory"
+            )
     if folder.resolve().is_relative_to(home.path.resolve()):
-        raise UsageError(f"no program may see the home of the node; move {folder} out of it")
+        raise UsageError(f"an agent must not see the node's home; move {folder} out of it")
 
 
 def refuse_journal_of_others(session: NodeAccess, name: str, allowed: Allowed) -> None:
-    """Raise UsageError if a new agent could read what others have written.
+    """Raise UsageError if a new agent's journal already has entries from other writers.
 
-    Its journal is the one with its name, and that may be the file name of a stranger.
+    An agent gets the journal with its name, which may come from a file name that an attacker chose.
     """
     if Capability.JOURNAL not in allowed:
         return
@@ -188,21 +188,21 @@ def refuse_journal_of_others(session: NodeAccess, name: str, allowed: Allowed) -
 
 
 def refuse_inheritance(session: NodeAccess, name: str, source: Path) -> None:
-    """Raise UsageError if a new agent would get what another program with its name has left.
+    """Raise UsageError if a new agent would inherit data from a different agent of that name.
 
-    Its name may be the file name that a stranger chose.
+    The name may come from a file name that an attacker chose.
     """
     if not session.call(agents_operations.was_another, name, str(source)):
         return
     if kinds := " and ".join(left_behind(session, name)):
         raise UsageError(
-            f"an earlier agent {name} ran from another place, and this one would get its {kinds};"
-            " choose another --name, or agree with --inherit"
+            f"an earlier agent {name} ran from another path, and this one would get its "
+            f"{kinds}; choose another --name, or confirm with --inherit"
         )
 
 
 def left_behind(session: NodeAccess, name: str) -> list[str]:
-    """Return the kinds of data that an agent with this name would get."""
+    """Return the kinds of existing data that a new agent with this name would inherit."""
     writers = session.call(journal_operations.writers, name)
     secrets = session.call(secrets_operations.list_)
     left = {
@@ -215,11 +215,11 @@ def left_behind(session: NodeAccess, name: str) -> list[str]:
 
 
 class ConfiguredAgents:
-    """The agents in the file of the running configuration, as the file is now.
+    """Reads agents from the configuration file on disk, which may be newer than the running one.
 
     Args:
         running: returns the running configuration.
-        home: of the node; its runtime.toml counts if the node started without a file.
+        home: the node's home; its runtime.toml is used if the node started without a file.
     """
 
     def __init__(self, running: Callable[[], Config], home: Home) -> None:
@@ -230,17 +230,17 @@ class ConfiguredAgents:
         self._state: object = None
 
     def find(self, name: str) -> AgentSpec | None:
-        """Return the agent `name`, or None if the file has none.
+        """Return the agent `name`, or None if it is not in the file.
 
         Raises:
             BadRequest: the file is not a valid configuration.
-            Denied: what has changed is not only the agent itself.
+            Denied: the change affects other services, so it needs a full reload.
         """
         found = next((spec for spec in self._current().agents if spec.name == name), None)
         if found and _beside(self._read, found) != _beside(self._running(), found):
             raise Denied(
-                f"the MCP servers, secrets, schedule or budget of {name} in {self._path} are new;"
-                " apply the whole file",
+                f"the MCP servers, secrets, schedule or budget of {name} in {self._path} "
+                "have changed; reload the whole file",
                 hint="akshi-node reload",
             )
         return found
@@ -265,7 +265,7 @@ def _beside(config: Config, agent: AgentSpec) -> object:
     return (
         spec.mcp_servers if spec else (),
         spec.spend if spec else None,
-        [one for one in config.secrets if one.binding.agent == agent.name],
+        [secret for secret in config.secrets if secret.binding.agent == agent.name],
         [
             (shape, found[agent.name])
             for shape, found in config.agent_sections.items()

@@ -1,9 +1,9 @@
-"""Control the agents of a node: their rights, their approved components, start and stop.
+"""Start and stop a node's agents, report their permissions, and track their approved code.
 
-The first component that runs as an agent is approved automatically, and so is the one that the
-configuration names (`wasm_cid`). If the file changes later, the agent does not start until its
-owner runs `akshi-node agents reload NAME --cid CID`. The Python runtime and the SDK come with
-the node: nobody approves them, and their change is an audit record.
+An agent's first component is approved automatically, as is one pinned with `wasm_cid`. If the file
+changes later, the agent does not start until the owner runs `akshi-node agents reload NAME --cid
+CID`. The Python runtime and SDK ship with the node, so a change to them needs no approval and is
+only recorded in the audit log.
 """
 
 import os
@@ -60,19 +60,19 @@ CREATE TABLE IF NOT EXISTS agent_modules (
     approved_ms INTEGER NOT NULL
 ) STRICT
 """,
-    # The file or folder from which the agent with this name ran last.
+    # The file or directory that each agent name last ran from.
     "CREATE TABLE IF NOT EXISTS agent_paths (agent TEXT PRIMARY KEY, path BLOB NOT NULL) STRICT",
     # The `shared_digest` of the Python runtime with which agents ran last.
     "CREATE TABLE IF NOT EXISTS python_runtimes (digest BLOB PRIMARY KEY) STRICT",
     RECORDS,
-    # The features of WebAssembly that are on for its component, with spaces between.
+    # The WebAssembly features enabled for each agent's component, separated by spaces.
     "CREATE TABLE IF NOT EXISTS agent_features (agent TEXT PRIMARY KEY, names TEXT) STRICT",
 )
 TABLES: Final = (*_OWN_TABLES, *LABELS_SCHEMA, *CODE_TABLES, REQUESTS)
 LINES_A_TURN: Final = 16
 
 
-# --- rights ---------------------------------------------------------------------------------------
+# --- permissions ----------------------------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,14 +115,14 @@ def module_problem(spec: AgentSpec, cid: str, *, approved: str | None) -> Module
     if spec.wasm_cid is not None:
         if cid == spec.wasm_cid:
             return None
-        why = f"its file is {cid}, the configuration names {spec.wasm_cid}"
-        remedy = f'to allow this file, write wasm_cid = "{cid}" in the configuration'
+        why = f"its file is {cid}, but the configuration requires {spec.wasm_cid}"
+        remedy = f'to allow this file, set wasm_cid = "{cid}" in the configuration'
         return ModuleProblem(f"{why} (wasm_cid)", remedy)
     if approved is None or approved == cid or spec.comes_with_node:
         return None
     what = "its source" if spec.source else "its file"
     return ModuleProblem(
-        f"{what} has changed: {approved} was approved, it is {cid}",
+        f"{what} has changed: {approved} was approved, but it is now {cid}",
         f"akshi-node agents reload {spec.name} --cid {cid}",
     )
 
@@ -151,7 +151,7 @@ def problems_offline(path: Path, agents: Sequence[AgentSpec]) -> dict[str, Modul
 
 @dataclass(eq=False, repr=False)
 class ApprovedComponents:
-    """The `ModulePort` of the node: the table of approved components."""
+    """The node's `ModulePort`. Stores the approved CID of each agent."""
 
     database: Database
     audit: AuditLog
@@ -166,10 +166,10 @@ class ApprovedComponents:
         return module_problem(spec, cid, approved=self.approved(spec.name))
 
     def problem(self, spec: AgentSpec, cid: str) -> ModuleProblem | None:
-        """Do the same as `changed`, and approve the first component of an agent.
+        """Like `changed`, but also record the approval if this is the agent's first component.
 
         Raises:
-            AuditUnavailable: the approval of the first component could not be stored.
+            AuditUnavailable: the approval could not be stored.
         """
         approved = self.approved(spec.name)
         if approved is None and spec.wasm_cid is None:
@@ -178,13 +178,14 @@ class ApprovedComponents:
         if problem is None and spec.is_python:
             self._note_runtime(spec.name)
         if problem is None and self._path(spec.name) != spec.path:
-            with suppress(StorageUnavailable), self.database.transaction():  # or at the next start
+            # On failure, this is retried at the next start.
+            with suppress(StorageUnavailable), self.database.transaction():
                 row = (spec.name, os.fsencode(spec.path))
                 self.database.execute("INSERT OR REPLACE INTO agent_paths VALUES (?, ?)", row)
         return problem
 
     def settle(self, records: AgentRecords, specs: Iterable[AgentSpec]) -> None:
-        """Approve the versions that `specs` name of those agents whose change was interrupted."""
+        """For each agent with an interrupted version change, approve the version in `specs`."""
 
         def approve(agent: str, cid: str) -> None:
             if self.approved(agent) != cid:
@@ -193,7 +194,7 @@ class ApprovedComponents:
         records.settle(specs, approve)
 
     def was_another(self, agent: str, path: str) -> bool:
-        """Return whether the last agent with this name ran from another place than `path`."""
+        """Return whether the last agent with this name ran from a path other than `path`."""
         last = self._path(agent)
         return self.approved(agent) is not None if last is None else last != path
 
@@ -202,12 +203,13 @@ class ApprovedComponents:
         return None if found is None else os.fsdecode(found)
 
     def _note_runtime(self, agent: str) -> None:
-        """Record that the node has brought another Python runtime or SDK, once."""
+        """Write an audit record the first time that a new Python runtime or SDK is used."""
         digest = shared_digest()
-        before = [one for (one,) in self.database.rows("SELECT digest FROM python_runtimes")]
+        before = [stored for (stored,) in self.database.rows("SELECT digest FROM python_runtimes")]
         if before == [digest]:
             return
-        with suppress(StorageUnavailable), self.database.transaction():  # or at the next start
+        # On failure, this is retried at the next start.
+        with suppress(StorageUnavailable), self.database.transaction():
             if before:
                 detail = f"Python agents run with the runtime and SDK {digest.hex()}"
                 self.audit.note(AuditEvent.AGENT, subject=agent, detail=detail, code="runtime")
@@ -215,7 +217,7 @@ class ApprovedComponents:
             self.database.execute("INSERT INTO python_runtimes VALUES (?)", (digest,))
 
     def approved(self, agent: str) -> str | None:
-        """Return the CID that is approved for `agent`, if one is."""
+        """Return the approved CID for `agent`, or None."""
         try:
             found = self.database.value("SELECT cid FROM agent_modules WHERE agent = ?", (agent,))
         except DatabaseDamaged:
@@ -254,14 +256,14 @@ class StoppedAgents:
     specs: MutableMapping[str, AgentSpec]
     components: ApprovedComponents
     files: AgentFiles | None = field(default=None, kw_only=True)  # only `pack` and `purge` need it
-    local: "EditedNode" = field(init=False)  # changes runtime.toml; set by who constructs this
+    local: "EditedNode" = field(init=False)  # edits runtime.toml; set after construction
 
     async def pack(self, name: str, version: str | None, include: Sequence[str]) -> PackedAgent:
-        """Return the package of an agent as its files are now. Raises as `AgentFiles.pack`."""
+        """Pack an agent's current files. Raises the same errors as `AgentFiles.pack`."""
         assert self.files is not None
         spec = self._spec(name)
         written = await self.local.run(lambda node: node.written(name))
-        if spec.release_defaults != TODAY:  # so that it is named among what the package lacks
+        if spec.release_defaults != TODAY:  # so that it is reported as not packed
             written = {"defaults": spec.defaults, **written}
         packed = await self.files.pack(spec, written, version, include)
         detail = f"{packed.version} {packed.digest}"
@@ -269,10 +271,10 @@ class StoppedAgents:
         return packed
 
     def purge(self, name: str) -> list[str]:
-        """Delete the database and the packages of a removed agent; return what there was.
+        """Delete a removed agent's database and packages, and return which of them existed.
 
         Raises:
-            BadRequest: the agent is still there, or no agent can have this name.
+            BadRequest: the agent still exists, or the name is invalid.
         """
         if name in self.specs or not NAME_PATTERN.fullmatch(name):
             raise BadRequest(f"{name[:80]!r} is not the name of a removed agent")
@@ -284,23 +286,23 @@ class StoppedAgents:
         return found
 
     async def approve(self, name: str, cid: str) -> None:
-        """Approve the file of an agent.
+        """Approve an agent's current code, which must match `cid`.
 
         Raises:
             UnknownAgent: there is no such agent.
-            ModuleRefused: the file or the configuration has another CID.
+            ModuleRefused: the file or the configuration has a different CID.
             AuditUnavailable, OSError: the approval could not be stored.
         """
         await self.approve_code(self._spec(name), cid)
 
     async def approve_code(self, spec: AgentSpec, cid: str) -> None:
-        """Do the same as `approve`, for an agent that the node need not know yet."""
+        """Like `approve`, but for an agent that may not have been added to the node yet."""
         import trio  # loaded late: commands that only read files need no event loop
 
         name = spec.name
         found = await trio.to_thread.run_sync(file_cid, spec)
         if found != cid:
-            raise ModuleRefused(name, why=f"its file is {found}, and not {cid}")
+            raise ModuleRefused(name, why=f"its file is {found}, not {cid}")
         if (problem := module_problem(spec, cid, approved=None)) is not None:
             raise ModuleRefused(name, why=problem.why, hint=problem.hint)
         self.components.approve(name, cid)
@@ -321,18 +323,18 @@ class AgentService(StoppedAgents):
     did_of: Callable[[str], Did]  # returns the DID of an agent, by name
     audit: AuditLog  # records the commands of the owner
     unfinished: Callable[[str], int]  # returns the number of unfinished tasks of an agent
-    parked: Callable[[str], int] = lambda _: 0  # returns the number of its other ones
+    parked: Callable[[str], int] = lambda _: 0  # returns an agent's number of parked tasks
     on_stop: Callable[[str], None]  # called with the name of an agent that is stopped
     on_removed: Callable[[str, str], None] = lambda _name, _why: None
-    schedules: Callable[[], Mapping[str, object]]  # returns the rules of agents that have one
-    configured: Callable[[str], AgentSpec | None]  # returns an agent as runtime.toml has it now
+    schedules: Callable[[], Mapping[str, object]]  # returns the schedules by agent name
+    configured: Callable[[str], AgentSpec | None]  # reads an agent from runtime.toml on disk
     run_agent: Callable[
         [AgentSpec], Awaitable[None]
     ]  # runs a new agent, or an old one by new rules
-    cleaned: Callable[[str], str]  # removes secrets from a text
-    lacks: Callable[[AgentSpec], list[Lack]] = lambda _: []  # what an agent needs and has not
+    cleaned: Callable[[str], str]  # redacts secrets from a string
+    lacks: Callable[[AgentSpec], list[Lack]] = lambda _: []  # returns missing prerequisites
     early_call: Callable[[str], str] = lambda _: ""  # as `WasmRuntime.early_call`
-    reading: Callable[[str], str] = lambda _: ""  # returns how far an agent has read its documents
+    reading: Callable[[str], str] = lambda _: ""  # returns document indexing progress
 
     def __post_init__(self) -> None:
         self._developed: set[str] = set()  # agents that are not in runtime.toml
@@ -345,7 +347,7 @@ class AgentService(StoppedAgents):
         return self._info(self.supervisor.agent(name).status)
 
     def caps(self, name: str) -> AgentCaps:
-        """Return the rights of the agent in the configuration."""
+        """Return an agent's configured permissions."""
         spec = self._spec(name)
         granted = {
             str(capability): allowed
@@ -355,10 +357,10 @@ class AgentService(StoppedAgents):
         return AgentCaps(
             name,
             self.did_of(name),
-            capabilities={one: list(allowed.covers) for one, allowed in granted.items()},
+            capabilities={key: list(allowed.covers) for key, allowed in granted.items()},
             denied=sorted(str(c) for c in Capability if c not in spec.capabilities),
-            approval={one: allowed.approval for one, allowed in granted.items()},
-            rates={one: allowed.rate for one, allowed in granted.items() if allowed.rate},
+            approval={key: allowed.approval for key, allowed in granted.items()},
+            rates={key: allowed.rate for key, allowed in granted.items() if allowed.rate},
             budget=budget(spec),
             workspace=spec.workspace,
         )
@@ -371,7 +373,7 @@ class AgentService(StoppedAgents):
         return self._info(runner.status)
 
     def stop(self, name: str) -> AgentInfo:
-        """Kill the workers of an agent at once. Its tasks wait until `start`."""
+        """Kill an agent's workers immediately. Its tasks wait until `start`."""
         runner = self.supervisor.agent(name)
         # Stop first and write the audit record later, so that a full disk cannot prevent the stop.
         runner.hold(HELD, hint=f"akshi-node agents start {name}")
@@ -380,14 +382,14 @@ class AgentService(StoppedAgents):
         return self._info(runner.status)
 
     async def restart(self, name: str) -> AgentInfo:
-        """Replace the workers of an agent in order, and run its interrupted tasks again."""
+        """Gracefully replace an agent's workers, and rerun its interrupted tasks."""
         runner = self.supervisor.agent(name)
         self._note(name, "restarted")
         await runner.restart_in_order(lambda: self.on_stop(name))
         return self._info(runner.status)
 
     async def reload(self, name: str, *, cid: str | None) -> AgentInfo:
-        """Load the current file of an agent if it is approved; `cid` approves this component."""
+        """Load an agent's current code if it is approved. Passing `cid` approves that version."""
         import trio
 
         spec = await trio.to_thread.run_sync(self.configured, name)
@@ -399,10 +401,10 @@ class AgentService(StoppedAgents):
         return self._info(runner.status)
 
     async def _restart_agent(self, spec: AgentSpec, cid: str | None) -> AgentInfo:
-        """Run an agent with other rights than before, or a new one.
+        """Start an agent that is new, or whose configuration has changed.
 
         Raises:
-            ModuleRefused: its file is not approved; the agent runs on with its old rights.
+            ModuleRefused: its code is not approved; the agent keeps its old configuration.
         """
         import trio
 
@@ -417,16 +419,16 @@ class AgentService(StoppedAgents):
         return self.info(spec.name)
 
     async def develop(self, name: str, source: str, *, allow: Sequence[str]) -> AgentInfo:
-        """Run a file that is not in runtime.toml as an agent, as it is now.
+        """Approve and run `source` as a temporary agent that is not in runtime.toml.
 
         Raises:
             BadRequest: another agent has this name.
             InvalidAgent, MalformedInput: not a valid agent.
         """
         if name in self.specs and name not in self._developed:
-            raise BadRequest(f"there is an agent {name} already; choose another --name")
+            raise BadRequest(f"agent {name} already exists; choose another --name")
         if not Path(source).is_absolute():
-            raise BadRequest("expected the absolute path of a file or folder")
+            raise BadRequest("expected the absolute path of a file or directory")
         spec = spec_of(name, source, read_allowed(allow))
         import trio
 
@@ -437,18 +439,18 @@ class AgentService(StoppedAgents):
         return self.info(name)
 
     def of_file(self) -> tuple[AgentSpec, ...]:
-        """Return the agents that are in runtime.toml, as they run now."""
+        """Return the running specs of the agents from runtime.toml, excluding temporary ones."""
         return tuple(spec for name, spec in self.specs.items() if name not in self._developed)
 
     async def change(self, agents: Sequence[AgentSpec]) -> None:
-        """Run exactly these agents, besides those of `develop`.
+        """Reconcile the running agents with `agents`, leaving those from `develop` alone.
 
-        What changes or ends does so before the first wait. Agents that have stopped by themselves
-        are tried again, since their files may be there now.
+        Changes and removals take effect before the first await. Agents that failed are retried,
+        because their files may exist now.
         """
         names = {spec.name for spec in agents}
         for gone in [spec.name for spec in self.of_file() if spec.name not in names]:
-            self._end(gone, "the agent is not in runtime.toml any more")
+            self._end(gone, "the agent is no longer in runtime.toml")
         new = []
         for spec in agents:
             self._developed.discard(spec.name)
@@ -469,16 +471,16 @@ class AgentService(StoppedAgents):
         self.on_removed(name, why)
 
     def forget(self, name: str) -> Done:
-        """End an agent that `develop` has started; have no effect on others."""
+        """Stop an agent that `develop` started. Other agents are not affected."""
         if name not in self._developed:
-            return {"note": f"{name} goes on"}
+            return {"note": f"{name} keeps running"}
         self._developed.discard(name)
-        self._end(name, "`agents dev` has ended")
+        self._end(name, "`agents dev` has exited")
         self._note(name, "stopped")
-        return {"note": f"{name} has ended"}
+        return {"note": f"{name} was stopped"}
 
     async def build(self, name: str) -> AgentBuild:
-        """Read the agent's file, and say whether it may run."""
+        """Hash the agent's code on disk, and report whether it is approved."""
         import trio
 
         spec = self._spec(name)
@@ -497,19 +499,19 @@ class AgentService(StoppedAgents):
         )
 
     async def changed(self, *, thorough: bool) -> list[AgentBuild]:
-        """Return the agents of runtime.toml that run, and whose files would not start again."""
+        """Return the running agents whose code on disk is no longer approved."""
         found = []
         for spec in self.of_file():
-            with suppress(UnknownAgent):  # it is removed meanwhile
+            with suppress(UnknownAgent):  # it was removed concurrently
                 is_stopped = self.supervisor.agent(spec.name).status.condition == "stopped"
                 if not is_stopped and (thorough or not spec.command):
                     found.append(await self.build(spec.name))
-        return [one for one in found if one.found and one.why]
+        return [build for build in found if build.found and build.why]
 
     async def logs(
         self, name: str, *, after: int, task: str, wait_s: float, limit: int | None
     ) -> list[LogLine]:
-        """Return kept lines of an agent, in turns: the search for secrets takes time."""
+        """Return an agent's buffered log lines, with secrets redacted."""
         import trio
 
         self._spec(name)
@@ -523,6 +525,7 @@ class AgentService(StoppedAgents):
             lines.append(
                 LogLine(line.number, line.at_ms, task_id, line.kind, text, remedy, command)
             )
+            # Redaction is slow, so yield to the event loop regularly.
             if not len(lines) % LINES_A_TURN:
                 await trio.lowlevel.checkpoint()
         return lines
@@ -571,7 +574,7 @@ class AgentService(StoppedAgents):
 
 
 def build_offline(node: "StoppedNode") -> StoppedAgents:
-    """Construct the service of a stopped node; `host.py` constructs that of a running one."""
+    """Build the service for a stopped node. See `running/host.py` for a running node."""
     from akshi_mesh.compat.kept_defaults import KeptDefaults
     from akshi_mesh.features.agents.changes.local import EditedNode
 

@@ -1,4 +1,4 @@
-"""The tables of running tasks, apart from their users, which a command must not load."""
+"""Table definitions for `running/`, kept separate so that commands need not import that package."""
 
 from typing import Final
 

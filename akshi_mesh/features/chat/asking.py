@@ -1,4 +1,4 @@
-"""Find the approvals that one task waits for, and answer them as they were shown."""
+"""Find and answer the approval requests that a task is waiting for."""
 
 import math
 import time
@@ -17,30 +17,33 @@ from akshi_mesh.features.task.operations import TaskInfo
 
 @dataclass(frozen=True, slots=True)
 class ShownRequest:
-    """An approval as a person sees it. Each answer is bound to its hash."""
+    """An approval request as shown to the user. Answers are bound to the hash of what was shown."""
 
     session: Session
     info: ApprovalInfo
 
     @property
     def id(self) -> str:
-        """An id that no question of another node can have."""
+        """The request ID, qualified by its node so that it is unique across nodes."""
         return f"{'self' if self.info['name'] == 'self' else self.info['node']}/{self.info['id']}"
 
     @property
     def key(self) -> tuple[str, str]:
-        """What makes it worth showing again: its id, and why an answer did not count."""
+        """A deduplication key.
+
+        It changes if an answer is rejected, so the request is shown again.
+        """
         return self.id, self.info["answer_state"]
 
     def rules(self) -> list[AlwaysRule]:
-        """Return the rules that "always" can write for this person, the narrowest first."""
+        """Return the "always allow" rules that the user can choose from, narrowest first."""
         try:
             return self.session.call(approvals.choices, self.id)
         except ControlError:
             return []
 
     def is_open(self) -> bool:
-        """Return False once it has ended, or was answered elsewhere."""
+        """Return False once the request has ended or has been answered elsewhere."""
         try:
             now = self.session.call(approvals.show, self.id)
         except NoNode:
@@ -50,7 +53,7 @@ class ShownRequest:
         return now["state"] == "pending" and now["answer"] is None
 
     def answer(self, decision: Decision, note: str = "") -> str:
-        """Approve or deny it; return why that did not count, or an empty text."""
+        """Approve or deny the request. Return why the answer was rejected, or "" on success."""
         hashes = [bytes.fromhex(self.info["hash"])]
         (result,) = self.session.call(
             approvals.answer, [self.id], hashes=hashes, decision=decision, note=note or None
@@ -58,22 +61,22 @@ class ShownRequest:
         return "" if result["ok"] else result["why"]
 
     def allow_always(self, rule: AlwaysRule) -> None:
-        """Write the rule that the person has seen, and approve."""
+        """Save the "always allow" rule that was shown to the user, and approve the request."""
         shown = bytes.fromhex(self.info["hash"])
         self.session.call(approvals.always, self.id, hash=shown, after=rule.after)
-        if self.info["name"] == "self":  # another node does so itself
+        if self.info["name"] == "self":  # a remote node reloads itself
             self.session.call(node_operations.reload)
 
 
 class Attendance:
-    """Tells the node that a person follows tasks here, so that no notification repeats them."""
+    """Tells the node which tasks the user is watching, to suppress duplicate notifications."""
 
     def __init__(self, session: Session) -> None:
         self._session = session
         self._told_s: dict[str, float] = {}
 
     def renew(self, task_id: str) -> None:
-        """Tell it, unless that was done a moment ago."""
+        """Tell the node that the user is still watching a task. Calls are rate-limited."""
         if time.monotonic() - self._told_s.get(task_id, -math.inf) > approvals.ATTEND_S / 3:
             self._told_s[task_id] = time.monotonic()
             with suppress(ControlError, NoNode):
@@ -81,8 +84,8 @@ class Attendance:
 
 
 def requests_of(session: Session, task: TaskInfo) -> list[ShownRequest]:
-    """Return what a task, and those that it led to, want the person to allow."""
-    waiting = [one for one in session.call(approvals.list_) if one["answer"] is None]
+    """Return the unanswered approval requests of a task and its subtasks."""
+    waiting = [info for info in session.call(approvals.list_) if info["answer"] is None]
     ours = {span.id for span in session.call(tasks.spans, task["id"])} if waiting else set()
     why = task["why"]
     wait = task.get("wait_reason")

@@ -1,4 +1,4 @@
-"""`chat` and `acp`: find the agent that the person means, and begin the conversation."""
+"""`chat` and `acp`: resolve the target agent and start the conversation."""
 
 import shlex
 import sys
@@ -28,14 +28,13 @@ def register_root(app: click.Group) -> None:
 def chat(
     session: Session,
     target: Annotated[
-        str, Argument("TARGET", help="NODE/AGENT, such as bob/clerk; without it, you can choose.")
+        str, Argument("TARGET", help="NODE/AGENT, such as bob/clerk. Omit it to pick from a list.")
     ] = "",
     *,
-    resume: Annotated[
-        bool, Option("--continue", help="Go on with the latest conversation.")
-    ] = False,
+    resume: Annotated[bool, Option("--continue", help="Continue the latest conversation.")] = False,
     conversation: Annotated[
-        str | None, Option(metavar="NAME", help="Begin or continue the conversation of this name.")
+        str | None,
+        Option(metavar="NAME", help="Start or continue the conversation with this name."),
     ] = None,
     device: Device = None,
     file: Annotated[
@@ -43,20 +42,20 @@ def chat(
         Option(metavar="PATH", help="Send this file with the first message; repeatable."),
     ] = None,
     save: Annotated[
-        Path | None, Option(metavar="DIR", help="Save the files of all answers in DIR.")
+        Path | None, Option(metavar="DIR", help="Save the files from all answers in DIR.")
     ] = None,
 ) -> None:
-    """Chat with an agent. From a pipe, each line is a message.
+    """Chat with an agent. When input is piped, each line is a message.
 
-    Enter sends, Alt-Enter begins a new line, Ctrl-C cancels the answer, Ctrl-D leaves. /help lists
-    what else you can type.
+    Enter sends, Alt-Enter inserts a new line, Ctrl-C cancels the answer and Ctrl-D exits. Type
+    /help for more commands.
 
     Example: akshi-node chat bob/clerk
     """
     from akshi_mesh.features.chat.conversation import COMMANDS, TerminalChat
 
     if resume and conversation is not None:
-        raise UsageError("give either --continue or --conversation")
+        raise UsageError("pass either --continue or --conversation, not both")
     answers.require_folder(save)
     if device is not None:
         from akshi_mesh.features.task import operations as tasks
@@ -72,7 +71,7 @@ def chat(
         target, conversation = _latest(session, target)
     elif not target and keyboard is None:
         agents = _agents(session)
-        session.rows(agents, lambda one: (one.address, one.description), empty="no agents")
+        session.rows(agents, lambda agent: (agent.address, agent.description), empty="no agents")
         first = shlex.quote(agents[0].address) if agents else ""
         output.hint(f"akshi-node chat {first}" if agents else "akshi-node agents add FILE.py")
         return
@@ -88,9 +87,9 @@ def acp(
     session: Session,
     target: Annotated[str, Argument("TARGET", help="NODE/AGENT, such as server/coder.")],
 ) -> None:
-    """Let an editor use an agent, by the Agent Client Protocol.
+    """Connect an editor to an agent over the Agent Client Protocol.
 
-    The editor starts this command, and talks with it on standard input and output.
+    The editor runs this command and communicates with it over standard input and output.
 
     Example: akshi-node acp server/coder
     """
@@ -99,15 +98,17 @@ def acp(
 
     if sys.stdin.isatty():
         hint = f"akshi-node chat {shlex.quote(target)}"
-        raise UsageError("an editor starts this command; a person can chat", hint=hint)
-    # A thread may still write when the program ends, and must not hold the lock of sys.stdout.
+        raise UsageError(
+            "this command is meant to be run by an editor; in a terminal, use `chat`", hint=hint
+        )
+    # A thread may still be writing at exit, and must not be holding the lock of sys.stdout then.
     writing = open(sys.stdout.fileno(), "wb", closefd=False)  # noqa: SIM115
     wire = EditorWire(sys.stdin.buffer, writing)
     EditorAgent(session, wire, lambda: _complete(session, target, None)).run()
 
 
 def _latest(session: Session, target: str) -> tuple[str, str | None]:
-    """Return the agent and the name of the latest conversation, or of that with `target`."""
+    """Return the agent and name of the latest conversation, restricted to `target` if given."""
     from akshi_mesh.features.task import operations as tasks
 
     found = session.call(tasks.conversations, target or None, limit=1)
@@ -120,27 +121,29 @@ def _latest(session: Session, target: str) -> tuple[str, str | None]:
 
 
 def _complete(session: Session, target: str, keyboard: "Keyboard | None") -> str:
-    """Return the address that `target` is a part of; nothing if the person chooses none."""
+    """Expand a partial `target` to an agent address. Return "" if the user cancels the choice."""
     node, _, name = target.partition("/")
     if name and node != "self":
-        return target  # a peer that is away gets the message later
+        return target  # an offline peer gets the message later
     agents = _agents(session, "self" if name else None)
-    if name and (not has("directory", "operations") or target in {one.address for one in agents}):
+    if name and (
+        not has("directory", "operations") or target in {agent.address for agent in agents}
+    ):
         return target
-    fitting = [one for one in agents if not name and node in {"", *one.address.split("/")}]
-    if len(fitting) == 1:
-        return fitting[0].address
-    if fitting and keyboard is not None:
-        return _chosen(fitting, keyboard)
+    matches = [agent for agent in agents if not name and node in {"", *agent.address.split("/")}]
+    if len(matches) == 1:
+        return matches[0].address
+    if matches and keyboard is not None:
+        return _chosen(matches, keyboard)
     if not agents:
         raise UsageError("there is no agent to chat with", hint="akshi-node agents add FILE.py")
-    why = "several agents fit" if fitting else "there is no agent"
-    known = ", ".join(one.address for one in (fitting or agents)[:10])
+    why = "several agents match" if matches else "there is no agent"
+    known = ", ".join(agent.address for agent in (matches or agents)[:10])
     raise UsageError(f"{why} {target[:80]!r}; choose from {known}", hint="akshi-node chat")
 
 
 def _agents(session: Session, node: str | None = None) -> list["ListedAgent"]:
-    """Return the agents that the owner may ask, and say which lists may be incomplete."""
+    """Return the agents that the owner may use, and warn about any incomplete listings."""
     if not has("directory", "operations"):
         return []
     from akshi_mesh.features.directory import operations as directory
@@ -153,11 +156,13 @@ def _agents(session: Session, node: str | None = None) -> list["ListedAgent"]:
 
 
 def _chosen(agents: Sequence["ListedAgent"], keyboard: "Keyboard") -> str:
-    numbered = {str(number): one for number, one in enumerate(agents, start=1)}
-    output.print_table((key, one.address, one.description) for key, one in numbered.items())
+    numbered = {str(number): listed for number, listed in enumerate(agents, start=1)}
+    output.print_table(
+        (key, listed.address, listed.description) for key, listed in numbered.items()
+    )
     while (typed := keyboard.ask("which one? ")) is not None:
-        for number, one in numbered.items():
-            if typed in {number, one.address}:
-                return one.address
+        for number, agent in numbered.items():
+            if typed in {number, agent.address}:
+                return agent.address
         output.note(f"type a number from 1 to {len(agents)}")
     return ""

@@ -1,4 +1,4 @@
-"""Hold a conversation: each typed text is a task, a reply to a question, or a command."""
+"""Run a terminal chat. Each input is a new task, a reply to a question, or a slash command."""
 
 import os
 import re
@@ -30,25 +30,25 @@ if TYPE_CHECKING:
     from akshi_mesh.features.chat.keyboard import Keyboard
 
 COMMANDS: Final = {
-    "/new": ("", "begin a new conversation"),
-    "/list": ("", "list your conversations with this agent, also those of own devices"),
-    "/resume": ("NUMBER", "go on with one of them; its name works, too"),
-    "/file": ("PATH", "send this file with the next message; without a path, send none"),
-    "/save": ("[DIR]", "save the files of the last answer that had some"),
-    "/help": ("", "show this"),
-    "/quit": ("", "leave, as Ctrl-D does"),
+    "/new": ("", "start a new conversation"),
+    "/list": ("", "list your conversations with this agent, including those on your other devices"),
+    "/resume": ("NUMBER", "resume a conversation by number or name"),
+    "/file": ("PATH", "attach a file to the next message; omit the path to clear attachments"),
+    "/save": ("[DIR]", "save the most recently received files"),
+    "/help": ("", "show this help"),
+    "/quit": ("", "exit (same as Ctrl-D)"),
 }
 KEYS: Final = (
-    ("Alt-Enter", "begin a new line, as \\ and Enter do"),
+    ("Alt-Enter", "insert a new line (or type \\ and Enter)"),
     ("Up, Ctrl-R", "find an earlier message"),
     ("Ctrl-C", "cancel the answer"),
-    ("//", "begin a message with /"),
+    ("//", "start a message with /"),
 )
 LISTED_MAX: Final = 20  # conversations
-REMEMBERED_MAX: Final = 5  # conversations whose messages the arrow keys find
-REPEATED_MAX: Final = 10  # messages that are shown when a conversation goes on
-DIFF_LINES_MAX: Final = 200  # of a patch that are shown
-_COMMAND: Final = re.compile(r"(/[a-z]+)(?:[ \t](.*))?")  # "/etc/hosts" is none
+REMEMBERED_MAX: Final = 5  # conversations loaded into the input history
+REPEATED_MAX: Final = 10  # messages shown when resuming a conversation
+DIFF_LINES_MAX: Final = 200  # patch lines shown
+_COMMAND: Final = re.compile(r"(/[a-z]+)(?:[ \t](.*))?")  # does not match "/etc/hosts"
 
 
 class TerminalChat:
@@ -61,10 +61,10 @@ class TerminalChat:
         self._target = target
         self._keyboard = keyboard
         self._save = save
-        self._name = ""  # of the conversation; its first message draws one
-        self._patch: dict[str, Any] = {}  # the part that was shown last
+        self._name = ""  # the conversation's name, generated with the first message
+        self._patch: dict[str, Any] = {}  # the patch that was shown last
         self._files: list[Path] = []  # for the next message
-        self._turn: ChatTurn | None = None  # while its task has not ended
+        self._turn: ChatTurn | None = None  # the unfinished turn, if any
         self._with_files: TaskInfo | None = None
 
     def attach(self, path: Path) -> None:
@@ -78,21 +78,21 @@ class TerminalChat:
         if self._keyboard is None:
             self._run_piped(name)
             return
-        for one in reversed(earlier):
-            own = (turn for turn in self._turns(one["context_id"]) if _is_own(turn))
+        for conversation in reversed(earlier):
+            own = (turn for turn in self._turns(conversation["context_id"]) if _is_own(turn))
             typed = (turn["text"] for turn in own if not is_git_request(turn))
             self._keyboard.remember(filter(None, typed))
-        output.note(f"chat with {self._target}; /help shows more, Ctrl-D leaves")
+        output.note(f"chat with {self._target}; /help shows more, Ctrl-D exits")
         with suppress(EOFError):
             if name is not None:
                 self._survive(partial(self._open, name))
             while True:
                 self._survive(partial(self._take_typed, self._keyboard))
         if self._turn is not None:
-            output.note(f"task {self._turn.task['id'][:8]} goes on")
+            output.note(f"task {self._turn.task['id'][:8]} keeps running")
         if self._name:
             named = shlex.join((self._target, *options_for(self._session, self._name)))
-            output.hint(f"to go on: akshi-node chat {named}")
+            output.hint(f"to continue: akshi-node chat {named}")
 
     def _run_piped(self, name: str | None) -> None:
         try:
@@ -107,10 +107,10 @@ class TerminalChat:
         if self._turn is not None:
             task_id = self._turn.task["id"]
             hint = f"akshi-node task reply {task_id[:8]} TEXT"
-            raise Unreachable(f"task {task_id} waits for your reply", hint=hint)
+            raise Unreachable(f"task {task_id} is waiting for your reply", hint=hint)
 
     def _survive(self, act: Callable[[], None]) -> None:
-        """Do `act`; after an error or Ctrl-C, the person can go on typing."""
+        """Call `act`, handling errors and Ctrl-C so that the chat can continue."""
         try:
             act()
         except KeyboardInterrupt:
@@ -138,7 +138,7 @@ class TerminalChat:
             case "/new":
                 self._name = ""
                 self._turn = None
-                output.note("a new conversation begins")
+                output.note("started a new conversation")
             case "/list":
                 self._list()
             case "/resume":
@@ -148,14 +148,16 @@ class TerminalChat:
             case "/save" if self._with_files is not None:
                 answers.save_files(self._session, self._with_files, _path(argument or "."))
             case "/save":
-                raise UsageError("no answer has had a file")
+                raise UsageError("no files have been received yet")
             case "/help":
                 rows = [(f"{name} {word}", does) for name, (word, does) in COMMANDS.items()]
                 output.print_table([*rows, *KEYS])
             case "/quit" | "/exit":
                 raise EOFError
             case unknown:
-                raise UsageError(f"no command {unknown}: see /help, or type /{unknown} to send it")
+                raise UsageError(
+                    f"unknown command {unknown}: see /help, or type /{unknown} to send it as text"
+                )
 
     # --- messages ---------------------------------------------------------------------------------
 
@@ -170,7 +172,7 @@ class TerminalChat:
         elif session.call(tasks.get, turn.task["id"])["question"] == question:
             session.call(tasks.reply, turn.task["id"], parts=parts, question_id=question["id"])
         else:
-            output.note("nothing was sent: the question waits no more")
+            output.note("nothing was sent: the question is no longer open")
             self._follow(turn)
             return
         self._files.clear()
@@ -196,7 +198,8 @@ class TerminalChat:
 
         try:
             return send()
-        except KeyboardInterrupt:  # the node may have the task: the same message finds it
+        # Sending is idempotent, so resend to get the task that has to be cancelled.
+        except KeyboardInterrupt:
             send()
             raise
 
@@ -214,16 +217,16 @@ class TerminalChat:
             if self._save is not None:
                 answers.save_files(self._session, task, self._save)
             else:
-                output.note(f"with {', '.join(names)}: type /save, or /save DIR")
+                output.note(f"received {', '.join(names)}: type /save, or /save DIR")
 
     def _show_patch(self, task: TaskInfo) -> None:
-        """Show the patch of an answer, unless the last one was the same."""
+        """Show the patch in a task's result, unless it is the same as the last one shown."""
         part = next(filter(is_patch, parts_of(task)), self._patch)
         if part == self._patch:
             return
         self._patch = part
         data = b""
-        with suppress(ControlError, CommandFailed, ValueError):  # /save says why
+        with suppress(ControlError, CommandFailed, ValueError):  # /save reports the error
             data = self._session.node().download(task["id"], part)
         diff = read_diff(data, lines_max=DIFF_LINES_MAX)
         output.print_quoted("\n".join(("", *(line.text for line in diff.lines))))
@@ -235,7 +238,7 @@ class TerminalChat:
         self._turn = None
         if turn is not None:
             self._session.call(tasks.cancel, turn.task["id"])
-            print(file=sys.stderr)  # behind the ^C that the terminal shows
+            print(file=sys.stderr)  # end the line after the terminal's ^C
             output.note("cancelled")
 
     def _take_file(self, argument: str) -> None:
@@ -255,32 +258,32 @@ class TerminalChat:
     def _list(self) -> None:
         found = self._listed()
         names = node_names(self._session)
-        numbers = {one["context_id"]: str(number) for number, one in enumerate(found, start=1)}
+        numbers = {info["context_id"]: str(number) for number, info in enumerate(found, start=1)}
         self._session.rows(
             found,
-            lambda one: (
-                numbers[one["context_id"]],
-                shown_name(one, names),
-                output.when(one["updated_ms"]),
-                one["title"][:60],
-                *expiry_column(one),
+            lambda info: (
+                numbers[info["context_id"]],
+                shown_name(info, names),
+                output.when(info["updated_ms"]),
+                info["title"][:60],
+                *expiry_column(info),
             ),
             empty="no conversations",
         )
 
     def _resume(self, argument: str) -> None:
         found = self._listed()
-        by_number = {str(number): one["context_id"] for number, one in enumerate(found, start=1)}
+        by_number = {str(number): info["context_id"] for number, info in enumerate(found, start=1)}
         name = by_number.get(argument, argument)
-        others = [one["context_id"] for one in found if one.get("name") == name]
-        if len(others) == 1 and not self._turns(name):  # this node's own name comes first
+        others = [info["context_id"] for info in found if info.get("name") == name]
+        if len(others) == 1 and not self._turns(name):  # a local conversation takes precedence
             (name,) = others
         if not self._turns(name):
-            raise UsageError("type /resume and a number or a name that /list shows")
+            raise UsageError("type /resume followed by a number or name from /list")
         self._open(name)
 
     def _open(self, name: str) -> None:
-        """Go on with a conversation, and with its task if that has not ended."""
+        """Resume a conversation, and follow its last task if that is unfinished."""
         turns = shown_turns(self._turns(name))
         self._name = name
         self._turn = None
@@ -307,7 +310,7 @@ def _is_own(turn: Turn) -> bool:
 def _repeat(turns: Sequence[Turn]) -> None:
     for turn, end in zip(turns, answers.ends_without_answer(turns), strict=True):
         text = " ".join(
-            (turn["text"], *(f"[{one}]" for one in _file_names(turn["message"]["parts"])))
+            (turn["text"], *(f"[{name}]" for name in _file_names(turn["message"]["parts"])))
         )
         if _is_own(turn):
             first, *more = text.split("\n")
@@ -325,8 +328,9 @@ def _file_names(parts: Sequence[dict[str, object]]) -> list[str]:
 
 
 def _path(typed: str) -> Path:
-    """Return a path as it was typed, or as a terminal quotes a file that is dropped on it."""
+    """Parse a typed path, removing the quoting that terminals add to drag-and-dropped files."""
     with suppress(ValueError, OSError):
         if not Path(typed).exists() and len(words := shlex.split(typed)) == 1:
             typed = words[0]
-    return Path(os.path.expanduser(typed))  # noqa: PTH111 - that of pathlib fails for "~nobody-here"
+    # pathlib's version raises for an unknown "~user"
+    return Path(os.path.expanduser(typed))  # noqa: PTH111

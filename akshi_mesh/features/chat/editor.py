@@ -1,7 +1,8 @@
-"""Be an agent of the Agent Client Protocol, version 1, so that an editor can use any agent.
+"""Serve version 1 of the Agent Client Protocol, so that an editor can use any agent.
 
-A session is a conversation, and a prompt is a task or the reply to its question. The editor's files
-are never read or changed. A task goes on when the editor leaves, and `session/load` takes it up.
+A session maps to a conversation, and a prompt to a task or a reply to its question. The editor's
+files are never read or changed. A task keeps running when the editor exits, and `session/load`
+reattaches to it.
 """
 
 import secrets
@@ -26,23 +27,25 @@ from akshi_mesh.presentation.git_turns import shown_turns
 from akshi_mesh.presentation.image_guard import without_images
 from sync.support import RELEASE
 
-PAGE: Final = 50  # conversations in one answer
+PAGE: Final = 50  # conversations per response
 _CAPABILITIES: Final = {
     "loadSession": True,
     "promptCapabilities": {"image": True, "audio": True, "embeddedContext": True},
     "sessionCapabilities": {"list": {}},
 }
-_NO_SERVERS: Final = "The editor's MCP servers are left out: an agent has those of its own node"
+_NO_SERVERS: Final = (
+    "The editor's MCP servers are ignored: an agent uses the servers on its own node"
+)
 
 
 @dataclass(slots=True)
 class _Talk:
-    """A session. `busy` is held while a task is followed, so its prompts run in order."""
+    """An ACP session. `busy` is held while following a task, so that prompts run in order."""
 
     view: EditorView
-    note: str  # for the person, at the first prompt
-    cwd: str = ""  # the editor's folder
-    turn: EditorTurn | None = None  # while its task asks
+    note: str  # shown to the user at the first prompt
+    cwd: str = ""  # the editor's working directory
+    turn: EditorTurn | None = None  # set while the task waits for a reply
     busy: threading.Lock = field(default_factory=threading.Lock)
     cancelled: threading.Event = field(default_factory=threading.Event)
 

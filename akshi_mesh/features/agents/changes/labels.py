@@ -63,7 +63,7 @@ def change(
     with changing(node.path()) as edit:
         section = (*edit.agent(name), "labels")
         if edit.get(section) is None:
-            raise BadRequest(f"{name} has no labels", hint=f"{hint} --on")
+            raise BadRequest(f"labels are not enabled for {name}", hint=f"{hint} --on")
         keys = [key for key in added if only in (None, key)]
         for entry in dict.fromkeys(removed):
             lists = {key: edit.get((*section, key), []) for key in keys}

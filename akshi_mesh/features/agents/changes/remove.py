@@ -68,16 +68,18 @@ def _without(
 def _in_config(edit: ConfigEdit, name: str) -> Iterator[AgentReference]:
     for other in edit.get(("agents",), []):
         if other.get("schedule", {}).get("on_journal") == name:
-            yield AgentReference(f"the schedule of {other['name']}, which waits for its journal")
+            yield AgentReference(
+                f"the schedule of {other['name']}, which is triggered by its journal"
+            )
             if all(journal.get("name") != name for journal in edit.get(("journals",), [])):
-                edit.append(("journals",), {"name": name})  # or the schedule would be an error
+                edit.append(("journals",), {"name": name})  # keeps the schedule valid
         if f"self/{name}" in other.get("peers", {}).get("allowed", ()):
             command = f"akshi-node agents deny {other['name']} a2a:self/{name}"
-            yield AgentReference(f"agent {other['name']} may ask it", command)
+            yield AgentReference(f"agent {other['name']} may send it tasks", command)
 
 
 def _rights(node: EditedNode, name: str) -> Iterator[AgentReference]:
-    """Yield the rights that a later agent with this name would be under, too."""
+    """Yield the permissions, grants and secrets that would apply to a later agent of this name."""
     rights = (f"a2a:{name}", f"journal:{name}")
     for peer in node.call(trust_operations.list_):
         for right in (right for right in peer.allow if right in rights):
@@ -85,7 +87,7 @@ def _rights(node: EditedNode, name: str) -> Iterator[AgentReference]:
             if peer.kind == "fleet":
                 who += f" --tag {shlex.quote(peer.tags[0])}"
             command = f"akshi-node trust remove {who} --right {right}"
-            yield AgentReference(f"{peer.kind} {who} has the right {right}", command)
+            yield AgentReference(f"{peer.kind} {who} has the permission {right}", command)
     for grant in node.call(grant_operations.list_):
         if grant.side == "given" and grant.state == "in force" and {*grant.allow} & {*rights}:
             yield AgentReference(f"grant {grant.id[:12]}, for {grant.holder}")
@@ -97,33 +99,36 @@ def _rights(node: EditedNode, name: str) -> Iterator[AgentReference]:
             if here & {*client.allow}:
                 yield AgentReference(f"client {client.name} may use it")
     secrets = node.call(secrets_operations.list_)
-    for secret in sorted({one.name for one in secrets if one.agent == name}):
+    for secret in sorted({entry.name for entry in secrets if entry.agent == name}):
         yield AgentReference(f"secret {secret} is bound to it")
 
 
 def _purge(node: EditedNode, edit: ConfigEdit, name: str) -> tuple[list[str], str]:
-    """Delete what only this agent has used, and return the kinds, and a note on what stays."""
+    """Delete data that only this agent used. Return the kinds deleted and a note on the rest."""
     purged = list(node.call(operations.purge, name))
     if has("workspace", "operations"):
         from akshi_mesh.features.workspace import operations as workspace_operations
 
-        with suppress(NotFound):  # it has none
+        with suppress(NotFound):  # the agent has no workspaces
             purged += ["workspaces"] if node.call(workspace_operations.remove, agent=name) else []
     installed = recipes.folder_of(node.home, name)
-    if installed.is_dir() and all(one.path != str(installed) for one in edit.check().agents):
+    if installed.is_dir() and all(spec.path != str(installed) for spec in edit.check().agents):
         shutil.rmtree(installed)
         purged.append("installed program")
     secrets = node.call(secrets_operations.list_)
-    own = {one.name for one in secrets if one.agent == name and one.source == "box"}
-    for secret in sorted(own - {one.name for one in secrets if one.agent != name}):
+    own = {entry.name for entry in secrets if entry.agent == name and entry.source == "box"}
+    for secret in sorted(own - {entry.name for entry in secrets if entry.agent != name}):
         node.call(secrets_operations.remove, secret)
         purged.append(f"secret {secret}")
     writers = {found["writer"] for found in node.call(journal_operations.writers, name)}
     is_named = any(journal.get("name") == name for journal in edit.get(("journals",), []))
     if writers - {f"self/{name}"} or (writers and is_named):
-        return purged, f"journal {name} stays, since others use it, too"
+        return purged, f"journal {name} was kept because others also use it"
     if writers and not node.is_running:
-        return purged, f"journal {name} stays; repeat this command while the node runs"
+        return (
+            purged,
+            f"journal {name} was kept; to delete it, rerun this command while the node is running",
+        )
     if writers:
         node.call(journal_operations.drop, name)
         purged.append("journal")

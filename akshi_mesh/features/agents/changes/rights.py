@@ -1,4 +1,4 @@
-"""Give an agent of runtime.toml further capabilities and a budget, or take them away."""
+"""Grant and revoke an agent's capabilities and budget in runtime.toml."""
 
 from collections.abc import Collection, Sequence
 from contextlib import suppress
@@ -26,17 +26,17 @@ from identity.trust import Capability
 from sandbox.capabilities import DECLARATIONS
 from sandbox.rules.endpoint import EndpointRule
 
-DAILY_KEYS: Final = ("daily", "daily_budget_usd", "budget_cap")  # spellings of one setting
+DAILY_KEYS: Final = ("daily", "daily_budget_usd", "budget_cap")  # aliases of one setting
 
 
 def allow(node: EditedNode, name: str, texts: Sequence[str], budget: str | None) -> RightsGiven:
-    """Write the rights into runtime.toml, and let a running node use them.
+    """Grant permissions in runtime.toml, and reload the node if it is running.
 
     Raises:
-        UsageError: there is no such agent, or a right is not valid; nothing was written.
+        UsageError: there is no such agent, or a permission is invalid; nothing was written.
     """
     if not texts and budget is None:
-        raise UsageError("name a capability, or --budget AMOUNT")
+        raise UsageError("specify a capability, or --budget AMOUNT")
     with changing(node.path()) as edit:
         add_rights(node, edit, name, texts)
         daily = None if budget is None else set_budget(edit, name, budget)
@@ -46,7 +46,7 @@ def allow(node: EditedNode, name: str, texts: Sequence[str], budget: str | None)
 
 
 def add_rights(node: EditedNode, edit: ConfigEdit, name: str, texts: Sequence[str]) -> None:
-    """Add rights to `edit`. Raises UsageError."""
+    """Grant the permissions in `texts` to the agent `name` in `edit`. Raises UsageError."""
     agent = edit.agent(name)
     for directory in read_allowed(texts).get(Capability.FILESYSTEM, ()):
         if not directory.startswith(("/", "~")) or "\0" in directory:
@@ -64,7 +64,7 @@ def add_rights(node: EditedNode, edit: ConfigEdit, name: str, texts: Sequence[st
 
 
 def set_budget(edit: ConfigEdit, name: str, budget: str) -> str:
-    """Write the daily budget of an agent into `edit`, and return it. Raises UsageError."""
+    """Set an agent's daily budget in `edit` and return it normalized. Raises UsageError."""
     agent = edit.agent(name)
     daily = read_budget(budget)
     edit.set((*agent, "spend", DAILY_KEYS[0]), daily)
@@ -74,27 +74,27 @@ def set_budget(edit: ConfigEdit, name: str, budget: str) -> str:
 
 
 def add_labels(edit: ConfigEdit, name: str) -> None:
-    """Give an agent in `edit` the section [agents.labels], unless it has one."""
+    """Add an [agents.labels] table to an agent in `edit`, unless it already has one."""
     key_path = (*edit.agent(name), "labels")
     if edit.get(key_path) is None:
         edit.set(key_path, {})
 
 
 def set_approval_timeout(edit: ConfigEdit, name: str, timeout_s: int | None) -> None:
-    """Write how long the questions of an agent in `edit` wait; None leaves the default."""
+    """Set the timeout of an agent's approval requests in `edit`. None keeps the default."""
     if timeout_s is not None:
         edit.set((*edit.agent(name), "approval", "timeout_secs"), timeout_s)
 
 
 def drop_rights(edit: ConfigEdit, name: str, texts: Collection[str]) -> None:
-    """Remove exactly these rights, as a package names them, if the agent has them."""
+    """Remove the permissions that exactly match `texts`, ignoring any that the agent lacks."""
     agent = edit.agent(name)
     for capability, targets in read_allowed(texts).items():
         section = (*agent, str(DECLARATIONS[capability].section))
         for number, line in reversed(list(enumerate(edit.get((*section, "allowed"), [])))):
             is_rule = capability is Capability.HTTP_FETCH
             if is_rule and isinstance(line, str):
-                line = EndpointRule.parse(line)  # noqa: PLW2901 - in its plain spelling
+                line = EndpointRule.parse(line)  # noqa: PLW2901  # normalize the rule
             if str(_rule_of(line) if isinstance(line, dict) else line) in targets:
                 edit.remove((*section, "allowed", number))
         if not targets or not edit.get((*section, "allowed")):
@@ -104,13 +104,13 @@ def drop_rights(edit: ConfigEdit, name: str, texts: Collection[str]) -> None:
 def deny(
     node: EditedNode, name: str, texts: Sequence[str], *, budget: bool, cwd: str
 ) -> RightsTaken:
-    """Take rights away, also in a running node. A capability ends with its last target.
+    """Revoke permissions and reload the node. Removing the last target disables a capability.
 
     Raises:
         UsageError: there is no such agent, or it has no such target; nothing was written.
     """
     if not texts and not budget:
-        raise UsageError("name a capability, or --budget")
+        raise UsageError("specify a capability, or --budget")
     with changing(node.path()) as edit:
         agent = edit.agent(name)
         base = Path(cwd or edit.path.parent)
@@ -126,20 +126,20 @@ def deny(
         spec = next(spec for spec in edit.check().agents if spec.name == name)
         if kept := [text for text in texts if text in spec.capabilities]:
             raise UsageError(
-                f"{name} has {kept[0]} by another key of {edit.path}; change it by hand"
+                f"{name} gets {kept[0]} from another key in {edit.path}; edit the file by hand"
             )
-        # First, so that no crash forgets it.
+        # Record the denial before the file is saved, so that a crash cannot lose it.
         node.on_loop(_keep_denials, node.records, name, spelled([*texts, *[BUDGET] * budget]))
     node.reload()
     return RightsTaken(name, tuple(texts), budget, str(edit.path))
 
 
 def _keep_denials(records: AgentRecords, name: str, rights: set[str]) -> None:
-    """Record the denials of an agent that is deployed, or may be."""
+    """Record revoked permissions, unless the agent is known not to have been deployed."""
     with suppress(RecordUnreadable):
         if not records.deployer(name)[0]:
             return
-    with suppress(RecordUnreadable):  # then no deployment of this name is taken at all
+    with suppress(RecordUnreadable):  # a corrupt record already blocks all deployments
         records.set_denied(name, records.denied(name) | rights)
 
 
@@ -149,7 +149,7 @@ def _forget_denials(records: AgentRecords, name: str, rights: set[str]) -> None:
 
 
 def _remove_capability(edit: ConfigEdit, agent: KeyPath, capability: Capability) -> None:
-    # With its allowlist, or a later `allow` of one target would bring all back.
+    # Remove the allowlist as well. Otherwise, allowing one target later would restore them all.
     edit.remove((*agent, str(DECLARATIONS[capability].section)))
     edit.remove((*agent, "capabilities", capability.value))
 
@@ -157,38 +157,41 @@ def _remove_capability(edit: ConfigEdit, agent: KeyPath, capability: Capability)
 def _remove_target(
     edit: ConfigEdit, key_path: KeyPath, capability: Capability, target: str, *, cwd: Path
 ) -> None:
-    """Remove the lines of an allowlist that mean `target`; a host takes all its rules along.
+    """Remove the allowlist entries that match `target`. A bare host removes all of its rules.
 
     Raises:
-        UsageError: there is none, or a wider line allows the target still.
+        UsageError: no entry matches, or a broader entry would still allow the target.
     """
     lines = edit.get(key_path, [])
     files = DiskFiles(edit.path.parent)
-    means = []
+    matches = []
     covers = []
     for line in lines:
         if capability is Capability.HTTP_FETCH:
             rule = EndpointRule.parse(line) if isinstance(line, str) else _rule_of(line)
             typed = EndpointRule.parse(target)
             is_host = typed == EndpointRule.parse(typed.host) if ":" not in typed.host else False
-            means.append(rule == typed or (is_host and rule.host == typed.host))
+            matches.append(rule == typed or (is_host and rule.host == typed.host))
             covers.append(rule.covers_host(typed.host) and rule.covers_path(typed.path))
         elif capability is Capability.FILESYSTEM:
             directory = Path(DiskFiles(cwd).place(target))
             allowed = Path(files.place(line))
-            means.append(allowed in (directory, Path(files.place(target))))
+            matches.append(allowed in (directory, Path(files.place(target))))
             covers.append(directory.is_relative_to(allowed))
         else:
-            means.append(line == target)
+            matches.append(line == target)
             covers.append(fnmatchcase(target, line))
-    for line, is_meant, is_wider in zip(lines, means, covers, strict=True):
-        if is_wider and not is_meant:
-            raise UsageError(f"{line} allows {target}, too; deny that, and allow what it needs")
-    if not any(means):
+    for line, is_match, is_broader in zip(lines, matches, covers, strict=True):
+        if is_broader and not is_match:
+            raise UsageError(
+                f"{line} also allows {target}; deny that entry, then allow only what the "
+                "agent needs"
+            )
+    if not any(matches):
         listed = ", ".join(map(str, lines)) or "nothing"
-        raise UsageError(f"{target} is not allowed; {capability} has {listed}")
+        raise UsageError(f"{target} is not in the allowlist; {capability} allows {listed}")
     for number in reversed(range(len(lines))):
-        if means[number]:
+        if matches[number]:
             edit.remove((*key_path, number))
 
 

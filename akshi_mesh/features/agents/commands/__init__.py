@@ -1,4 +1,8 @@
-"""`agents …`: the list of all its commands, and those that show and control running agents."""
+"""The `agents` command group.
+
+This module registers all subcommands and implements those that inspect and control running agents.
+For commands that add or change an agent, start with `changes.py`.
+"""
 
 from contextlib import suppress
 from typing import Annotated
@@ -36,17 +40,17 @@ from akshi_mesh.features.agents.commands.printing import (
 )
 from akshi_mesh.features.agents.commands.projects import build, inspect, new, run_pytest
 
-DESCRIPTION_CHARS = 60  # in a table
+DESCRIPTION_CHARS = 60  # width of the table column
 NONE_TO_USE = "no agent that this node may use"
-FOLLOW_S = 60.0  # before the node is asked again
+FOLLOW_S = 60.0  # long-poll duration for --follow
 
 
 def register(app: CommandGroup) -> None:
     app.headings = {
         "Add and change": "add allow deny labels remove",
-        "Look and control": "list show caps logs start stop restart reload",
+        "Inspect and control": "list show caps logs start stop restart reload",
         "Packages": "pack update rollback deploy",
-        "Write one": "new dev test build inspect",
+        "Develop": "new dev test build inspect",
     }
     command(app, "list")(list_agents)
     operation_command(app, operations.show, print_usage)
@@ -55,7 +59,7 @@ def register(app: CommandGroup) -> None:
     operation_command(app, operations.stop, print_state)
     command(app, "restart")(restart)
     command(app, "reload")(reload)
-    command(app, "add")(changes.add)  # here, `add` and `remove` are modules
+    command(app, "add")(changes.add)  # in this package, `add` and `remove` are modules
     command(app, "allow")(allow_more)
     command(app, "labels")(show_labels)
     for function in (deny, pack, update, deploy, rollback, changes.remove):
@@ -76,9 +80,9 @@ def list_agents(
         str | None, Argument("PEER", help="Name or DID of another node, or @TAG.")
     ] = None,
 ) -> None:
-    """List the agents of this node, or those of others.
+    """List the agents on this node or on other nodes.
 
-    Of other nodes, it lists the agents that this node may use.
+    For other nodes, only the agents that this node may use are listed.
 
     Example: akshi-node agents list
     """
@@ -94,26 +98,27 @@ def list_agents(
             ",".join(agent["capabilities"]) or "-",
             agent["did"],
         ),
-        empty=f"no agents; write [[agents]] in {session.home.config_path}",
+        empty=f"no agents; add [[agents]] to {session.home.config_path}",
     )
-    hints = (one["hint"] for agent in agents for one in (agent, *lacks_of(agent)))
+    hints = (item["hint"] for agent in agents for item in (agent, *lacks_of(agent)))
     for hint in dict.fromkeys(filter(None, hints)):
         output.hint(hint)
     note_changed(session)
 
 
 def note_changed(session: Session, *, thorough: bool = False, only: str = "") -> None:
-    """Name the running agents whose files have changed, so that their next start would fail."""
+    """Warn about running agents whose files have changed, because their next start would fail."""
     from akshi_mesh.api.errors import NotFound
 
-    with suppress(NotFound):  # a node of an earlier release
-        for one in session.call(operations.changed, thorough=thorough):
-            if only in ("", one.name):
+    with suppress(NotFound):  # nodes of earlier releases do not have this operation
+        for agent in session.call(operations.changed, thorough=thorough):
+            if only in ("", agent.name):
                 output.note(
-                    f"the files of {one.name} have changed: it runs its old code, and a restart"
-                    " of the node stops it until you approve the new one"
+                    f"the files of {agent.name} have changed: it is still running the old "
+                    "code, and will not start after a node restart until you approve the "
+                    "new code"
                 )
-                output.hint(f"akshi-node agents reload {one.name} --approve")
+                output.hint(f"akshi-node agents reload {agent.name} --approve")
 
 
 def _list_of_peer(session: Session, peer: str) -> None:
@@ -121,7 +126,7 @@ def _list_of_peer(session: Session, peer: str) -> None:
     from akshi_mesh.feature import has
 
     if not has("directory", "operations"):
-        raise UsageError("this build cannot ask peers for their agents")
+        raise UsageError("this build cannot list the agents of peers")
     from akshi_mesh.features.directory import operations as directory
 
     def row(agent: directory.ListedAgent) -> tuple[str, ...]:
@@ -134,12 +139,12 @@ def _list_of_peer(session: Session, peer: str) -> None:
     listings = session.call(directory.agents, peer)
     if peer.startswith("@"):
         rows: list[tuple[str, ...]] = []
-        for one in listings:
-            rows += map(row, one.agents)
-            if one.why or not one.agents:
-                state = "absent" if one.is_absent else "-"
-                why = one.why or NONE_TO_USE
-                rows.append((one.node, state, "-", "-", why))
+        for member in listings:
+            rows += map(row, member.agents)
+            if member.why or not member.agents:
+                state = "absent" if member.is_absent else "-"
+                why = member.why or NONE_TO_USE
+                rows.append((member.node, state, "-", "-", why))
         if session.as_json:
             output.print_json_lines(listings)
         else:
@@ -154,9 +159,9 @@ def _list_of_peer(session: Session, peer: str) -> None:
 
 
 def restart(session: Session, agent: Annotated[str, Argument("AGENT")]) -> None:
-    """Restart an agent, and run its interrupted tasks again.
+    """Restart an agent and rerun its interrupted tasks.
 
-    Its open prompts, requests and tools get up to 30 s to arrive first.
+    In-flight model calls, HTTP requests and tool calls get up to 30 s to finish first.
 
     Example: akshi-node agents restart reader
     """
@@ -174,12 +179,12 @@ def logs(
     *,
     follow: Annotated[bool, Option("--follow", "-f", help="Keep printing new lines.")] = False,
     task: Annotated[
-        str, Option(metavar="ID", help="Only this task; the first digits are enough.")
+        str, Option(metavar="ID", help="Show only this task. An ID prefix is enough.")
     ] = "",
 ) -> None:
-    """Print the newest log lines and host calls of an agent.
+    """Print an agent's recent log lines and host calls.
 
-    NODE/AGENT prints the errors of an agent that this node has deployed there.
+    With NODE/AGENT, print the errors of an agent that this node deployed to NODE.
 
     Example: akshi-node agents logs reader --follow
     """

@@ -1,4 +1,4 @@
-"""Prepare an agent for the operation `add_file`: install its libraries, try it, and ask."""
+"""Prepare for the `add_file` operation: install libraries, test-run, and prompt for permissions."""
 
 import ast
 import json
@@ -54,7 +54,7 @@ from sandbox.runtimes.native.folder import ProgramFolder
 from sandbox.runtimes.native.program import files_outside
 from sandbox.runtimes.python.source import LIBRARIES, Source, read_source
 
-# The names of the SDK that need a capability.
+# SDK names and the capability that each one requires.
 _SDK: Final = {
     **{capability.value: capability for capability in Capability},
     "http": Capability.HTTP_FETCH,
@@ -66,11 +66,11 @@ _SDK: Final = {
 _WEB: Final = frozenset({"requests", "httpx", "urllib3", "urllib.request", "http.client"})
 _HOST: Final = re.compile(r"(https?://[A-Za-z0-9][A-Za-z0-9.-]*(?::\d{1,5})?)(?=[/?#]|$)")
 _OVERLAP: Final = (
-    "its tasks overlap in one process while they wait; if they share globals or files, write"
-    " workers = 1 in its [agents.limits]"
+    "the agent's tasks run concurrently in one process; if they share globals or files, set "
+    "workers = 1 in its [agents.limits]"
 )
 
-Uses = Mapping[Capability, tuple[str, ...]]  # with the hosts that the source names
+Uses = Mapping[Capability, tuple[str, ...]]  # capabilities, with the hosts found in the source
 _TARGETS: Final = {
     Capability.A2A: "which agents, such as bob/reader",
     Capability.FILESYSTEM: "which directories",
@@ -80,7 +80,7 @@ _TARGETS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Choices:
-    """What the options of `agents add` say; a person is asked for the rest."""
+    """The options given to `agents add`. The user is prompted for anything missing."""
 
     name: str
     allow: Sequence[str] = ()
@@ -102,9 +102,9 @@ class Choices:
 
 
 def write_agent(session: Session, source: Path, choices: Choices) -> InstalledAgent:
-    """Install an agent's libraries, try it, and add it.
+    """Install an agent's libraries, test-run it and add it.
 
-    Without a terminal, only what `choices` names is allowed.
+    Without a terminal, the agent gets only the permissions in `choices`.
 
     Raises:
         UsageError, InvalidAgent, MalformedInput: not a valid agent; nothing was written.
@@ -131,7 +131,7 @@ def write_agent(session: Session, source: Path, choices: Choices) -> InstalledAg
 
 
 def asked_rights(session: Session, wanted: Uses, choices: Choices) -> tuple[list[str], str | None]:
-    """Return the rights and the budget for the agent of a package; a terminal is asked."""
+    """Return the permissions and budget for a packaged agent, prompting if there is a terminal."""
     named = allowed = read_allowed(choices.allow)
     budget = choices.budget
     if sys.stdin.isatty():
@@ -142,7 +142,9 @@ def asked_rights(session: Session, wanted: Uses, choices: Choices) -> tuple[list
 
 
 def write_program(session: Session, project: NativeProject, choices: Choices) -> InstalledAgent:
-    """Write a native program as `write_agent` does. Without a tier, a person must agree to tier 2.
+    """Like `write_agent`, for a native agent.
+
+    Unless a tier is given, the user must confirm tier 2.
 
     Raises:
         UsageError, InvalidAgent, MalformedInput: not a valid agent; nothing was written.
@@ -153,7 +155,8 @@ def write_program(session: Session, project: NativeProject, choices: Choices) ->
     with ExitStack() as undo:
         if project.requirements.wanted:
             make_environment(folder, project.requirements)
-            # It would count as the project's own next time, and never get a further library.
+            # Remove the environment on failure. Otherwise a retry would mistake it for the
+            # project's own and install nothing.
             undo.callback(shutil.rmtree, folder / ENVIRONMENT, ignore_errors=True)
             warn_of_outside_files(folder, project.command)  # a wheel can replace the program
         cid = ProgramFolder(folder).cid(project.command)
@@ -173,15 +176,17 @@ def _agreed_tier(session: Session, project: NativeProject, tier: int | None) -> 
     folder = project.folder
     tiers = get_args(get_type_hints(AgentSpec)["tier"])[1:]
     if tier not in (None, *tiers):
-        raise UsageError(f"--tier: a native program expects {' or '.join(map(str, tiers))}")
-    refuse_program_folder(session.home, folder)  # before anything is installed or tried
+        raise UsageError(f"--tier: expected {' or '.join(map(str, tiers))} for a native program")
+    refuse_program_folder(session.home, folder)  # before anything is installed or run
     output.note(escape_text(f"{folder} is {project.kind}: {shlex.join(project.command)}"))
-    is_there = not project.requirements.wanted  # else its program comes with its libraries
-    is_wider = is_there and warn_of_outside_files(folder, project.command)
-    what = "these files" if is_wider else "this folder"
+    is_installed = not project.requirements.wanted  # otherwise a library may provide the executable
+    reads_outside = is_installed and warn_of_outside_files(folder, project.command)
+    what = "these files" if reads_outside else "this directory"
     question = f"Run it in tier 2, as a jailed process that may read {what}?"
     if tier is None and not (sys.stdin.isatty() and click.confirm(question, err=True)):
-        raise UsageError("it needs a jailed process instead of WebAssembly; to agree, add --tier 2")
+        raise UsageError(
+            "this agent needs a jailed process instead of WebAssembly; to confirm, add --tier 2"
+        )
     return tier or 2
 
 
@@ -191,7 +196,7 @@ def _tried(
     if not choices.has_trial:
         return TriedProgram()
     given = {"a2a_port": choices.a2a_port} if choices.a2a_port else {}
-    # With a model, as its variables are in the environment only then. No request gets through.
+    # Grant inference so that the model environment variables are set. No request is forwarded.
     allowed: Allowed = {Capability.INFERENCE: ()}
     edit = ConfigEdit(config_path(session))
     spec = with_agent(edit, choices.name, project.folder, allowed, **native, **given)
@@ -201,23 +206,25 @@ def _tried(
 
 
 def _a2a_port(project: NativeProject, choices: Choices, port: int | None) -> int:
-    """Return the port on which a program is an A2A server, or 0; `port` is that of its trial."""
+    """Return the program's A2A port, or 0 if it has none. `port` is what the test run found."""
     named = project.a2a_port()
     if choices.a2a_port or port == 0 or (port is None and named is None):
         return choices.a2a_port
     port = port or named
     if sys.stdin.isatty():
-        question = "It is an A2A server. On which port?"
+        question = "The agent is an A2A server. Which port does it listen on?"
         ports = click.IntRange(1, 65_535)
         return int(click.prompt(question, default=port or None, type=ports, err=True))
     if not port:
-        raise UsageError("it seems to be an A2A server; name its port with --a2a-port PORT")
-    output.note(f"it is an A2A server: a2a_port = {port}; --a2a-port names another")
+        raise UsageError(
+            "the agent appears to be an A2A server; specify its port with --a2a-port PORT"
+        )
+    output.note(f"detected an A2A server: a2a_port = {port}; use --a2a-port to override")
     return port
 
 
 def _refuse_shared_libraries(session: Session, source: Path) -> None:
-    """Raise UsageError if a script's own libraries would replace those of an agent beside it."""
+    """Raise UsageError if a script's libraries would replace those of an agent in its directory."""
     for spec in session.last_config().agents:
         other = Path(spec.source)
         is_beside = spec.is_python and other.parent == source.parent and other.is_file()
@@ -225,18 +232,23 @@ def _refuse_shared_libraries(session: Session, source: Path) -> None:
             ours = script_requirements(source)
             theirs = script_requirements(other)
             if ours.wanted and ours.text != theirs.text:
-                why = f"the libraries of {source.name} would change agent {spec.name} beside it"
-                raise UsageError(f"{why}; give it a folder of its own")
+                why = (
+                    f"the libraries of {source.name} would change agent {spec.name}, which is in "
+                    "the same directory"
+                )
+                raise UsageError(f"{why}; move the file into its own directory")
 
 
 def warn_of_outside_files(folder: Path, command: Sequence[str]) -> bool:
-    """Name the files outside its folder that a native program may read; return True if any.
+    """Warn about files outside `folder` that a native agent can read.
 
-    Its author chooses these paths, by a link or by the interpreter of a script.
+    Return True if there are any.
+
+    The agent's author controls these paths, through a symlink or a script's shebang line.
     """
     outside = files_outside(ProgramFolder(folder).program(command[0]), folder)
     for path in outside:
-        output.note(f"it may also read {escape_text(path)}")
+        output.note(f"the agent may also read {escape_text(path)}")
     return bool(outside)
 
 
@@ -249,12 +261,12 @@ def write_allowed(
     cid: str,
     native: NativeStart | None = None,
 ) -> InstalledAgent:
-    """Add the agent with these rights, and say what it still lacks."""
+    """Add the agent with the `allowed` permissions, and report what it still needs."""
     name = choices.name
     budget = choices.budget
     rights = from_here(session, _texts(allowed))
     if budget is None and Capability.INFERENCE in allowed.keys() - read_allowed(choices.allow):
-        budget = asked_budget(session)  # a script that names its rights is asked nothing
+        budget = asked_budget(session)  # a script that passed --allow inference is not prompted
     with noting_compilation():
         done = session.call(
             operations.add_file,
@@ -264,7 +276,7 @@ def write_allowed(
             once=True,
             allow=rights,
             budget=budget,
-            trial=False,  # it was tried before a person was asked
+            trial=False,  # the test run already happened, before the prompts
             native=native,
             cid=cid,
             labels=choices.has_labels,
@@ -289,7 +301,7 @@ def _texts(allowed: Allowed) -> list[str]:
 
 
 def _uses(source: Path, code: Source) -> Uses:
-    """Return what the agent's own modules use. Those that pip has installed do not count."""
+    """Return the capabilities used by the agent's own modules, ignoring installed libraries."""
     folder = source if source.is_dir() else source.parent
     installed = {
         re.split(r"[/,.]", line, maxsplit=1)[0]
@@ -310,21 +322,23 @@ def _uses(source: Path, code: Source) -> Uses:
     except (SyntaxError, ValueError) as mistake:
         why = f"{source}: {mistake}"
         raise UsageError(why, hint="akshi-node agents dev FILE") from mistake
-    except (RecursionError, MemoryError) as mistake:  # how the parser of Python ends then
-        raise UsageError(f"{source}: an expression in it is nested too deeply") from mistake
+    except (RecursionError, MemoryError) as mistake:  # how Python's parser reports deep nesting
+        raise UsageError(f"{source}: an expression is nested too deeply") from mistake
 
 
 def _asked(source: Path, uses: Uses, allowed: Allowed, name: str = "AGENT") -> Allowed:
-    """Return `allowed`, with what a person allows of the other capabilities in use."""
+    """Prompt for each capability in `uses` that is not yet allowed; return all that are granted."""
     given = dict(allowed)
     for capability, hosts in uses.items():
         if capability in given:
             continue
         if not sys.stdin.isatty():
-            output.note(f"{source.name} uses {capability}, and may not: --allow {capability}")
+            output.note(
+                f"{source.name} uses {capability}, which was not granted: --allow {capability}"
+            )
             _hint_allow(name, capability)
         elif DECLARATIONS[capability].section is None:
-            if click.confirm(f"May it use {capability}?", default=False, err=True):
+            if click.confirm(f"Allow the agent to use {capability}?", default=False, err=True):
                 given[capability] = ()
         elif targets := _asked_targets(capability, hosts):
             given[capability] = targets
@@ -332,17 +346,20 @@ def _asked(source: Path, uses: Uses, allowed: Allowed, name: str = "AGENT") -> A
 
 
 def note_unallowed(spec: AgentSpec) -> None:
-    """Name the capabilities that the source of a Python agent uses, and that it does not have."""
+    """Warn about capabilities that a Python agent's source uses but has not been granted."""
     source = Path(spec.path)
     for capability in _uses(source, read_source(source)):
         if capability not in spec.capabilities:
-            output.note(f"{source.name} uses {capability}, and may not; nor will its package")
+            output.note(
+                f"{source.name} uses {capability}, which was not granted, so the package "
+                "will not request it"
+            )
             _hint_allow(spec.name, capability)
 
 
 def _hint_allow(name: str, capability: Capability) -> None:
     target = "" if DECLARATIONS[capability].section is None else ":TARGET"
-    if capability is not Capability.MCP:  # `mcp add` allows it
+    if capability is not Capability.MCP:  # `mcp add` grants this one
         output.hint(f"akshi-node agents allow {name} {capability}{target}")
 
 
@@ -351,18 +368,20 @@ def _asked_targets(capability: Capability, hosts: tuple[str, ...]) -> tuple[str,
         return tuple(
             host
             for host in hosts
-            if click.confirm(f"May it use {capability} for {escape_text(host)}?", err=True)
+            if click.confirm(
+                f"Allow the agent to use {capability} for {escape_text(host)}?", err=True
+            )
         )
-    question = f"May it use {capability}? If so, for {_TARGETS[capability]}"
+    question = f"Allow the agent to use {capability}? If so, for {_TARGETS[capability]}"
     answer: str = click.prompt(question, default="none", err=True)
     return () if answer.strip() in ("", "none") else tuple(answer.replace(",", " ").split())
 
 
-# --- the source: it is read, never run ------------------------------------------------------------
+# --- static analysis of the source ----------------------------------------------------------------
 
 
 def uses_of(sources: Iterable[str]) -> Uses:
-    r"""Return the capabilities that modules use, as far as their text shows it.
+    r"""Return the capabilities that the given module sources use, judging by their syntax.
 
     >>> uses_of(["import akshi\nakshi.http.get('https://example.org/a')"])
     {<Capability.HTTP_FETCH: 'http_fetch'>: ('example.org',)}
@@ -388,14 +407,16 @@ def _capabilities(tree: ast.Module) -> Iterator[Capability]:
     for node in ast.walk(tree):
         match node:
             case ast.Import(names=imported):
-                names.update(one.asname or one.name for one in imported if one.name == "akshi")
-                if any(_is_web(one.name) for one in imported):
+                names.update(
+                    alias.asname or alias.name for alias in imported if alias.name == "akshi"
+                )
+                if any(_is_web(alias.name) for alias in imported):
                     yield Capability.HTTP_FETCH
             case ast.ImportFrom(module="akshi", names=imported):
-                yield from (_SDK[one.name] for one in imported if one.name in _SDK)
+                yield from (_SDK[alias.name] for alias in imported if alias.name in _SDK)
                 assistants.update(a.asname for a in imported if a.name == "Assistant" and a.asname)
             case ast.ImportFrom(module=str(module), names=imported):
-                if _is_web(module) or any(_is_web(f"{module}.{one.name}") for one in imported):
+                if _is_web(module) or any(_is_web(f"{module}.{alias.name}") for alias in imported):
                     yield Capability.HTTP_FETCH
     for node in ast.walk(tree):
         match node:
@@ -403,7 +424,9 @@ def _capabilities(tree: ast.Module) -> Iterator[Capability]:
                 if attribute in _SDK:
                     yield _SDK[attribute]
             case ast.Call(func=ast.Name(id=name) | ast.Attribute(attr=name), keywords=keywords):
-                memories = (ast.unparse(one.value) for one in keywords if one.arg == "memory")
+                memories = (
+                    ast.unparse(keyword.value) for keyword in keywords if keyword.arg == "memory"
+                )
                 if name in assistants and any(memory != "None" for memory in memories):
                     yield Capability.JOURNAL
 

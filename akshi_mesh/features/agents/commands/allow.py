@@ -1,4 +1,4 @@
-"""`agents allow` and `agents deny`, and the questions and notes about a budget."""
+"""`agents allow` and `agents deny`, plus the prompts and warnings about budgets."""
 
 import os
 import shlex
@@ -25,7 +25,7 @@ from sandbox.rules.budget import Money
 
 
 def allow_more(session: Session, name: str, texts: Sequence[str], budget: str | None) -> None:
-    """Give an agent the rights that a person has typed, and print them."""
+    """Grant an agent the permissions in `texts`, and print the result."""
     session.require_home()
     placed = from_here(session, texts)
     given = session.call(operations.allow, name, placed, budget=budget)
@@ -34,7 +34,7 @@ def allow_more(session: Session, name: str, texts: Sequence[str], budget: str | 
     session.answer(replace(given, allow=tuple(texts)), text=f"{name} may {', '.join(rights)}")
     for folder in read_allowed(placed).get(Capability.FILESYSTEM, ()):
         if not os.access(Path(folder).expanduser(), os.F_OK):  # it may be mounted later
-            output.note(f"{folder} does not exist, so {name} finds nothing there")
+            output.note(f"{folder} does not exist, so {name} will find nothing there")
     if Capability.INFERENCE in texts:
         note_missing_model(ConfigEdit(Path(given.file)), name)
     if given.daily:
@@ -42,14 +42,14 @@ def allow_more(session: Session, name: str, texts: Sequence[str], budget: str | 
 
 
 def deny(session: Session, name: str, texts: Sequence[str], *, budget: bool) -> None:
-    """Take the rights that a person has typed, and print them."""
+    """Revoke the permissions in `texts` from an agent, and print the result."""
     taken = session.call(operations.deny, name, tuple(texts), budget=budget, cwd=str(Path.cwd()))
     rights = [*(f"use {text}" for text in texts), *(["spend money"] if budget else [])]
     session.answer(taken, text=f"{name} may not {', '.join(rights)}")
 
 
 def asked_budget(session: Session) -> str | None:
-    """Return the budget that a person gives a new agent, if a model of the node has a price."""
+    """Prompt for a new agent's budget, if there is a terminal and the node has a paid model."""
     currency = _currency(ConfigEdit(config_path(session)))
     if currency is None or not sys.stdin.isatty():
         return None
@@ -62,23 +62,23 @@ def asked_budget(session: Session) -> str | None:
         except UsageError as wrong:
             raise click.BadParameter(str(wrong)) from wrong
 
-    question = f"How much may it spend on models a day, such as 2.00{currency}"
+    question = f"How much may the agent spend on models a day, such as 2.00{currency}"
     answer: str = click.prompt(question, default="none", value_proc=read, err=True)
     return None if answer == "none" else answer
 
 
 def note_missing_model(edit: ConfigEdit, name: str) -> None:
-    """Name what an agent that may ask models still lacks: a model, or the money for it."""
+    """Warn if an agent with the inference capability has no model, or no budget to pay for one."""
     if not edit.get(("router", "routes")):
-        output.note(f"this node has no model, so each prompt of {name} fails")
+        output.note(f"this node has no model, so every model call by {name} will fail")
         output.hint("akshi-node models add PROVIDER")
     elif (currency := _currency(edit)) and not edit.get((*edit.agent(name), "spend")):
-        output.note(f"{name} has no budget, so it cannot ask a model that has a price")
+        output.note(f"{name} has no budget, so it cannot call a paid model")
         output.hint(f"akshi-node agents allow {shlex.quote(name)} --budget 2.00{currency}")
 
 
 def config_path(session: Session) -> Path:
-    """Return the file with which the node runs, or ran last."""
+    """Return the configuration file that the node is using, or last used."""
     config = session.last_config()
     return config_file(config, session.home)
 
@@ -93,22 +93,32 @@ def _currency(edit: ConfigEdit) -> str | None:
 
 
 def offer_to_devices(session: Session, name: str) -> None:
-    """Offer the budget of an agent to the own devices that have no amount, and so cannot ask it."""
+    """Offer to let own devices that have no spending limit yet use the agent's budget.
+
+    Without one, the agent cannot make paid calls for tasks from those devices.
+    """
     from akshi_mesh.cli.needs import needs_of
     from identity.files import load_trust
     from identity.keys import Did
 
-    poor = [one for one in load_trust(session.home.path) if one.approves and not one.scope.spend]
-    if not poor or (daily := needs_of(session, [f"a2a:{name}"]).daily) is None:
+    unfunded = [
+        entry for entry in load_trust(session.home.path) if entry.approves and not entry.scope.spend
+    ]
+    if not unfunded or (daily := needs_of(session, [f"a2a:{name}"]).daily) is None:
         return
     from akshi_mesh.features.trust import operations as trust
 
-    for one in poor:
-        device = one.petname or str(Did(one.public_key))
+    for peer in unfunded:
+        device = peer.petname or str(Did(peer.public_key))
         amount = f"{daily}/day"
-        output.note(f"your device {device} may spend nothing, so {name} cannot pay for its tasks")
-        is_person = sys.stdin.isatty() and sys.stdout.isatty() and not session.as_json
-        if is_person and click.confirm(f"Let {device} spend {amount}?", default=True, err=True):
+        output.note(
+            f"your device {device} has no spending allowance, so {name} cannot make paid "
+            "calls for its tasks"
+        )
+        is_interactive = sys.stdin.isatty() and sys.stdout.isatty() and not session.as_json
+        if is_interactive and click.confirm(
+            f"Let {device} spend {amount}?", default=True, err=True
+        ):
             session.call(trust.add, device, spend=amount)
         else:
             output.hint(f"akshi-node trust add {shlex.quote(device)} --spend {amount}")

@@ -1,4 +1,4 @@
-"""`agents add` for the agents that come with the node."""
+"""`agents add` for built-in agents."""
 
 import sys
 from dataclasses import replace
@@ -30,10 +30,10 @@ from sandbox.runtimes.python.source import MAIN_NAMES
 
 
 def is_builtin(word: str, choices: Choices) -> bool:
-    """Return whether `word` names a built-in agent, and no agent of the user that lies here.
+    """Return whether `word` refers to a built-in agent rather than a local agent of that name.
 
-    A folder of that name may just hold what the agent is to read, on a disk where each file is
-    executable.
+    A directory such as `documents` may just contain the files for the built-in agent to read, even
+    if they look like programs because the file system marks everything as executable.
     """
     path = Path(word)
     if word not in BUILTINS or not path.is_dir():
@@ -41,14 +41,14 @@ def is_builtin(word: str, choices: Choices) -> bool:
     if choices.tier not in (None, 1) or any((path / name).exists() for name in MAIN_NAMES):
         return False
     folders = read_allowed(choices.allow).get(Capability.FILESYSTEM, ())
-    is_read = any(path.resolve() == Path(one).expanduser().resolve() for one in folders)
+    is_read = any(path.resolve() == Path(folder).expanduser().resolve() for folder in folders)
     return is_read or not needs_process(path)
 
 
 def for_assistant(
     word: str, choices: Choices, instructions: str | None, model: str | None, has_python: bool
 ) -> Choices:
-    """Return `choices` with the options of the assistant. Raises UsageError for another agent."""
+    """Add the assistant's options to `choices`. Raises UsageError for any other agent."""
     if word != ASSISTANT or not is_builtin(word, choices):
         why = "--instructions, --model and --python are only for the built-in assistant"
         raise UsageError(why, hint="akshi-node agents add assistant --instructions TEXT")
@@ -57,23 +57,23 @@ def for_assistant(
 
 
 def write_builtin(session: Session, builtin: str, choices: Choices) -> InstalledAgent:
-    """Ask for the folder and the budget of the agent, and add it with what it needs.
+    """Add a built-in agent, prompting for its directory and budget if needed.
 
     Raises:
-        UsageError: it needs no such right, or lacks a folder; nothing was written.
+        UsageError: an option does not apply, or no directory was given; nothing was written.
     """
     name = choices.name or builtin
     needs = BUILTINS[builtin].needs
     allowed = read_allowed(from_here(session, (text.removesuffix(":") for text in choices.allow)))
     if choices.tier not in (None, 1) or choices.a2a_port:
-        raise UsageError(f"{builtin} runs in tier 1, without --a2a-port")
+        raise UsageError(f"{builtin} runs in tier 1; omit --tier and --a2a-port")
     if not defaults_of(choices.defaults).overlaps:
-        raise UsageError(f"{builtin} comes with this release; leave out --defaults")
+        raise UsageError(f"{builtin} is built into this release; omit --defaults")
     if more := [capability for capability in allowed if capability not in needs]:
-        raise UsageError(f"{builtin} does not use {more[0]}; leave out --allow {more[0]}")
+        raise UsageError(f"{builtin} does not use {more[0]}; omit --allow {more[0]}")
     folders = allowed.get(Capability.FILESYSTEM, ())
     budget = choices.budget
-    # The operation refuses a name that is taken, so nobody is asked in vain.
+    # Skip the prompts if the name is taken, because the operation will reject it anyway.
     if all(spec.name.lower() != name.lower() for spec in session.last_config().agents):
         if Capability.FILESYSTEM in needs and not folders:
             folders = (_asked_folder(session, builtin),)
@@ -94,7 +94,7 @@ def write_builtin(session: Session, builtin: str, choices: Choices) -> Installed
         )
     edit = ConfigEdit(config_path(session))
     if builtin == PYTHON:
-        output.note(f"{name} is in {edit.path}, and may use nothing")
+        output.note(f"{name} is in {edit.path}, and has no capabilities")
         if name == PYTHON:
             output.hint(f"as a tool: akshi-node agents allow {ASSISTANT} a2a:{PYTHON_ADDRESS}")
         return done
@@ -103,15 +103,15 @@ def write_builtin(session: Session, builtin: str, choices: Choices) -> Installed
         where = f" in {', '.join(folders)}" if capability is Capability.FILESYSTEM else ""
         output.note(escape_text(f"  {capability}, to {why}{where}"))
     if choices.has_python:
-        output.note(f"  a2a, to run Python in the agent {PYTHON}, which may use nothing")
+        output.note(f"  a2a, to run Python in the agent {PYTHON}, which has no capabilities")
     note_missing_model(edit, name)
-    output.hint(f"to ask it: akshi-node chat self/{name}")
+    output.hint(f"to chat with it: akshi-node chat self/{name}")
     return done
 
 
 def _asked_folder(session: Session, builtin: str) -> str:
     if not sys.stdin.isatty():
         hint = f"akshi-node agents add {builtin} --allow filesystem:DIR"
-        raise UsageError("name the folder that it may read", hint=hint)
-    typed: str = click.prompt("Which folder may it read", err=True)
+        raise UsageError("specify the directory that the agent may read", hint=hint)
+    typed: str = click.prompt("Which directory may the agent read", err=True)
     return from_here(session, [f"filesystem:{typed.strip()}"])[0].partition(":")[2]

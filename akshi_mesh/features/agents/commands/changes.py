@@ -1,4 +1,4 @@
-"""`agents add`, `update`, `deploy` and others: change the code and the rights of agents."""
+"""Commands that change an agent's code or permissions: `agents add`, `update`, `deploy`, etc."""
 
 import sys
 from dataclasses import replace
@@ -27,33 +27,33 @@ TierOption = Annotated[
     Option(
         "--tier",
         metavar="N",
-        help="Isolation: 1 WebAssembly, 2 jailed process, 3 microVM; by default proposed.",
+        help="Isolation: 1 WebAssembly, 2 jailed process, 3 microVM. Detected by default.",
     ),
 ]
 BudgetOption = Annotated[
-    str | None, Option(metavar="AMOUNT", help="What it may spend a day, such as 2.00USD.")
+    str | None, Option(metavar="AMOUNT", help="Daily spending limit, such as 2.00USD.")
 ]
 SignerOption = Annotated[
-    str | None, Option(metavar="DID", help="Take the package only if this node has signed it.")
+    str | None, Option(metavar="DID", help="Accept the package only if this DID signed it.")
 ]
 CommandOption = Annotated[
-    str | None, Option("--command", metavar="TEXT", help="How a native program is started.")
+    str | None, Option("--command", metavar="TEXT", help="The command that starts a native agent.")
 ]
 PortOption = Annotated[
-    int | None, Option("--a2a-port", metavar="PORT", help="Where the program is an A2A server.")
+    int | None, Option("--a2a-port", metavar="PORT", help="The port of the agent's A2A server.")
 ]
 DefaultsOption = Annotated[
     Defaults | None,
-    Option(metavar="RELEASE", help="0.1 or 0.2, for a program that relies on its defaults."),
+    Option(metavar="RELEASE", help="Use the defaults of release 0.1 or 0.2, for older agents."),
 ]
 InstructionsOption = Annotated[
-    str | None, Option(metavar="TEXT", help="For assistant: what its model is told; - reads it.")
+    str | None, Option(metavar="TEXT", help="The assistant's system prompt; - reads it from stdin.")
 ]
 ModelOption = Annotated[
-    str | None, Option(metavar="NAME", help="For assistant or a coding agent: its model.")
+    str | None, Option(metavar="NAME", help="The model for the assistant or a coding agent.")
 ]
 WorkspaceOption = Annotated[
-    str | None, Option(metavar="DIR", help="The git repository of a coding agent.")
+    str | None, Option(metavar="DIR", help="The git repository that a coding agent works on.")
 ]
 IndexesOption = Annotated[
     bool | None,
@@ -63,36 +63,39 @@ ResumeOption = Annotated[
     bool | None,
     Option(
         "--resume/--no-resume",
-        help="Let a coding agent's task go on after a restart; by default at a terminal.",
+        help="Resume a coding agent's tasks after a restart. On by default in a terminal.",
     ),
 ]
 PythonOption = Annotated[
-    bool, Option("--python", help="For assistant: its model may run Python, without any right.")
+    bool, Option("--python", help="Let the assistant run Python code, with no permissions.")
 ]
 SourceArgument = Annotated[
-    str, Argument("FILE", help="Python file, .wasm file, project, binary, package or its URL.")
+    str, Argument("FILE", help="A Python or .wasm file, project, binary, package or package URL.")
 ]
-YesOption = Annotated[bool, Option("--yes", "-y", help="Do not ask.")]
+YesOption = Annotated[bool, Option("--yes", "-y", help="Skip the confirmation prompt.")]
 ToOption = Annotated[
-    list[str] | None, Option("--to", metavar="NODE", help="Another node, or @TAG; repeatable.")
+    list[str] | None, Option("--to", metavar="NODE", help="A target node, or @TAG. Repeatable.")
 ]
 EverywhereOption = Annotated[
-    bool, Option("--everywhere", help="All nodes that it was deployed to.")
+    bool, Option("--everywhere", help="Target all nodes that the agent was deployed to.")
 ]
 WaitOption = Annotated[
-    int, Option("--wait", metavar="SECONDS", min=0, help="How long to follow other nodes.")
+    int, Option("--wait", metavar="SECONDS", min=0, help="How long to wait for other nodes.")
 ]
 SettingsOption = Annotated[
-    bool, Option("--settings", help="Give it the limits and the schedule that its package wants.")
+    bool, Option("--settings", help="Apply the limits and schedule that the package requests.")
 ]
 TrialOption = Annotated[
-    bool, Option("--trial/--no-trial", help="Start it once in its jail, without any right.")
+    bool, Option("--trial/--no-trial", help="Test-run the agent in its jail, with no permissions.")
 ]
 LabelsOption = Annotated[
     bool | None,
     Option(
         "--labels/--no-labels",
-        help="Ask before outside text steers an act or private data leaves; on at a terminal.",
+        help=(
+            "Require approval before untrusted text influences an action or private data is "
+            "sent out. On by default in a terminal."
+        ),
     ),
 ]
 
@@ -105,9 +108,9 @@ def reload(
         str | None,
         Option(metavar="CID", help="Approve the file only if it has this CID."),
     ] = None,
-    approve: Annotated[bool, Option("--approve", help="Approve the file as it is.")] = False,
+    approve: Annotated[bool, Option("--approve", help="Approve the current file.")] = False,
 ) -> None:
-    """Load the changed file of an agent. Running tasks finish with the old one.
+    """Load an agent's changed code. Running tasks finish on the old code.
 
     Example: akshi-node agents reload reader
     """
@@ -132,7 +135,7 @@ def reload(
 
 
 def _load(session: Session, agent: str, cid: str | None) -> None:
-    """Load an agent again; with `cid`, approve this file, also for a node that does not run."""
+    """Reload an agent. With `cid`, approve that code, even if the node is stopped."""
     from akshi_mesh.client import NoNode
     from akshi_mesh.features.agents.authoring.compiling import noting_compilation
 
@@ -140,14 +143,14 @@ def _load(session: Session, agent: str, cid: str | None) -> None:
         with noting_compilation():
             info = session.call(operations.reload, agent, cid=cid)
     except NoNode:
-        if session.home.is_held():  # a running node may still answer
+        if session.home.is_held():  # the node is running but not responding yet
             raise
         _spec(session, agent)  # raises if the agent is not configured
         if cid is None:
             raise
         approved = session.call(operations.approve, agent, cid)
         session.answer(
-            approved, text=f"{agent}: {cid} is approved, and runs at the next start of the node"
+            approved, text=f"{agent}: {cid} is approved, and will run when the node next starts"
         )
     else:
         session.answer(info, text=f"{agent} {state_text(info)}")
@@ -176,13 +179,13 @@ def add(
     resume: ResumeOption = None,
     defaults: DefaultsOption = None,
 ) -> None:
-    """Add an agent to runtime.toml, and start it if the node runs.
+    """Add an agent to runtime.toml, and start it if the node is running.
 
-    For each capability that it uses and --allow does not name, you are asked. Without a
-    terminal, the answer is no. The libraries that its project names are installed beside it. For
-    a Python project, a Node project or a binary, tier 2 is proposed. An agent that cannot start is
-    not added. `documents` with --allow filesystem:DIR and `assistant` come with the node.
-    `opencode`, `codex` and `qwen` are installed for a --workspace.
+    You are prompted for each capability that the agent uses and --allow does not grant. Without a
+    terminal, the answer is no. The project's dependencies are installed next to the agent. Tier 2
+    is suggested for a Python project, a Node project or a binary. An agent that cannot start is not
+    added. `assistant` and `documents` (with --allow filesystem:DIR) are built in. `opencode`,
+    `codex` and `qwen` are installed on demand and need --workspace.
 
     Example: akshi-node agents add clerk.py --allow journal
     """
@@ -193,9 +196,9 @@ def add(
     _check_options(a2a_port, resume, workspace)
     daily = None if budget is None else read_budget(budget)
     choices = Choices(name or "", allow or (), tier, a2a_port or 0, trial, daily, inherit)
-    is_person = sys.stdin.isatty() and sys.stdout.isatty() and not session.as_json
-    approval_s = operations.PERSON_APPROVAL_S if is_person else None
-    has_labels = is_person if labels is None else labels
+    interactive = sys.stdin.isatty() and sys.stdout.isatty() and not session.as_json
+    approval_s = operations.PERSON_APPROVAL_S if interactive else None
+    has_labels = interactive if labels is None else labels
     is_coding = workspace is not None
     choices = replace(choices, defaults=defaults, has_labels=has_labels, approval_s=approval_s)
     if instructions is not None or python or (model is not None and not is_coding):
@@ -207,13 +210,13 @@ def add(
     if workspace is not None:
         from akshi_mesh.features.agents.commands.coding import missing_packages, write_coding_agent
 
-        choices = replace(choices, model=model, resumes=is_person if resume is None else resume)
+        choices = replace(choices, model=model, resumes=interactive if resume is None else resume)
         done = write_coding_agent(session, file, choices, workspace=workspace, command=command)
         missing = " and ".join(missing_packages(file, command))
     else:
         done = _add_other(session, file, choices, command)
         missing = ""
-    _print_added(session, done, notes_labels=is_person and labels is None, missing=missing)
+    _print_added(session, done, notes_labels=interactive and labels is None, missing=missing)
 
 
 def _check_options(a2a_port: int | None, resume: bool | None, workspace: object) -> None:
@@ -222,7 +225,9 @@ def _check_options(a2a_port: int | None, resume: bool | None, workspace: object)
     if a2a_port is not None and not 0 < a2a_port < 1 << 16:
         raise UsageError("--a2a-port: expected 1 to 65535")
     if resume is not None and workspace is None:
-        raise UsageError("--resume is for an agent with a --workspace; other tasks always go on")
+        raise UsageError(
+            "--resume only applies with --workspace; other agents always resume their tasks"
+        )
 
 
 def _add_other(
@@ -233,11 +238,11 @@ def _add_other(
     from akshi_mesh.features.agents.commands import packages
 
     if choices.has_indexes is not None:
-        raise UsageError("--indexes is for an agent with a --workspace")
+        raise UsageError("--indexes only applies with --workspace")
     if choices.signer is None and not packages.is_package(file):
         return _add_source(session, file, choices, command)
     if command is not None or choices.a2a_port or choices.tier not in (None, 1):
-        raise UsageError("a package runs in tier 1, without --command and --a2a-port")
+        raise UsageError("a package runs in tier 1; omit --tier, --command and --a2a-port")
     with packages.uploaded(session, file) as upload:
         return packages.add(session, upload, choices)
 
@@ -245,29 +250,32 @@ def _add_other(
 def _print_added(
     session: Session, done: operations.InstalledAgent, *, notes_labels: bool, missing: str = ""
 ) -> None:
-    """Print the state of a new agent; `missing` names packages of the system that it lacks."""
+    """Print a new agent's state. `missing` lists system packages that it still needs."""
     from akshi_mesh.features.agents.commands.allow import offer_to_devices
 
     offer_to_devices(session, done.name)
     if notes_labels:
-        output.note("it has labels: you are asked before others steer it, or private data leaves")
-        output.note(f"to do without them: akshi-node agents labels {done.name} --off")
+        output.note(
+            "labels are on: you are asked before untrusted text influences an action or "
+            "private data is sent out"
+        )
+        output.note(f"to turn them off: akshi-node agents labels {done.name} --off")
     if session.home.is_held():
         info = session.call(operations.show, done.name)
-        state = f"lacks {missing}" if missing and info["state"] == "ready" else state_text(info)
+        state = f"needs {missing}" if missing and info["state"] == "ready" else state_text(info)
         session.answer(info, text=f"{done.name} {state}")
     else:
-        text = f"{done.name}: {done.cid} is approved, and runs at the next start of the node"
+        text = f"{done.name}: {done.cid} is approved, and will run when the node next starts"
         session.answer(operations.ApprovedAgent(done.name, done.cid), text=text)
     if missing:
         output.note(f"some tools of {done.name} fail without {missing}")
-        output.hint(f"install {missing} with the packages of the system; it then works at once")
+        output.hint(f"install {missing} with your system's package manager; no restart is needed")
 
 
 def _add_source(
     session: Session, file: str, choices: "Choices", command: str | None
 ) -> operations.InstalledAgent:
-    """Add an agent that comes with the node, a file or a project."""
+    """Add a built-in agent, a file or a project."""
     from akshi_mesh.config.load import placed
     from akshi_mesh.errors import UsageError
     from akshi_mesh.features.agents import recipes
@@ -280,7 +288,7 @@ def _add_source(
     source = Path(placed(str(Path(file)), base=Path.cwd()))
     if file in recipes.names() and not source.exists():
         hint = f"akshi-node agents add {file} --workspace DIR"
-        raise UsageError(f"{file} works in a git repository: name its folder", hint=hint)
+        raise UsageError(f"{file} needs a git repository to work in", hint=hint)
     if not source.exists():
         raise UsageError(f"{source}: no such file")
     name = choices.name or source.stem
@@ -300,20 +308,20 @@ def pack(
     agent: Annotated[str, Argument("AGENT")],
     *,
     out: Annotated[
-        Path | None, Option("--out", metavar="FILE", help="By default AGENT-VERSION.akshi.")
+        Path | None, Option("--out", metavar="FILE", help="Defaults to AGENT-VERSION.akshi.")
     ] = None,
     version: Annotated[
         str | None,
-        Option(metavar="TEXT", help="By default that of runtime.toml or pyproject.toml."),
+        Option(metavar="TEXT", help="Defaults to the version in runtime.toml or pyproject.toml."),
     ] = None,
     include: Annotated[
         list[str] | None,
-        Option(metavar="PATTERN", help="Files of its folder that are not code; repeatable."),
+        Option(metavar="PATTERN", help="Also pack data files that match this pattern. Repeatable."),
     ] = None,
 ) -> None:
-    """Write an agent into one signed file.
+    """Pack an agent into one signed file.
 
-    The file has its code, its libraries and the rights that it wants.
+    The package contains the agent's code and libraries, and lists the permissions that it requests.
 
     Example: akshi-node agents pack clerk --version 1.0 --out clerk.akshi
     """
@@ -325,7 +333,10 @@ def pack(
 def update(
     session: Session,
     words: Annotated[
-        list[str], Argument("[AGENT] FILE", help="A package or its URL; it names the agent.")
+        list[str],
+        Argument(
+            "[AGENT] FILE", help="A package file or URL. AGENT defaults to the package's name."
+        ),
     ],
     *,
     allow: AllowOption = None,
@@ -335,9 +346,10 @@ def update(
     dry_run: Annotated[bool, Option("--dry-run", help="Only show what would change.")] = False,
     yes: YesOption = False,
 ) -> None:
-    """Show what another package changes, and give it to an agent. It gets no right unasked.
+    """Preview a package's changes and update an agent with it.
 
-    Running tasks end with their old code. Another signer than before must be named with --signer.
+    No permission is granted automatically. Running tasks finish on the old code. If the signer has
+    changed, confirm the new one with --signer.
 
     Example: akshi-node agents update clerk.akshi
     """
@@ -346,9 +358,9 @@ def update(
     from akshi_mesh.features.agents.commands.add import Choices
 
     if not words:
-        raise UsageError("name the file of the package", hint="akshi-node agents update FILE")
+        raise UsageError("specify a package file", hint="akshi-node agents update FILE")
     if not 1 <= len(words) <= 2:
-        raise UsageError("name one package, after its agent if that has another name")
+        raise UsageError("expected one package, optionally preceded by the agent's name")
     agent = words[0] if len(words) == 2 else None
     choices = Choices("", allow or (), has_trial=trial, signer=signer, takes_settings=settings)
     with packages.uploaded(session, words[-1]) as upload:
@@ -367,10 +379,11 @@ def deploy(
     to: ToOption = None,
     wait: WaitOption = DEPLOY_WAIT_S,
 ) -> None:
-    """Put the agent of a package on other nodes, or update it there.
+    """Install or update a packaged agent on other nodes.
 
-    It goes to a few nodes first, and stops if it does not start there. Each owner must approve it,
-    or have given this node the right by `deploy allow`. Absent nodes follow when they return.
+    The rollout begins with a few nodes, and stops if the agent does not start there. Each node's
+    owner must approve it, or have authorized this node with `deploy allow`. Offline nodes are
+    updated when they reconnect.
 
     Example: akshi-node agents deploy clerk.akshi --to bob --to @gpu
     """
@@ -387,7 +400,7 @@ def rollback(
     everywhere: EverywhereOption = False,
     wait: WaitOption = DEPLOY_WAIT_S,
 ) -> None:
-    """Go back to the code that an agent had before its last update. Its rights and data stay.
+    """Restore an agent's previous code, keeping its permissions and data.
 
     With --to or --everywhere, undo its last deployment on other nodes instead.
 
@@ -409,16 +422,19 @@ def remove(
     *,
     purge: Annotated[
         bool,
-        Option("--purge", help="Delete its database, journal, secrets, packages and workspaces."),
+        Option(
+            "--purge",
+            help="Also delete the agent's database, journal, secrets, packages and workspaces.",
+        ),
     ] = False,
     to: ToOption = None,
     everywhere: EverywhereOption = False,
     wait: WaitOption = DEPLOY_WAIT_S,
     yes: YesOption = False,
 ) -> None:
-    """Remove an agent, and name all that refers to it.
+    """Remove an agent, and list everything that refers to it.
 
-    It leaves runtime.toml and the running node.
+    The agent is removed from runtime.toml and from the running node.
 
     With --to or --everywhere, remove it from nodes that it was deployed to instead.
 
@@ -445,9 +461,9 @@ def allow_more(
     *,
     budget: BudgetOption = None,
 ) -> None:
-    """Give an agent further capabilities or a budget.
+    """Grant an agent more capabilities or a budget.
 
-    They count in runtime.toml and in the running node.
+    The change is saved in runtime.toml and applied to the running node.
 
     Example: akshi-node agents allow clerk inference --budget 2.00USD
     """
@@ -463,11 +479,11 @@ def deny(
         list[str] | None, Argument("CAPABILITY", help="A whole capability, or one of its targets.")
     ] = None,
     *,
-    budget: Annotated[bool, Option("--budget", help="Take its budget away.")] = False,
+    budget: Annotated[bool, Option("--budget", help="Remove the agent's budget.")] = False,
 ) -> None:
-    """Take capabilities or the budget from an agent, at once.
+    """Revoke an agent's capabilities or budget immediately.
 
-    Its running tasks lose them, too.
+    The change also applies to running tasks.
 
     Example: akshi-node agents deny clerk http_fetch:example.org
     """

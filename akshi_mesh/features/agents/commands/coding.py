@@ -36,14 +36,14 @@ _GIT_S: Final = 30.0
 def write_coding_agent(
     session: Session, word: str, choices: Choices, *, workspace: str, command: str | None
 ) -> InstalledAgent:
-    """Install the agent if `word` names a recipe, try it, and add it.
+    """Test-run and add a coding agent, installing it first if `word` is a recipe name.
 
     Raises:
-        UsageError, CommandFailed: it cannot run; nothing was written.
+        UsageError, CommandFailed: the agent cannot run; nothing was written.
     """
     if choices.tier not in (None, 2) or choices.a2a_port or choices.signer:
         raise UsageError(
-            "an agent with a workspace runs in tier 2, without --a2a-port and --signer"
+            "an agent with a workspace runs in tier 2; omit --tier, --a2a-port and --signer"
         )
     allowed: dict[Capability, tuple[str, ...]] = {
         Capability.INFERENCE: (),
@@ -64,7 +64,7 @@ def write_coding_agent(
         if choices.has_trial:
             edit = ConfigEdit(config_path(session))
             spec = with_agent(edit, choices.name, folder, allowed, **start.settings)
-            with output.progress(f"tries {choices.name} in its jail"):
+            with output.progress(f"testing {choices.name} in its jail"):
                 try_coding_agent(spec, hidden=[str(session.home.path)], models=routes)
         indexes = _agreed_indexes(choices.has_indexes)
         if indexes.rules:
@@ -77,14 +77,15 @@ def write_coding_agent(
         done = write_allowed(session, choices, folder, allowed, cid=cid, native=start)
         undo.pop_all()
     output.note(escape_text(f"each conversation gets a clone of what is committed in {repository}"))
-    output.hint(f"to ask it: akshi-node chat self/{done.name}")
+    output.hint(f"to chat with it: akshi-node chat self/{done.name}")
     return done
 
 
 def _from_recipe(
     session: Session, recipe: CodingRecipe, choices: Choices, undo: ExitStack
 ) -> tuple[Path, NativeStart]:
-    session.call(operations.name_for, "/", name=choices.name, inherit=True)  # before it is a path
+    # Validate the name before using it in a path.
+    session.call(operations.name_for, "/", name=choices.name, inherit=True)
     folder = recipes.folder_of(session.home, choices.name)
     refuse_program_folder(session.home, folder)
     command = recipe.command(folder)
@@ -93,10 +94,10 @@ def _from_recipe(
             folder.mkdir(parents=True)
             undo.callback(shutil.rmtree, folder, ignore_errors=True)
         _check_name(session, folder, choices)
-        with output.progress(f"installs {recipe.title} {recipe.version}"):
+        with output.progress(f"installing {recipe.title} {recipe.version}"):
             recipe.install(folder)
     except OSError as failure:
-        why = f"{folder}: {failure.strerror}; XDG_DATA_HOME names another place"
+        why = f"{folder}: {failure.strerror}; set XDG_DATA_HOME to install elsewhere"
         raise UsageError(why) from failure
     output.note(escape_text(f"{recipe.title} {recipe.version} is in {folder}"))
     environment = {**recipe.environment, recipes.MODEL_VARIABLE: choices.model or DEFAULT_MODEL}
@@ -104,7 +105,7 @@ def _from_recipe(
 
 
 def missing_packages(word: str, command: str | None) -> list[str]:
-    """Return the packages of the system that the recipe `word` lacks; none for another agent."""
+    """Return the missing system packages for the recipe `word`, or [] if it is not a recipe."""
     is_recipe = command is None and word in recipes.names()
     return CodingRecipe.named(word).missing_packages() if is_recipe else []
 
@@ -115,11 +116,14 @@ def _from_folder(
     folder = Path(placed(str(Path(word)), base=Path.cwd()))
     if not folder.is_dir() or not command:
         raise UsageError(
-            f"--workspace expects one of {', '.join(recipes.names())}; or the folder of another"
-            " agent that speaks ACP, with the --command that starts it"
+            f"--workspace expects one of {', '.join(recipes.names())}, or the directory of "
+            "another ACP agent together with the --command that starts it"
         )
     if choices.model is not None:
-        raise UsageError("--model is for a recipe; name the model in this agent's own settings")
+        raise UsageError(
+            "--model only applies to the supported coding agents; set the model in this "
+            "agent's own settings"
+        )
     try:
         argv = tuple(shlex.split(command))
     except ValueError as wrong:
@@ -127,8 +131,8 @@ def _from_folder(
     refuse_program_folder(session.home, folder)
     _check_name(session, folder, replace(choices, name=choices.name or folder.name))
     warn_of_outside_files(folder, argv or ("",))
-    # It starts in the clone, where it would not find the files of its own folder.
-    rest = (str(folder / one) if (folder / one).is_file() else one for one in argv[1:])
+    # The agent starts in the clone, so paths to its own files must be absolute.
+    rest = (str(folder / arg) if (folder / arg).is_file() else arg for arg in argv[1:])
     return folder, NativeStart((*argv[:1], *rest))
 
 
@@ -139,22 +143,22 @@ def _check_name(session: Session, folder: Path, choices: Choices) -> None:
 
 
 def _repository(typed: str) -> str:
-    """Return the whole path of a repository with a commit. Raises UsageError."""
+    """Return the absolute path of a git repository that has a commit. Raises UsageError."""
     path = placed(str(Path(typed)), base=Path.cwd())
     if not typed or not Path(path).is_dir():
-        raise UsageError(f"--workspace: there is no folder {path if typed else typed!r}")
+        raise UsageError(f"--workspace: no such directory: {path if typed else typed!r}")
     if shutil.which("git", path="/usr/local/bin:/usr/bin:/bin") is None:
-        raise UsageError("a workspace needs git; install it with the packages of the system")
+        raise UsageError("a workspace needs git; install it with your system's package manager")
     argv = ("git", "-c", "safe.directory=*", "rev-parse", "--show-prefix", "HEAD")
     found = run_installer("git", argv, folder=Path(path), timeout_s=_GIT_S)
     below = found.stdout.partition("\n")[0]
     quoted = shlex.quote(path)
     if not found.stdout:
         hint = f"git -C {quoted} init, and commit its files"
-        raise UsageError(f"--workspace: {path} is no git repository", hint=hint)
+        raise UsageError(f"--workspace: {path} is not a git repository", hint=hint)
     if below:
         top = os.path.normpath(Path(path).resolve() / ("../" * below.count("/")))
-        raise UsageError(f"--workspace: name the top of the repository, {top}")
+        raise UsageError(f"--workspace: expected the root of the repository, {top}")
     if found.returncode:
         raise UsageError(f"--workspace: {path} has no commit yet; the agent sees only commits")
     _check_partial_clone(path)
@@ -162,7 +166,7 @@ def _repository(typed: str) -> str:
 
 
 def _check_partial_clone(path: str) -> None:
-    """Say what the agent gets of a clone that lacks files. Raises UsageError if it gets none."""
+    """Warn if `path` is a partial clone. Raises UsageError if files in HEAD are missing."""
 
     def git(*argv: str) -> str:
         command = ("git", "-c", "safe.directory=*", *argv)
@@ -171,13 +175,13 @@ def _check_partial_clone(path: str) -> None:
     if not git("config", "--get-regexp", r"^remote\..*\.promisor$|\.partialclone$"):
         return
     if "\n?" in git("rev-list", "--objects", "--missing=print", "--no-walk", "HEAD"):
-        why = f"--workspace: {path} is a partial clone, and lacks files of its last commit"
-        raise UsageError(why, hint="clone it again, without --filter")
-    output.note("this is a partial clone: where it lacks old files, the agent gets no history")
+        why = f"--workspace: {path} is a partial clone, and files from its last commit are missing"
+        raise UsageError(why, hint="clone the repository again, without --filter")
+    output.note("this is a partial clone: if old files are missing, the agent gets no history")
 
 
 def _routes(session: Session, model: str | None) -> list[str]:
-    """Return the names of the node's models. Raises UsageError if `model` is none of them."""
+    """Return the node's model names. Raises UsageError if `model` is not among them."""
     routes = ConfigEdit(config_path(session)).get(("router", "routes"), [])
     names = [str(route.get("name")) for route in routes]
     if model not in (None, DEFAULT_MODEL, *names):
@@ -186,21 +190,23 @@ def _routes(session: Session, model: str | None) -> list[str]:
 
 
 def _agreed_indexes(is_wanted: bool | None) -> Indexes:
-    """Propose the package indexes of the owner's installers, and return those that they take."""
+    """Detect the user's package indexes, and return them if the user allows the agent access."""
     if is_wanted is False:
         return Indexes()
-    with output.progress("asks your installers for their indexes"):
+    with output.progress("detecting your package indexes"):
         found = find_indexes()
     for note in found.notes:
         output.note(escape_text(note))
     if not found.rules:
         return found
-    output.note("your installers use these here:")
+    output.note("your package managers use these indexes:")
     for rule in found.rules:
         output.note(escape_text(f"  {rule}"))
     output.note(WAY_OUT)
     if is_wanted is None and not sys.stdin.isatty():
-        output.note("it may install no package; to allow that, add it with --indexes")
+        output.note("the agent cannot install packages; to allow that, add it with --indexes")
         return Indexes()
-    is_wanted = is_wanted or click.confirm("May it install packages from there?", err=True)
+    is_wanted = is_wanted or click.confirm(
+        "Allow the agent to install packages from there?", err=True
+    )
     return found if is_wanted else Indexes()

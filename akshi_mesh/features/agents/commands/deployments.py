@@ -1,4 +1,4 @@
-"""`agents deploy`, and `rollback` and `remove` on other nodes, by the feature `deploy`."""
+"""`agents deploy` and remote `rollback` and `remove`, which delegate to the `deploy` feature."""
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -36,7 +36,7 @@ def remove(
     from akshi_mesh.features.deploy import operations
 
     if purges:
-        raise UsageError("only the owner of a node deletes data there; leave out --purge")
+        raise UsageError("only a node's owner can delete data on it; omit --purge")
     if is_asked:
         confirm_removal(f"{agent} from {', '.join(to) or 'all nodes that it was deployed to'}")
     session.call(operations.remove, agent, to=to)
@@ -49,10 +49,10 @@ def print_errors(session: Session, address: str, *, follow: bool, task: str) -> 
     from akshi_mesh.features.deploy import operations
 
     if follow:
-        raise UsageError("the errors on another node cannot be followed; leave out --follow")
+        raise UsageError("errors on another node cannot be followed; omit --follow")
     node, _, agent = address.partition("/")
     lines = [
-        one for one in session.call(operations.errors, node, agent) if one.task.startswith(task)
+        line for line in session.call(operations.errors, node, agent) if line.task.startswith(task)
     ]
     if session.as_json:
         output.print_json_lines(lines)
@@ -66,7 +66,7 @@ def print_errors(session: Session, address: str, *, follow: bool, task: str) -> 
 
 @contextmanager
 def hint_if_deployed(session: Session, agent: str, hint: str) -> Iterator[None]:
-    """If the block cannot change the agent here, give `hint` for the nodes that have it."""
+    """If the block raises UsageError and the agent is deployed elsewhere, attach `hint`."""
     try:
         yield
     except UsageError as failure:

@@ -18,35 +18,41 @@ def labels(
     session: Session,
     agent: Annotated[str, Argument("AGENT")],
     *,
-    on: Annotated[bool, Option("--on", help="Give it labels.")] = False,
-    off: Annotated[bool, Option("--off", help="Remove its labels, with all their rules.")] = False,
+    on: Annotated[bool, Option("--on", help="Turn labels on.")] = False,
+    off: Annotated[bool, Option("--off", help="Turn labels off and delete their rules.")] = False,
     clear: Annotated[
-        bool, Option("--clear", help="Vouch for all that its journal, database and servers hold.")
+        bool,
+        Option(
+            "--clear", help="Clear the labels on the agent's journal, database and MCP servers."
+        ),
     ] = False,
     trust: Annotated[
         list[str] | None,
-        Option(metavar="SOURCE", help="You wrote all that is there, such as files:/notes."),
+        Option(metavar="SOURCE", help="Trust everything from this source, such as files:/notes."),
     ] = None,
     public: Annotated[
-        list[str] | None, Option(metavar="SOURCE", help="Nothing there is private.")
+        list[str] | None,
+        Option(metavar="SOURCE", help="Treat this source as containing no private data."),
     ] = None,
     allow: Annotated[
-        list[str] | None, Option(metavar="LINE", help="Ask nothing for the calls of this line.")
+        list[str] | None,
+        Option(metavar="LINE", help="Allow calls that match this rule without approval."),
     ] = None,
     remove: Annotated[
-        list[str] | None, Option(metavar="ENTRY", help="Remove this source or line.")
+        list[str] | None, Option(metavar="ENTRY", help="Remove this source or rule.")
     ] = None,
 ) -> None:
-    """Show, turn on, change or clear the labels of an agent.
+    """Show, turn on, change or clear an agent's labels.
 
-    With labels, you are asked before outside text steers an act, or private data leaves.
+    With labels on, the agent needs your approval before untrusted text influences an action or
+    private data is sent out.
 
     Example: akshi-node agents labels clerk --on
     """
     session.require_home()
     has_entries = bool(trust or public or allow or remove)
     if off and (on or clear or has_entries):
-        raise UsageError("--off goes with no other option")
+        raise UsageError("--off cannot be combined with other options")
     found = session.call(operations.labels, agent)
     if on or off:
         session.call(operations.set_labels, agent, on=on)
@@ -69,7 +75,8 @@ def labels(
         output.print_json(found)
     else:
         _print(found)
-    with suppress(OperatorError):  # the change is made, so a note must not fail the command
+    # The change is saved, so a failed check must not fail the command.
+    with suppress(OperatorError):
         _note_unknown(session, found, [*(trust or ()), *(public or ()), *(allow or ())])
     if not (found.is_on or off):
         output.hint(f"akshi-node agents labels {agent} --on")
@@ -78,12 +85,12 @@ def labels(
 
 def _note_stored(found: AgentLabels, trusted: Sequence[str]) -> None:
     if any(store.label.outside for store in found.stores if store.name in trusted):
-        output.note("what earlier tasks have stored there still counts as written by others")
+        output.note("data that earlier tasks stored there still counts as untrusted")
         output.hint(f"akshi-node agents labels {found.agent} --clear")
 
 
 def _note_unknown(session: Session, found: AgentLabels, added: Sequence[str]) -> None:
-    """Name the entries that match nothing. They stay: a script may add their server next."""
+    """Warn about entries that match nothing, but keep them: a script may add the server next."""
     if not added:
         return
     from akshi_mesh.features.agents.labels.known_names import KnownNames
@@ -95,7 +102,7 @@ def _note_unknown(session: Session, found: AgentLabels, added: Sequence[str]) ->
     known = KnownNames(found.agent, _tools_by_server(session, found), peers)
     for entry in dict.fromkeys(added):
         if why := known.why_unknown(entry):
-            output.note(f"{entry!r} is written, but has no effect: {why}")
+            output.note(f"{entry!r} was saved, but has no effect: {why}")
             output.hint(f"akshi-node agents labels {found.agent} --remove {shlex.quote(entry)}")
 
 

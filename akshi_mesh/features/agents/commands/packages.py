@@ -1,4 +1,6 @@
-"""`agents pack`, and `agents add` for a package: show who signed it and what it wants."""
+"""`agents pack`, and `agents add` for packages, which shows the signer and requested
+permissions.
+"""
 
 import re
 import shlex
@@ -39,18 +41,18 @@ _URL: Final = re.compile(r"https?://", re.IGNORECASE)
 def pack(
     session: Session, agent: str, out: Path | None, version: str | None, include: Sequence[str]
 ) -> None:
-    """Write the package of an agent. It replaces an older package, and no other file."""
+    """Write an agent's package file. An existing file is overwritten only if it is a package."""
     specs = {spec.name: spec for spec in session.last_config().agents}
     if agent not in specs and (Path(agent).exists() or agent.endswith((".py", ".wasm"))):
         agent = _agent_of(Path(agent), specs.values())
     packed = session.call(operations.pack, agent, version=version, include=tuple(include))
     out = out or Path(f"{packed.name}-{packed.version}{SUFFIX}")
     if out.exists() and not _begins_as_package(out):
-        raise UsageError(f"{out} is there and is no package; choose another --out")
+        raise UsageError(f"{out} already exists and is not a package; choose another --out")
     for spec in session.last_config().agents:
         if spec.source and out.resolve().is_relative_to(Path(spec.path).resolve()):
             why = f"{out} would change the files of the agent {spec.name}"
-            raise UsageError(f"{why}; choose an --out outside its folder")
+            raise UsageError(f"{why}; choose an --out outside its directory")
     out.parent.mkdir(parents=True, exist_ok=True)
     replace_file(out, packed.data, mode=0o666)
     with Uploads(session.home).holding(packed.data) as upload:
@@ -65,12 +67,12 @@ def pack(
         note_unallowed(specs[agent])
     if packed.not_packed:
         output.note(
-            f"no package holds these, so each owner sets them: {'; '.join(packed.not_packed)}"
+            f"not packed, so each owner must configure these: {'; '.join(packed.not_packed)}"
         )
     if packed.left_out:
         more = len(packed.left_out) - LEFT_OUT_SHOWN_MAX
         named = ", ".join(packed.left_out[:LEFT_OUT_SHOWN_MAX]) + f" and {more} more" * (more > 0)
-        output.note(f"left out, as they are not code: {named}; --include PATTERN adds files")
+        output.note(f"skipped files that are not code: {named}; add them with --include PATTERN")
 
 
 def _agent_of(file: Path, specs: Iterable[AgentSpec]) -> str:
@@ -78,12 +80,15 @@ def _agent_of(file: Path, specs: Iterable[AgentSpec]) -> str:
     for spec in specs:
         if Path(spec.path).resolve() == file.resolve():
             return spec.name
-    why = f"{file} is no agent of this node; add it first, with the rights that its package wants"
+    why = (
+        f"{file} is not an agent on this node; add it first, with the permissions that its "
+        "package should request"
+    )
     raise UsageError(why, hint=f"akshi-node agents add {shlex.quote(str(file))}")
 
 
 def is_package(file: str) -> bool:
-    """Return True if a person means a package with this word."""
+    """Return whether a command-line argument refers to a package, by URL, suffix or content."""
     path = Path(file).expanduser()
     is_named = path.suffix == SUFFIX and not path.is_dir()
     return bool(_URL.match(file)) or is_named or _begins_as_package(path)
@@ -98,7 +103,7 @@ def _begins_as_package(path: Path) -> bool:
 
 @contextmanager
 def uploaded(session: Session, file: str) -> Iterator[str]:
-    """Hand the node the file, or that at a URL, and yield the id of the upload.
+    """Upload a package file or URL to the node, and yield the upload ID.
 
     Raises:
         UsageError, InvalidAgent: there is no such file, or it is too large.
@@ -109,7 +114,7 @@ def uploaded(session: Session, file: str) -> Iterator[str]:
     if _URL.match(file):
         import trio
 
-        from akshi_mesh.cli.command_proxy import proxy_of_node
+        from akshi_mesh.command_proxy import proxy_of_node
         from akshi_mesh.features.agents.packages.download import fetch
 
         with proxy_of_node(session, without="download the file with another program"):
@@ -128,31 +133,31 @@ def uploaded(session: Session, file: str) -> Iterator[str]:
 
 
 def _refuse_agent(session: Session, word: str) -> None:
-    """Raise UsageError if `word` looks like the name or the code of an agent."""
+    """Raise UsageError if `word` looks like an agent's name or source instead of a package."""
     path = Path(word).expanduser()
     if path.suffix == ".py" or path.is_dir() or not (path.suffix or "/" in word or path.exists()):
         agents = session.last_config().agents
-        names = (one.name for one in agents if Path(one.path).resolve() == path.resolve())
+        names = (spec.name for spec in agents if Path(spec.path).resolve() == path.resolve())
         raise UsageError(
-            f"{word} is no package; pack an agent of this node, and name that file",
+            f"{word} is not a package; pack the agent first, then pass the package file",
             hint=f"akshi-node agents pack {shlex.quote(next(names, path.absolute().stem))}",
         )
 
 
 def describe(seen: PackagePreview) -> None:
-    """Show who has signed a package, and what it wants."""
+    """Print who signed a package, what it contains and what it requests."""
     names = {"self": "this node", seen.signer: "a trusted node", "": "unknown to this node"}
     who = names.get(seen.signer_name, seen.signer_name)
     output.note(f"{seen.name} {seen.version} is signed by {seen.signer} ({who})")
     if seen.description:
-        output.note(f"it says of itself: {seen.description}")
+        output.note(f"its description: {seen.description}")
     if seen.has_libraries:
-        output.note(f"it has the libraries {', '.join(seen.has_libraries)}")
-    output.note(f"it wants {', '.join(seen.wishes.in_words()) or 'no capability'}")
+        output.note(f"it includes the libraries {', '.join(seen.has_libraries)}")
+    output.note(f"it requests {', '.join(seen.wishes.in_words()) or 'no capability'}")
 
 
 def add(session: Session, upload: str, choices: Choices) -> InstalledAgent:
-    """Show a package, ask a terminal for what it wants, and add its agent."""
+    """Describe a package, prompt for the permissions that it requests, and add its agent."""
     seen = session.call(
         operations.preview, upload, agent=choices.name or None, signer=choices.signer
     )
@@ -160,12 +165,12 @@ def add(session: Session, upload: str, choices: Choices) -> InstalledAgent:
     allow = list(choices.allow)
     budget = choices.budget
     takes_settings = choices.takes_settings
-    if not seen.source:  # else the node refuses
+    if not seen.source:  # do not prompt if the name is taken; the node will refuse
         wanted = read_allowed(seen.wishes.rights)
         allow, budget = asked_rights(session, wanted, replace(choices, name=seen.name))
         settings = AgentWishes(limits=seen.wishes.limits, schedule=seen.wishes.schedule).in_words()
         if settings and not takes_settings and sys.stdin.isatty():
-            takes_settings = click.confirm(f"May it have {', '.join(settings)}?", err=True)
+            takes_settings = click.confirm(f"Apply {', '.join(settings)}?", err=True)
     with noting_compilation():
         done = session.call(
             operations.add,
@@ -191,12 +196,12 @@ def add(session: Session, upload: str, choices: Choices) -> InstalledAgent:
 
 
 def note_missing(done: InstalledAgent) -> None:
-    """Name all that a package wants and its agent does not have, and the command that gives it."""
+    """List what the package requested but was not granted, with the commands to grant it."""
     lacks = done.lacks
     name = done.name
     if done.note:
         output.note(done.note)
     if missing := lacks.in_words():
-        output.note(f"{name} wants more than it has: {', '.join(missing)}")
+        output.note(f"{name} requests more than it was granted: {', '.join(missing)}")
     for command in lacks.commands(name):
         output.hint(command)

@@ -1,4 +1,4 @@
-"""Print the state, the usage and the capabilities of an agent for people."""
+"""Print an agent's state, resource usage and capabilities in human-readable form."""
 
 from akshi_mesh.api.readiness import FAILING, lacks_of, readiness
 from akshi_mesh.api.shapes import AgentInfo
@@ -13,7 +13,7 @@ def print_usage(agent: AgentInfo) -> None:
     calls = sum(agent["calls"].values())
     refused = sum(agent["calls_refused"].values())
     left_out = output.plural(agent["log_lines_left_out"], "line")
-    early_call = agent.get("early_call")  # a node of an earlier release has none
+    early_call = agent.get("early_call")  # earlier releases do not report this
     defaults = BY_RELEASE.get(agent.get("defaults", ""), TODAY)
     has_old_defaults = defaults != TODAY
     kept = f"of release {defaults.release}: {defaults.summary}"
@@ -33,8 +33,11 @@ def print_usage(agent: AgentInfo) -> None:
                 ),
             ),
             ("memory", f"{agent['memory_bytes'] / MIB:.1f} MiB in its workers"),
-            ("fuel", f"{agent['fuel_used']} used, at most {agent['fuel_max']} a task"),
-            ("time", f"{agent['run_seconds']:g} s, at most {agent['wall_clock_s_max']:g} s a task"),
+            ("fuel", f"{agent['fuel_used']} used, at most {agent['fuel_max']} per task"),
+            (
+                "time",
+                f"{agent['run_seconds']:g} s, at most {agent['wall_clock_s_max']:g} s per task",
+            ),
             ("calls", f"{calls}, {refused} of them refused"),
             *((f"  {call}", str(count)) for call, count in agent["calls"].items()),
             ("restarts", str(agent["restarts"])),
@@ -49,8 +52,8 @@ def print_usage(agent: AgentInfo) -> None:
     for lack in lacks_of(agent):
         output.hint(lack["hint"])
     if has_old_defaults:
-        key = f'write defaults = "{NEW_DEFAULTS}" in [[agents]] of {agent["name"]}'
-        output.hint(f"for today's defaults, {key}, then: akshi-node reload")
+        key = f'set defaults = "{NEW_DEFAULTS}" in the [[agents]] table of {agent["name"]}'
+        output.hint(f"to use the current defaults, {key}, then: akshi-node reload")
 
 
 def print_caps(agent: AgentCaps) -> None:
@@ -77,7 +80,7 @@ def print_state(agent: AgentInfo) -> None:
 
 
 def print_accepted(_: list[str]) -> None:
-    output.print_lines("no agent waits for a new runtime")
+    output.print_lines("nothing to do: a new runtime does not need approval")
 
 
 def state_text(agent: AgentInfo) -> str:
@@ -85,7 +88,7 @@ def state_text(agent: AgentInfo) -> str:
 
 
 def ability_text(agent: AgentInfo) -> str:
-    """Return the state of an agent; if it runs in vain, the reason instead."""
+    """Return an agent's state, including anything that keeps it from completing tasks."""
     if lacks := lacks_of(agent):
         return f"{readiness(agent)}: {'; '.join(one['why'] for one in lacks)}"
     if readiness(agent) == FAILING:

@@ -1,4 +1,4 @@
-"""`agents new`, `build`, `test` and `inspect`: work on the project of an agent, without a node."""
+"""`agents new`, `build`, `test` and `inspect`: work on an agent project without a node."""
 
 import hashlib
 import shlex
@@ -19,14 +19,16 @@ if TYPE_CHECKING:
 def run_pytest(
     session: Session,
     folder: Annotated[
-        Path, Argument("FOLDER", help="Folder or file with the tests; by default this one.")
+        Path,
+        Argument("FOLDER", help="A test directory or file. Defaults to the current directory."),
     ] = Path(),
     *,
     plain: Annotated[
-        bool, Option("--plain", help="Run the agent in this Python, for a debugger.")
+        bool, Option("--plain", help="Run the agent in this process, so that a debugger works.")
     ] = False,
     only: Annotated[
-        str | None, Option("--only", metavar="NAME", help="Only tests whose name has this.")
+        str | None,
+        Option("--only", metavar="NAME", help="Run only tests whose name contains NAME."),
     ] = None,
 ) -> None:
     """Run the tests of a Python agent with pytest.
@@ -49,12 +51,12 @@ def new(
     lang: Annotated[str, Option("--lang", metavar="LANGUAGE", help="python, rust, js or c.")],
     into: Annotated[
         Path | None,
-        Option("--dir", metavar="DIR", help="Directory of the project; by default ./NAME."),
+        Option("--dir", metavar="DIR", help="The project directory. Defaults to ./NAME."),
     ] = None,
 ) -> None:
-    """Create a project for a new agent, with a test.
+    """Create a project for a new agent.
 
-    It has a runtime.toml, too.
+    The project includes a test and a runtime.toml.
 
     Example: akshi-node agents new counter --lang python
     """
@@ -63,9 +65,11 @@ def new(
     project = begin(name, lang, into if into is not None else Path(name))
     session.answer(
         {"name": name, "lang": lang, "directory": str(project.directory.absolute())},
-        text=f"{project.directory}: agent {name} in {lang}; change {project.language.main}",
+        text=f"{project.directory}: agent {name} in {lang}; edit {project.language.main}",
     )
-    output.note(f"its test: cd {shlex.quote(str(project.directory))} && {project.language.test}")
+    output.note(
+        f"to run its test: cd {shlex.quote(str(project.directory))} && {project.language.test}"
+    )
     output.hint(f"akshi-node agents build {shlex.quote(str(project.directory))}")
 
 
@@ -73,7 +77,7 @@ def build(
     session: Session,
     directory: Annotated[
         Path,
-        Argument("DIR", help="Directory of the project; by default the current one."),
+        Argument("DIR", help="The project directory. Defaults to the current directory."),
     ] = Path(),
 ) -> None:
     """Build the WebAssembly component of a project.
@@ -99,7 +103,7 @@ def build(
         return
     output.print_table(_fact_rows(made))
     for problem in made.component.problems:
-        output.note(f"no node will run it: {problem}")
+        output.note(f"no node will run this component: {problem}")
     output.hint(f"akshi-node agents inspect {shlex.quote(str(project.output))} -c runtime.toml")
 
 
@@ -110,15 +114,19 @@ def inspect(
     *,
     agent: Annotated[
         str | None,
-        Option("--agent", metavar="NAME", help="Check it as this agent of the configuration."),
+        Option(
+            "--agent",
+            metavar="NAME",
+            help="Check the component against this agent's configuration.",
+        ),
     ] = None,
     quick: Annotated[
-        bool, Option("--quick", help="Read only its imports, without compiling.")
+        bool, Option("--quick", help="Only read the imports, without compiling.")
     ] = False,
 ) -> None:
     """Show what a component needs, and whether a node would run it.
 
-    With -c, it also shows what that configuration allows it.
+    With -c, also show the permissions that the configuration grants it.
 
     Example: akshi-node agents inspect counter/counter.wasm -c counter/runtime.toml
     """
@@ -136,7 +144,7 @@ def inspect(
     else:
         _print_inspection(made, verdict)
     if verdict.refusals:
-        raise CommandFailed(f"{file}: no node would run this")
+        raise CommandFailed(f"{file}: no node would run this component")
 
 
 def _print_inspection(made: "Inspected", verdict: "Verdict") -> None:
@@ -154,13 +162,13 @@ def _print_inspection(made: "Inspected", verdict: "Verdict") -> None:
     output.print_table(
         [
             (
-                one.function,
-                "granted" if one.granted else "denied",
-                " ".join(one.covers) or "-",
-                f"asks {one.approval}" if one.approval else "-",
-                one.rate or "-",
+                rule.function,
+                "granted" if rule.granted else "denied",
+                " ".join(rule.covers) or "-",
+                f"asks {rule.approval}" if rule.approval else "-",
+                rule.rate or "-",
             )
-            for one in verdict.functions
+            for rule in verdict.functions
         ],
         indent="  ",
     )
@@ -187,7 +195,7 @@ def _facts(made: "Inspected") -> dict[str, Any]:
         "sha256": made.sha256.hex(),
         "cid": made.cid,
         "imports": list(made.component.functions),
-        "foreign": [one.name for one in made.component.imports if one.interface is None],
+        "foreign": [item.name for item in made.component.imports if item.interface is None],
         "exports": list(made.component.exports),
         "capabilities": sorted(made.component.capabilities),
     }

@@ -1,4 +1,4 @@
-"""`agents remove`: show what refers to an agent, ask, and remove it."""
+"""`agents remove`: list the references to an agent, confirm, and remove it."""
 
 import sys
 
@@ -11,29 +11,29 @@ from akshi_mesh.features.agents import operations
 
 
 def remove_agent(session: Session, name: str, *, purges: bool, is_asked: bool) -> None:
-    """Remove an agent; `purges` deletes its data, also if it was removed before.
+    """Remove an agent. `purges` also deletes its data, even if the agent was removed earlier.
 
     Raises:
-        UsageError: there is no such agent, or nobody has agreed; nothing was changed.
+        UsageError: there is no such agent, or removal was not confirmed; nothing was changed.
     """
-    for one in session.call(operations.references, name, purge=purges):
-        output.note(f"refers to {name}: {one.what}")
+    for reference in session.call(operations.references, name, purge=purges):
+        output.note(f"refers to {name}: {reference.what}")
     if is_asked:
-        confirm_removal(f"{name}, and its data for good" if purges else name)
+        confirm_removal(f"{name} and permanently delete its data" if purges else name)
     done = session.call(operations.remove, name, purge=purges)
     deleted = "".join(f"; deleted: {kind}" for kind in done.purged)
     if done.note:
         output.note(done.note)
-    session.answer(done, text=f"{name} is removed{deleted}")
-    for one in done.references:
-        if one.command:
-            output.hint(one.command)
+    session.answer(done, text=f"{name} was removed{deleted}")
+    for reference in done.references:
+        if reference.command:
+            output.hint(reference.command)
     if not purges:
-        output.hint(f"to delete its data, too: akshi-node agents remove {name} --purge")
+        output.hint(f"to also delete its data: akshi-node agents remove {name} --purge")
 
 
 def confirm_removal(what: str) -> None:
-    """Raise unless a person at the terminal agrees."""
+    """Prompt for confirmation. Raises if the user declines or there is no terminal."""
     if not sys.stdin.isatty():
         raise UsageError(f"to remove {what}, add --yes")
-    click.confirm(f"Remove {what}? Its unfinished tasks fail.", abort=True, err=True)
+    click.confirm(f"Remove {what}? Its unfinished tasks will fail.", abort=True, err=True)

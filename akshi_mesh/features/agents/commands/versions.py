@@ -1,4 +1,4 @@
-"""`agents update` and `agents rollback`: show what changes, ask, and tell the node."""
+"""`agents update` and `agents rollback`: preview the changes, confirm, and apply them."""
 
 import shlex
 import sys
@@ -23,9 +23,9 @@ def show_changes(session: Session, changes: PackagePreview) -> None:
     describe(changes)
     rows = {
         "version": [f"{changes.old_version or 'none'} -> {changes.version}"],
-        "wants more": changes.wants_more or ["nothing"],
+        "new requests": changes.wants_more or ["nothing"],
         "lacks": changes.missing,
-        "does not want": changes.unused,
+        "not requested": changes.unused,
         "signer": [f"{changes.old_signer or 'none'} -> {changes.signer}"]
         * (changes.old_signer != changes.signer),
         "files": changes.files,
@@ -38,9 +38,10 @@ def show_changes(session: Session, changes: PackagePreview) -> None:
 def update(
     session: Session, upload: str, changes: PackagePreview, choices: Choices, *, is_asked: bool
 ) -> None:
-    """Run the agent with the code of the package. If that fails, it stays as it was."""
-    is_taken = choices.signer is not None or changes.signer == changes.old_signer
-    if is_taken and is_asked and sys.stdin.isatty():  # else the node refuses
+    """Update the agent from the uploaded package. On failure, the agent is unchanged."""
+    is_signer_accepted = choices.signer is not None or changes.signer == changes.old_signer
+    # The node refuses any other signer, so do not prompt.
+    if is_signer_accepted and is_asked and sys.stdin.isatty():
         click.confirm(f"Update {changes.name}?", abort=True, err=True)
     with noting_compilation():
         done = session.call(
@@ -57,11 +58,11 @@ def update(
     note_missing(done)
     if changes.unused:
         argv = ["akshi-node", "agents", "deny", done.name, *changes.unused]
-        output.hint(f"to take away what it does not want: {shlex.join(argv)}")
+        output.hint(f"to revoke what the package does not request: {shlex.join(argv)}")
 
 
 def rollback(session: Session, agent: str) -> None:
-    """Run the agent with its code from before the last update or rollback."""
+    """Restore the code that the agent had before its last update or rollback."""
     done = session.call(operations.rollback, agent)
     session.answer(done, text=f"{agent} has version {done.version or done.cid} again")
     note_missing(done)

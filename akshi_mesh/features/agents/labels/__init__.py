@@ -1,5 +1,5 @@
-"""The labels of tasks and of the stores of agents: docs/spec/labels.md.
+"""Information-flow labels on tasks and agent stores. See docs/spec/labels.md.
 
-`store.py` has their tables, and works without a running node. `port.py` serves the sandbox.
-`known_names.py` finds misspelt entries.
+Start with `store.py`, which owns the tables and works without a running node. `port.py` connects
+them to the sandbox, and `known_names.py` detects misspelled entries.
 """

@@ -1,4 +1,4 @@
-"""Find a misspelt server, tool or peer in an entry of [agents.labels]."""
+"""Detect misspelled server, tool and peer names in [agents.labels] entries."""
 
 import re
 from collections.abc import Collection, Mapping
@@ -12,11 +12,11 @@ _PEER: Final = re.compile(r"(?:peer:|client:|send )(?!@|did:)([^/]+)")
 
 @dataclass(frozen=True, slots=True)
 class KnownNames:
-    """The names that the entries of an agent can mean.
+    """The names that an agent's label rules can refer to.
 
     Attributes:
-        tools: by server; none if the node has not seen them yet.
-        peers: None in a fleet, whose members have no list here.
+        tools: tool names by server; empty for a server whose tools are not known yet.
+        peers: None in a fleet, because its members are not listed locally.
     """
 
     agent: str
@@ -24,7 +24,7 @@ class KnownNames:
     peers: Collection[str] | None
 
     def why_unknown(self, entry: str) -> str:
-        """Return which name in a well-formed entry is unknown, or an empty text."""
+        """Describe the unknown name in a well-formed entry, or return "" if all are known."""
         if found := _TOOL.match(entry):
             server, tool = found.groups()
             if tools := self.tools.get(server):

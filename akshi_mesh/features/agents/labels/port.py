@@ -1,7 +1,7 @@
-"""The `LabelPort`: the stored labels, and what the node knows of senders and journals.
+"""The node's `LabelPort`: stored labels, plus what the node knows about senders and journals.
 
-Between agents, a label travels as two bits in each message. Without them, it is unknown. Between
-two agents of this node, the row of the subtask has the names of the sources, too.
+Between agents, a label travels as two bits in each message; a message without them has an unknown
+label. Between two local agents, the subtask's row also provides the source names.
 """
 
 import json
@@ -27,10 +27,10 @@ from sync.tasks.rows import ReceivedTask
 
 @dataclass(eq=False, repr=False)
 class LabelAdapter:
-    """Connects the labels of running tasks with the node.
+    """Connects the labels of running tasks to the node's storage.
 
     Attributes:
-        shared_journals: returns the journals that other nodes may have.
+        shared_journals: returns the journals that are shared with other nodes.
     """
 
     node: NodeContext
@@ -48,21 +48,21 @@ class LabelAdapter:
         self._running[task_id] = task
 
     def bits_of(self, task_id: bytes) -> LabelBits | None:
-        """Return the label of a running task as it travels; None if its agent has no labels."""
+        """Return a running task's label in wire form, or None if its agent has no labels."""
         if (task := self._running.get(task_id)) is None:
             return None
         label = task.state.label
         return LabelBits(outside=bool(label.outside), private=bool(label.private))
 
     def seal(self, task_id: bytes) -> LabelBits | None:
-        """Store the last label of a task, in the transaction of its result; return its bits."""
+        """Store a task's final label in the same transaction as its result; return its bits."""
         if (task := self._running.get(task_id)) is None:
             return None
         self._store.keep(task_id, task.state, conversation=self._received(task_id).conversation_key)
         return self.bits_of(task_id)
 
     def leave(self, task_id: bytes) -> None:
-        """Forget a task whose attempt is over."""
+        """Stop tracking a task whose attempt has finished."""
         self._running.pop(task_id, None)
 
     @refuse_without_storage()
@@ -79,7 +79,7 @@ class LabelAdapter:
     def of_store(self, agent: str, store: str) -> Label:
         label = self._store.of_store(agent, store)
         if label is None:
-            if store == JOURNAL:  # what others have written is a source of its own
+            if store == JOURNAL:  # entries by other authors count as a separate source
                 has_data = self.node.agent_keys[agent].public_key in self._journals.authors(agent)
             else:
                 has_data = self._store.has_data(agent, store, self.node.home)
@@ -100,8 +100,8 @@ class LabelAdapter:
         return Label.of(source, is_outside=bool(others - {self.node.me}), is_private=bool(others))
 
     def use_config(self, config: Config) -> None:
-        """Forget the labels of the stores that agents without labels may write from now on."""
-        with suppress(StorageUnavailable):  # then the next reload or start does it
+        """Drop the store labels of agents that have labels off, as their writes go untracked."""
+        with suppress(StorageUnavailable):  # retried at the next reload or start
             self._store.forget({spec.name for spec in config.agents if spec.labels is None})
 
     # --- messages ---------------------------------------------------------------------------------
@@ -133,16 +133,16 @@ class LabelAdapter:
         sent = self.node.tasks.sent.get(bytes.fromhex(report["id"]))
         if sent is None:
             return Label.unknown("another agent")
-        # A replay hands over a question when the task may have ended since.
+        # During replay, the report may be a question from a task that has since finished.
         message_id = report["status"].get("message", {}).get("messageId", "")
         question = self.node.tasks.questions.by_id(sent.id, message_id)
-        said = question.message if question else sent.result
-        return self._carried(said, sent.id, sent.peer, sent.agent, rules)
+        message = question.message if question else sent.result
+        return self._carried(message, sent.id, sent.peer, sent.agent, rules)
 
     def _carried(
         self, message: str | None, task_id: bytes, peer: bytes, agent: str, rules: LabelRules
     ) -> Label:
-        """Return the label of a message within a task, which `agent` at `peer` has written."""
+        """Return the label of a task message that was written by `agent` on the node `peer`."""
         bits = bits_in(message or "{}")
         node = self.node.name_of(peer)
         if bits is None:
@@ -173,7 +173,7 @@ class LabelAdapter:
 
 
 def attach(node: NodeContext, shared_journals: Callable[[], Collection[str]]) -> LabelAdapter:
-    """Give the agents of a running node the port."""
+    """Install the label port on a running node."""
     node.ports.labels = labels = LabelAdapter(node, shared_journals)
     node.hooks.label_bits.fill(labels.bits_of)
     labels.use_config(node.config)

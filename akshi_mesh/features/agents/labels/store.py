@@ -1,9 +1,9 @@
-"""The tables of labels in node.db.
+"""The label tables in node.db.
 
-    task_labels    a task's label and its provenance; the row goes with the last trace of the task
-    store_labels   the label of an agent's journal, database, or MCP server
+    task_labels    a task's label and provenance; deleted with the last reference to the task
+    store_labels   the label of an agent's journal, database or MCP server
 
-A conversation has no row: its label is that of the tasks whose messages it keeps.
+A conversation has no row. Its label is the union of the labels of the tasks in its history.
 """
 
 import json
@@ -46,7 +46,7 @@ CREATE TRIGGER IF NOT EXISTS task_labels_of_{table} AFTER DELETE ON {table} BEGI
         );
 END
 """
-# After the tables of tasks.
+# Must be created after the task tables, which the triggers refer to.
 LABELS_SCHEMA: Final = (
     *_TABLES,
     _PURGE.format(table="tasks_sent", id="id"),
@@ -56,7 +56,7 @@ LABELS_SCHEMA: Final = (
 
 
 class LabelStore:
-    """The stored labels. Each change joins the open transaction, or has one of its own."""
+    """Stored labels. Each write joins the open transaction, or starts its own."""
 
     def __init__(self, database: Database) -> None:
         self._db = database
@@ -73,7 +73,7 @@ class LabelStore:
         return TaskLabel(_read(row[0]), tuple(provenance))
 
     def keep(self, task_id: bytes, state: TaskLabel, *, conversation: bytes | None = None) -> None:
-        """Let the label of a task grow; `conversation` is given with the task's end."""
+        """Merge `state` into a task's stored label. Pass `conversation` when the task finishes."""
         old = self.of_task(task_id) or TaskLabel(CLEAN)
         provenance = json.dumps([astuple(step) for step in state.provenance or old.provenance])
         with self._db.joined():
@@ -84,12 +84,12 @@ class LabelStore:
             )
 
     async def erase(self, _peer: bytes, task_id: bytes) -> None:
-        """Delete the label of a task whose conversation is deleted; it names what the task read."""
+        """Delete a task's label along with its conversation, as it reveals what the task read."""
         with self._db.joined():
             self._db.execute("DELETE FROM task_labels WHERE task_id = ?", (task_id,))
 
     def of_conversation(self, key: bytes, *, otherwise: Label) -> Label:
-        """Return the label of a conversation; a task that ended without one has `otherwise`."""
+        """Return a conversation's label, using `otherwise` for tasks that finished unlabeled."""
         rows = self._db.rows(
             "SELECT DISTINCT label FROM conversation_messages AS message LEFT JOIN task_labels"
             " ON task_labels.task_id = message.task_id AND conversation = key WHERE key = ?",
@@ -114,24 +114,24 @@ class LabelStore:
         return None if text is None else _read(text)
 
     def mark(self, agent: str, store: str, label: Label) -> None:
-        """Let the label of a store grow."""
+        """Merge `label` into the label of a store."""
         old = self.of_store(agent, store)
         if (new := (old or CLEAN) | label) != old:
             self._put(agent, store, new)
 
     def clear(self, agent: str, stores: Iterable[str] = (JOURNAL, DATABASE)) -> None:
-        """Make `stores` of an agent clean, and all its others that have a label."""
+        """Reset the labels of `stores`, and of all the agent's other labeled stores, to clean."""
         with self._db.transaction():
             for store in {*stores, *self.of_stores(agent)}:
                 self._put(agent, store, CLEAN)
 
     def purge(self, agent: str) -> None:
-        """Delete the labels of an agent's stores. Data that stays then counts as unknown."""
+        """Delete an agent's store labels. Any remaining data then counts as unknown."""
         with self._db.joined():
             self._db.execute("DELETE FROM store_labels WHERE agent = ?", (agent,))
 
     def forget(self, agents: Collection[str]) -> None:
-        """Delete the labels of journal and database of `agents`, which write them unobserved."""
+        """Delete the journal and database labels of `agents`, whose writes are not tracked."""
         own = "FROM store_labels WHERE store IN (?1, ?2)"
         for (agent,) in self._db.rows(f"SELECT DISTINCT agent {own}", (JOURNAL, DATABASE)):
             if agent in agents:
@@ -146,14 +146,15 @@ class LabelStore:
         return store == DATABASE and (home.databases_path / f"{agent}.db").exists()
 
     def _put(self, agent: str, store: str, label: Label) -> None:
-        # Only the journal is in this file. The others must not be ahead after a power cut.
+        # Only the journal shares node.db with its label. For other stores, fsync first, so that a
+        # power loss cannot leave data without its label.
         with self._db.joined(fsync=store != JOURNAL and label != CLEAN):
             row = (agent, store, _written(label))
             self._db.execute("REPLACE INTO store_labels VALUES (?, ?, ?)", row)
 
 
 def copy_store_labels(database: Database, copy: Database) -> None:
-    """Let the labels of the stores in `copy` grow to those that `database` has now."""
+    """Merge the current store labels in `database` into the backup `copy`."""
     if database.has_table("store_labels"):
         for agent, store, text in database.rows("SELECT agent, store, label FROM store_labels"):
             LabelStore(copy).mark(agent, store, _read(text))

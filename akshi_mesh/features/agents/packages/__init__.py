@@ -1,7 +1,7 @@
-"""Packages: one signed file with an agent's code, and the rights that it wants.
+"""Agent packages: signed files that contain an agent's code and requested permissions.
 
-`format.py` writes and reads the file, `contents.py` chooses what goes into it, and `store.py` keeps
-the unpacked versions in the home; `records.py` remembers versions, deployers and denials.
-`files.py` is the node's part, and `trial.py` starts a package once.
-None of them asks a person or gives a right.
+Start with `format.py`, which reads and writes the file. `contents.py` selects what to pack,
+`files.py` signs it, and `trial.py` test-runs a package. `store.py` keeps unpacked versions in the
+home, and `records.py` tracks versions, deployers and revoked permissions. Nothing here prompts the
+user or grants a permission.
 """

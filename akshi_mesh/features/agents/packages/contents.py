@@ -1,6 +1,6 @@
-"""Choose what goes into the package of an agent: its code and libraries, and no other file unasked.
+"""Select the files for an agent's package: code, libraries and explicitly included data.
 
-Everything here reads the disk, and belongs into a thread.
+These functions block on disk I/O, so call them in a thread.
 """
 
 import ast
@@ -37,7 +37,7 @@ _PACKED: Final = frozenset(
 _NOT_PACKED: Final = {
     "filesystem": "its directories",
     "mcp_servers": "the commands, tools and paths of its MCP servers",
-    "defaults": "the release whose defaults it has (agents add --defaults)",
+    "defaults": "its release defaults (agents add --defaults)",
     "approval": "its approval rules",
 }
 _PRIVATE_KEY: Final = b"PRIVATE KEY-----"
@@ -45,7 +45,7 @@ _PRIVATE_KEY: Final = b"PRIVATE KEY-----"
 
 @dataclass(frozen=True, slots=True)
 class Contents:
-    """The files of a package by their paths, and those of the agent's folder that are left out."""
+    """A package's files by path, and the files in the agent's directory that were left out."""
 
     main: str
     files: dict[str, bytes]
@@ -53,21 +53,25 @@ class Contents:
 
     def own(self) -> Iterator[tuple[str, bytes]]:
         """Return the files that are not part of a library."""
-        return (one for one in self.files.items() if not one[0].startswith(f"{LIBRARIES}/"))
+        return (item for item in self.files.items() if not item[0].startswith(f"{LIBRARIES}/"))
 
 
 def contents_of(spec: AgentSpec, include: Sequence[str]) -> Contents:
-    """Read the code of an agent, and the other files whose paths match a pattern of `include`.
+    """Read an agent's code, plus any other files that match a pattern in `include`.
 
     Raises:
-        BadRequest: such an agent has no package, a pattern matches nothing, or a file has a key.
-        InvalidAgent, OSError: its files cannot be read.
+        BadRequest: this kind of agent cannot be packed, a pattern matches nothing, or a file
+            contains a private key.
+        InvalidAgent, OSError: the files cannot be read.
     """
     if spec.builtin:
-        raise BadRequest(f"{spec.name} comes with each node: akshi-node agents add {spec.builtin}")
+        raise BadRequest(
+            f"{spec.name} is built into every node and needs no package: akshi-node agents "
+            f"add {spec.builtin}"
+        )
     if spec.command or spec.url:
-        kind = "a native program" if spec.command else "a server elsewhere"
-        raise BadRequest(f"{spec.name} is {kind}; a package holds Python or a component")
+        kind = "a native program" if spec.command else "a remote server"
+        raise BadRequest(f"{spec.name} is {kind}; only Python agents and components can be packed")
     if spec.source:
         found = _python(Path(spec.source), include)
     else:
@@ -75,20 +79,21 @@ def contents_of(spec: AgentSpec, include: Sequence[str]) -> Contents:
         found = Contents(main, {main: read_file(Path(spec.wasm_path), bytes_max=WASM_BYTES_MAX)})
     for pattern in include:
         if not any(_matches(path, pattern) for path in found.files):
-            raise BadRequest(f"--include {pattern}: the agent's folder has no such file")
+            raise BadRequest(f"--include {pattern}: no such file in the agent's directory")
     for path, data in found.own():
         if _PRIVATE_KEY in data and not path.endswith((".py", ".wasm")):
-            raise BadRequest(f"{path} has a private key, which no package may hold")
+            raise BadRequest(f"{path} contains a private key, which must not be packed")
     return found
 
 
 def _python(source: Path, include: Sequence[str]) -> Contents:
-    """Choose among the files that the runtime reads: it skips links, hidden files and homes."""
+    """Select from the files that the runtime reads, which excludes symlinks, dotfiles and homes."""
     folder = source if source.is_dir() else source.parent
     files = {}
     left_out = []
     for _, path, text in json.loads(read_source(source).order)["modules"].values():
         is_own = _is_in(folder, path) if source == folder else path == source.name
+        # The runtime marks data files with a leading NUL character.
         is_code = not text.startswith("\0") or path == LOCK
         if is_own and (is_code or any(_matches(path, pattern) for pattern in include)):
             files[path] = read_file(folder / path, bytes_max=WASM_BYTES_MAX)
@@ -102,7 +107,7 @@ def _python(source: Path, include: Sequence[str]) -> Contents:
 
 
 def _is_in(folder: Path, path: str) -> bool:
-    """Return True if `folder` has this file, and no link leads to it."""
+    """Return whether `path` is a file in `folder` that is reached without following a symlink."""
     return (folder / path).is_file() and (folder / path).resolve() == folder.resolve() / path
 
 
@@ -118,12 +123,12 @@ def manifest_of(
     signer: bytes,
     version: str | None,
 ) -> Manifest:
-    """Return the manifest of an agent, which wants the rights that it has here.
+    """Build a manifest that requests the permissions that the agent has on this node.
 
-    `written` is its section of runtime.toml.
+    `written` is the agent's table in runtime.toml.
 
     Raises:
-        BadRequest: the version is not valid.
+        BadRequest: the version is invalid.
     """
     if version is None:
         version = spec.version or _project_version(spec) or VERSION_DEFAULT
@@ -134,8 +139,8 @@ def manifest_of(
     daily = str(spec.spend.daily) if spec.spend else ""
     files = listed(contents.files)
     limits = {key: math.ceil(value) for key, value in written.get("limits", {}).items()}
-    limits.pop("database_mb", None)  # each owner decides about their own disk
-    if limits.get("memory_mb") == MEMORY_MB_MAX:  # what an agent of a package has anyway
+    limits.pop("database_mb", None)  # disk usage is up to each node's owner
+    if limits.get("memory_mb") == MEMORY_MB_MAX:  # already the default for packaged agents
         del limits["memory_mb"]
     schedule = written.get("schedule", {})
     return Manifest(
@@ -147,19 +152,19 @@ def manifest_of(
 
 
 def not_packed(spec: AgentSpec, written: Mapping[str, Any]) -> tuple[str, ...]:
-    """Return the settings in the section of an agent that its package does not have."""
+    """Describe the agent's settings that its package does not carry."""
     found = [_NOT_PACKED.get(key, key) for key in written if key not in _PACKED]
     if "on_journal" in written.get("schedule", {}):
-        found.append("its schedule, which waits for a journal of this node")
+        found.append("its schedule, which is triggered by a local journal")
     if "database_mb" in written.get("limits", {}):
         found.append("the size of its database")
     if spec.spend and len(written.get("spend", {})) > 1:
-        found.append("all of [agents.spend] but the daily budget")
+        found.append("everything in [agents.spend] except the daily budget")
     return tuple(found)
 
 
 def rights_of(spec: AgentSpec) -> frozenset[str]:
-    """Return the capabilities of an agent as a package names them: without directories."""
+    """Return an agent's capabilities in package format, which omits directories."""
     targets = {
         Capability.HTTP_FETCH: tuple(map(str, spec.endpoints)),
         Capability.A2A: spec.peers_allowed,
@@ -180,7 +185,7 @@ def _project_version(spec: AgentSpec) -> str:
 
 
 def _docstring(contents: Contents) -> str:
-    """Return the first paragraph of the docstring of the main file."""
+    """Return the first paragraph of the main file's docstring."""
     main = contents.main or next(name for name in MAIN_NAMES if name in contents.files)
     with suppress(SyntaxError, ValueError, RecursionError, MemoryError):
         if main.endswith(".py"):

@@ -1,4 +1,6 @@
-"""What the owner has taken from a deployed agent, so that no later deployment gives it back."""
+"""Match permissions that the owner revoked from a deployed agent, so no deployment restores
+them.
+"""
 
 from collections.abc import Iterable
 from typing import Final
@@ -7,11 +9,11 @@ from identity.trust import Capability
 from sandbox.capabilities.a2a import AgentPattern
 from sandbox.rules.endpoint import EndpointRule
 
-BUDGET: Final = "--budget"  # stands among the rights
+BUDGET: Final = "--budget"  # represents the budget in a set of permissions
 
 
 def spelled(rights: Iterable[str]) -> set[str]:
-    """Return rights as a package names them. No package gets a directory, so those are left out."""
+    """Normalize permissions to package format, omitting `filesystem`, which is never deployed."""
     found = set()
     for name, _, target in (right.partition(":") for right in rights):
         if name == Capability.HTTP_FETCH and target:
@@ -39,27 +41,32 @@ def is_denied(right: str, denied: Iterable[str]) -> bool:
     overlap = _endpoints_overlap if name == Capability.HTTP_FETCH else _agents_overlap
     return any(
         kind == name and (not (target and other) or overlap(target, other))
-        for kind, _, other in (one.partition(":") for one in denied)
+        for kind, _, other in (denial.partition(":") for denial in denied)
     )
 
 
 def _endpoints_overlap(first: str, second: str) -> bool:
     """Compare hosts and paths only, as `agents deny` does."""
-    one = EndpointRule.parse(first)
+    rule = EndpointRule.parse(first)
     other = EndpointRule.parse(second)
-    return (one.covers_host(other.host) or other.covers_host(one.host)) and (
-        one.covers_path(other.path) or other.covers_path(one.path)
+    return (rule.covers_host(other.host) or other.covers_host(rule.host)) and (
+        rule.covers_path(other.path) or other.covers_path(rule.path)
     )
 
 
 def _agents_overlap(first: str, second: str) -> bool:
-    one = AgentPattern.parse(first)
+    pattern = AgentPattern.parse(first)
     other = AgentPattern.parse(second)
-    if one.node != other.node and one.node.startswith("did:") == other.node.startswith("did:"):
-        return False  # but a DID may be that of any name
-    if "*" not in one.agents or "*" not in other.agents:
-        return one.covers_name(other.agents) or other.covers_name(one.agents)
-    (start, *_, end), (other_start, *_, other_end) = one.agents.split("*"), other.agents.split("*")
+    if pattern.node != other.node and pattern.node.startswith("did:") == other.node.startswith(
+        "did:"
+    ):
+        return False  # a DID and a name, however, could refer to the same node
+    if "*" not in pattern.agents or "*" not in other.agents:
+        return pattern.covers_name(other.agents) or other.covers_name(pattern.agents)
+    (start, *_, end), (other_start, *_, other_end) = (
+        pattern.agents.split("*"),
+        other.agents.split("*"),
+    )
     return (start.startswith(other_start) or other_start.startswith(start)) and (
         end.endswith(other_end) or other_end.endswith(end)
     )

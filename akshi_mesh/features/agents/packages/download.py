@@ -1,4 +1,4 @@
-"""Download a package. Its signature is what counts, so the server need not be trusted."""
+"""Download a package. The server need not be trusted, because packages are signed."""
 
 from contextlib import closing
 from typing import Final
@@ -19,11 +19,11 @@ _REDIRECTS: Final = frozenset({301, 302, 303, 307, 308})
 
 
 async def fetch(address: str) -> bytes:
-    """Return the file at `address`.
+    """Download the file at `address`.
 
     Raises:
-        UsageError: it is no URL, or the file is too large.
-        Unreachable: no whole answer has come.
+        UsageError: `address` is not a valid URL.
+        Unreachable: the download failed or was incomplete.
     """
     try:
         url = Url.parse(address)
@@ -33,14 +33,14 @@ async def fetch(address: str) -> bytes:
         return await _follow(url)
     except (RequestFailed, MalformedInput) as failure:
         why = failure.why if isinstance(failure, RequestFailed) else str(failure)
-        raise Unreachable(f"no package from {url.origin}: {why}") from failure
+        raise Unreachable(f"could not download the package from {url.origin}: {why}") from failure
 
 
 async def _follow(first: Url) -> bytes:
     url = first
     with closing(HttpClient()) as client, trio.move_on_after(DOWNLOAD_S):
         for _ in range(REDIRECTS_MAX + 1):
-            # The owner may name a private address; a server may not lead to one.
+            # The owner may specify a private address, but a server may not redirect to one.
             is_private = url.origin == first.origin
             async with client.connection(url, is_private=is_private, timeout_s=SILENCE_S) as link:
                 answer = await link.ask(
@@ -58,5 +58,5 @@ async def _follow(first: Url) -> bytes:
             before = url
             url = Url.parse(urljoin(str(url), location))
             if before.scheme == "https" and url.scheme != "https":
-                raise MalformedInput("it redirects from https to http")
-    raise MalformedInput(f"no file within {DOWNLOAD_S:.0f} s and {REDIRECTS_MAX} redirects")
+                raise MalformedInput("the server redirected from https to http")
+    raise MalformedInput(f"gave up after {DOWNLOAD_S:.0f} s or {REDIRECTS_MAX} redirects")

@@ -1,4 +1,4 @@
-"""The node's part: sign the package of an agent, and delete what a removed one has left."""
+"""Sign agent packages with the node's key, and delete the files of removed agents."""
 
 import hashlib
 import shutil
@@ -17,18 +17,18 @@ from sandbox.agent_spec import AgentSpec
 if TYPE_CHECKING:
     from akshi_mesh.context.stopped_node import StoppedNode
 
-PIECE_BYTES = 64 << 10  # searched for secrets in one turn of the loop
-OVERLAP_BYTES = 16 << 10  # more than a secret has
+PIECE_BYTES = 64 << 10  # scanned for secrets per event loop step
+OVERLAP_BYTES = 16 << 10  # longer than any secret, so none is split between chunks
 
 
 @dataclass(frozen=True, slots=True)
 class AgentFiles:
-    """The files of agents in a home.
+    """The files that belong to the agents in a home.
 
     Attributes:
-        key: returns the key of the node.
-        cleaner: returns a function that removes the node's secrets from a text.
-        release: ends the database process of an agent.
+        key: returns the node's signing key.
+        cleaner: returns a function that redacts the node's secrets from a string.
+        release: stops an agent's database process.
     """
 
     home: Home
@@ -43,11 +43,11 @@ class AgentFiles:
         version: str | None,
         include: Sequence[str],
     ) -> PackedAgent:
-        """Return the package of an agent, whose section of runtime.toml is `written`.
+        """Build and sign an agent's package. `written` is the agent's table in runtime.toml.
 
         Raises:
-            BadRequest: the agent cannot have one, or a secret of the node would be in it.
-            InvalidAgent, Malformed, OSError: its files cannot be read, or fit into no package.
+            BadRequest: the agent cannot be packed, or contains one of the node's secrets.
+            InvalidAgent, Malformed, OSError: its files cannot be read, or exceed package limits.
         """
         import trio
 
@@ -70,7 +70,9 @@ class AgentFiles:
             for start in range(0, len(data), PIECE_BYTES):
                 text = data[start : start + PIECE_BYTES + OVERLAP_BYTES].decode(errors="replace")
                 if cleaned(text) != text:
-                    raise BadRequest(f"{path} has a secret of this node; take it out of the file")
+                    raise BadRequest(
+                        f"{path} contains one of this node's secrets; remove it from the file"
+                    )
                 await trio.lowlevel.checkpoint()
         data = await trio.to_thread.run_sync(write_package, manifest, contents.files, key)
         head = data[: len(data) - sum(map(len, contents.files.values()))]
@@ -86,7 +88,7 @@ class AgentFiles:
         )
 
     def purge(self, name: str) -> list[str]:
-        """Delete the database and the packages of an agent; return which it had. Raises OSError."""
+        """Delete an agent's database and packages, and return which existed. Raises OSError."""
         from sandbox.agents.databases import delete_database
 
         self.release(name)
@@ -98,13 +100,13 @@ class AgentFiles:
 
 
 def files_offline(node: "StoppedNode") -> AgentFiles:
-    """Return the files of a node that does not run."""
+    """Return the `AgentFiles` of a stopped node."""
 
     def key() -> SigningKey:
         try:
             return load_node_key(node.home.path)
         except PassphraseNeeded as sealed:
-            why = "the key of the node has a passphrase, so only the running node can sign"
+            why = "the node's key has a passphrase, so only the running node can sign packages"
             raise BadRequest(why, hint="akshi-node run --detach") from sealed
 
     def cleaner() -> Callable[[str], str]:

@@ -1,7 +1,7 @@
-"""Write and read the file of a package. Spec: docs/spec/package.md.
+"""Read and write package files. Spec: docs/spec/package.md.
 
 MAGIC  length  manifest  signature   the head
-the files, one after the other       not compressed, so the same input gives the same bytes
+file contents, concatenated          uncompressed, so that builds are reproducible
 """
 
 import hashlib
@@ -37,16 +37,16 @@ from sandbox.runtimes.python.source import FILES_MAX
 
 FORMAT: Final = "package"
 MAGIC: Final = SignedFormat.PACKAGE.value + b"1\n"
-CONTENT_BYTES_MAX: Final = WASM_BYTES_MAX  # also the most that a source and its libraries may have
+CONTENT_BYTES_MAX: Final = WASM_BYTES_MAX  # also the size limit for source plus libraries
 MANIFEST_BYTES_MAX: Final = 1 << 20
 HEAD_BYTES_MAX: Final = len(MAGIC) + 4 + MANIFEST_BYTES_MAX + SIGNATURE_BYTES
 PACKAGE_BYTES_MAX: Final = HEAD_BYTES_MAX + CONTENT_BYTES_MAX
-DESCRIPTION_CHARS_MAX: Final = 1_024  # as in a card
+DESCRIPTION_CHARS_MAX: Final = 1_024  # the same as in an agent card
 LEVELS_MAX: Final = 16
-FOLDERS_MAX: Final = FILES_MAX  # each takes a block of the disk, however short its name is
-# No part is empty or begins with a dot. So no path can be written down that leaves its folder.
+FOLDERS_MAX: Final = FILES_MAX  # each directory uses a disk block, however short its name
+# A path component cannot be empty or start with a dot, so no path can escape the package directory.
 _PART: Final = re.compile(r"[^./\\][^/\\]*")
-_PART_BYTES_MAX: Final = 255  # of Linux
+_PART_BYTES_MAX: Final = 255  # NAME_MAX on Linux
 _LIBRARY: Final = re.compile(r"site-packages/([^/]+)-([^/-]+)\.dist-info/METADATA")  # in LIBRARIES
 
 
@@ -80,26 +80,26 @@ class WantedSchedule(Record):
 
     def check(self) -> None:
         if (self.every is None) == (self.cron is None):
-            raise Malformed(FORMAT, "its schedule has not one rule")
+            raise Malformed(FORMAT, "its schedule must have exactly one of `every` and `cron`")
         if not (self.every or self.cron or "").isprintable():
             raise Malformed(FORMAT, "its schedule has control characters")
 
 
 def table_of(wanted: WantedLimits | WantedSchedule | None) -> dict[str, Any]:
-    """Return a requested permission as its section of runtime.toml."""
+    """Convert requested limits or a requested schedule to a runtime.toml table."""
     found = asdict(wanted) if wanted else {}
     return {key: value for key, value in found.items() if value is not None}
 
 
 @dataclass(frozen=True, slots=True)
 class Manifest(Record):
-    """All that the signer says about a package.
+    """A package's signed metadata.
 
     Attributes:
-        main: the Python file or component that answers tasks; empty if the whole folder does.
-        wants: capabilities, as `agents allow` takes them.
-        daily: the budget that it wants, or empty.
-        servers: the names of the MCP servers that it calls; a package has no command of one.
+        main: the Python file or component that handles tasks; empty for a directory agent.
+        wants: requested capabilities, in the format of `agents allow`.
+        daily: the requested daily budget, or empty.
+        servers: the names of the MCP servers that the agent calls, without their commands.
     """
 
     BYTES_MAX: ClassVar = MANIFEST_BYTES_MAX
@@ -125,8 +125,8 @@ class Manifest(Record):
     @property
     def libraries(self) -> list[str]:
         """The name and the version of each library."""
-        found = (_LIBRARY.fullmatch(one.path) for one in self.files)
-        return [f"{one[1]} {one[2]}" for one in found if one]
+        found = (_LIBRARY.fullmatch(file.path) for file in self.files)
+        return [f"{match[1]} {match[2]}" for match in found if match]
 
     def check(self) -> None:
         if not NAME_PATTERN.fullmatch(self.name) or not VERSION_PATTERN.fullmatch(self.version):
@@ -135,25 +135,29 @@ class Manifest(Record):
             raise Malformed(FORMAT, "the name of an MCP server is not valid")
         if not self.description.isprintable():
             raise Malformed(FORMAT, "its description has control characters")
-        if sum(one.size_bytes for one in self.files) > CONTENT_BYTES_MAX:
-            raise Malformed(FORMAT, f"its files have over {CONTENT_BYTES_MAX >> 20} MiB")
-        paths = [one.path for one in self.files]
+        if sum(file.size_bytes for file in self.files) > CONTENT_BYTES_MAX:
+            raise Malformed(FORMAT, f"its files exceed {CONTENT_BYTES_MAX >> 20} MiB")
+        paths = [file.path for file in self.files]
         _check_paths(paths)
         is_file = "/" not in self.main and self.main.endswith((".py", ".wasm"))
         if self.main and not (is_file and self.main in paths):
-            raise Malformed(FORMAT, "its main file is not a Python file or component of it")
+            raise Malformed(
+                FORMAT, "its main file is not a Python file or component in the package"
+            )
         try:
             for wanted in self.wants:
                 _check_wanted(wanted)
             if self.daily:
                 Money.parse(self.daily)
         except (MalformedInput, ValueError) as wrong:
-            raise Malformed(FORMAT, f"it wants what is no right: {str(wrong)[:200]}") from wrong
+            raise Malformed(
+                FORMAT, f"it requests an invalid permission: {str(wrong)[:200]}"
+            ) from wrong
 
 
 @dataclass(frozen=True, slots=True)
 class AgentPackage:
-    """A package whose signature and files are checked; `head` is its signed part."""
+    """A package whose signature and file hashes have been verified. `head` is the signed part."""
 
     manifest: Manifest
     head: bytes
@@ -161,7 +165,7 @@ class AgentPackage:
 
     @property
     def digest(self) -> str:
-        """The SHA-256 of the head, which names each file by its hash."""
+        """The SHA-256 of the signed head, which covers every file through its hash."""
         return hashlib.sha256(self.head).hexdigest()
 
 
@@ -174,74 +178,75 @@ def listed(files: Mapping[str, bytes]) -> tuple[PackedFile, ...]:
 
 
 def write_package(manifest: Manifest, files: Mapping[str, bytes], key: SigningKey) -> bytes:
-    """Return the file of a package.
+    """Serialize and sign a package.
 
     Raises:
-        Malformed: a reader would refuse the manifest.
+        Malformed: a reader would reject the manifest.
     """
     encoded = manifest.encode()
+    # Decode the manifest to validate it, so that we never sign what readers would reject.
     Manifest.decode(encoded)
     signed = MAGIC + len(encoded).to_bytes(4, "big") + encoded
-    contents = (files[one.path] for one in manifest.files)
+    contents = (files[file.path] for file in manifest.files)
     return b"".join([signed, key.sign_as(SignedFormat.PACKAGE, signed), *contents])
 
 
 def read_package(data: bytes) -> AgentPackage:
-    """Check the file of a package. Whether its signer can be trusted is up to the caller.
+    """Parse and verify a package. The caller decides whether to trust the signer.
 
     Raises:
-        Malformed: and nothing else, whatever `data` is.
+        Malformed: the package is invalid. No input causes any other exception.
     """
     manifest, end = read_head(data)
-    if len(data) != end + sum(one.size_bytes for one in manifest.files):
-        raise Malformed(FORMAT, "it is cut off, or something was appended")
+    if len(data) != end + sum(entry.size_bytes for entry in manifest.files):
+        raise Malformed(FORMAT, "it is truncated or has trailing data")
     head = data[:end]
     files = {}
-    for one in manifest.files:
-        files[one.path] = data[end : end + one.size_bytes]
-        end += one.size_bytes
-        if hashlib.sha256(files[one.path]).digest() != one.digest:
-            raise Malformed(FORMAT, f"{one.path} was changed after it was signed")
+    for file in manifest.files:
+        files[file.path] = data[end : end + file.size_bytes]
+        end += file.size_bytes
+        if hashlib.sha256(files[file.path]).digest() != file.digest:
+            raise Malformed(FORMAT, f"{file.path} was changed after it was signed")
     return AgentPackage(manifest, head, files)
 
 
 def read_head(data: bytes) -> tuple[Manifest, int]:
-    """Return the signed manifest at the start of `data`, and the length of the head.
+    """Return the verified manifest at the start of `data`, and the length of the head.
 
     Raises:
-        Malformed: and nothing else, whatever `data` is.
+        Malformed: the head is invalid. No input causes any other exception.
     """
     if not data.startswith(SignedFormat.PACKAGE.value):
-        raise Malformed(FORMAT, "it does not begin as a package does")
+        raise Malformed(FORMAT, "it does not start with a package header")
     if not data.startswith(MAGIC):
-        raise Malformed(FORMAT, "a later release wrote it; upgrade this node")
+        raise Malformed(FORMAT, "it was written by a later release; upgrade this node")
     start = len(MAGIC) + 4
     end = start + int.from_bytes(data[len(MAGIC) : start], "big")
     if end + SIGNATURE_BYTES > min(len(data), HEAD_BYTES_MAX):
-        raise Malformed(FORMAT, "its manifest is cut off, or too long")
+        raise Malformed(FORMAT, "its manifest is truncated or too long")
     manifest = Manifest.decode(data[start:end])
     try:
         verify(manifest.signer, data[:end], data[end : end + SIGNATURE_BYTES])
     except BadSignature as wrong:
-        raise Malformed(FORMAT, "its signature is wrong") from wrong
+        raise Malformed(FORMAT, "its signature is invalid") from wrong
     return manifest, end + SIGNATURE_BYTES
 
 
 def _check_paths(paths: list[str]) -> None:
     if paths != sorted(paths):
-        raise Malformed(FORMAT, "its files are not in order")
+        raise Malformed(FORMAT, "its files are not sorted")
     for path in paths:
         parts = path.split("/")
         fits = len(parts) <= LEVELS_MAX and max(len(p.encode()) for p in parts) <= _PART_BYTES_MAX
         if not (fits and path.isprintable() and all(map(_PART.fullmatch, parts))):
-            raise Malformed(FORMAT, f"{path[:80]!r} is no plain path in its folder")
-    # Some file systems take two spellings as one name.
+            raise Malformed(FORMAT, f"{path[:80]!r} is not a safe relative path")
+    # Some file systems ignore differences in case or Unicode normalization.
     files = {unicodedata.normalize("NFC", path).casefold() for path in paths}
     folders = set(_folders(files))
     if len(files) != len(paths) or files & folders:
-        raise Malformed(FORMAT, "two of its files or folders have one name")
+        raise Malformed(FORMAT, "two of its files or directories have the same name")
     if len(folders) > FOLDERS_MAX:
-        raise Malformed(FORMAT, f"it has over {FOLDERS_MAX} folders")
+        raise Malformed(FORMAT, f"it has more than {FOLDERS_MAX} directories")
 
 
 def _folders(paths: Iterable[str]) -> Iterable[str]:
@@ -249,14 +254,14 @@ def _folders(paths: Iterable[str]) -> Iterable[str]:
 
 
 def _check_wanted(wanted: str) -> None:
-    """Raise unless this is a capability. The directories of one machine mean nothing on another."""
+    """Raise unless `wanted` is a valid capability. Directories are machine-specific, so invalid."""
     name, colon, target = wanted.partition(":")
     capability = Capability(name)
     if len(wanted) > 512 or not wanted.isprintable():
-        raise ValueError("too long, or with control characters")
+        raise ValueError("too long, or contains control characters")
     if colon and capability is Capability.HTTP_FETCH:
         EndpointRule.parse(target)
     elif colon and capability is Capability.A2A:
         AgentPattern.parse(target)
     elif colon:
-        raise ValueError(f"{name} with a target")
+        raise ValueError(f"{name} cannot have a target")

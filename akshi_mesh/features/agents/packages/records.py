@@ -1,18 +1,18 @@
-"""Keep in node.db what the node knows of an agent beside runtime.toml, also after its removal.
+"""Per-agent records in node.db that supplement runtime.toml and outlive the agent's removal.
 
-    denied     the rights that its owner has taken from it
-    deployer   the node that has deployed it, and the place of that code
-    previous   the version that the last update or rollback has replaced
-    change     the version that it is being changed to
+    denied     the permissions that the owner revoked
+    deployer   the node that deployed the agent, and the path of that code
+    previous   the version that the last update or rollback replaced
+    change     the version change in progress
 
-A change of version writes both runtime.toml and node.db, and a crash may fall between them. So the
-change is stored first, and the file decides:
+A version change writes both runtime.toml and node.db, and the node can crash in between. The change
+is therefore recorded first, and after a crash runtime.toml decides the outcome:
 
     begin ─▶ replace runtime.toml ─▶ approve, run ─▶ finish
-      └────────────── crash ──────────────┴─▶ `settle` approves the version that the file names
+      └────────────── crash ──────────────┴─▶ `settle` approves the version in the file
 
-Release 0.2 kept the first three as packages/AGENT/KIND.json. Such a file counts while there is no
-row, and stays for a downgrade. A record that cannot be read raises; it never counts as empty.
+Release 0.2 stored the first three as packages/AGENT/KIND.json. Such a file is used if there is no
+row, and is kept for downgrades. An unreadable record raises and is never treated as empty.
 """
 
 import json
@@ -42,19 +42,20 @@ _IN_FILES: Final[tuple[Kind, ...]] = ("denied", "deployer", "previous")
 
 
 class RecordUnreadable(Refused):
-    """A record of an agent is damaged, so nobody knows what it has said."""
+    """An agent's stored record is corrupt."""
 
     def __init__(self, agent: str, file: Path | None) -> None:
-        mend = "put an intact copy there, or delete it to forget what it said"
+        fix = "restore an intact copy of the file, or delete it to discard its contents"
         super().__init__(
-            f"{file or 'a row of node.db'} cannot be read, and may hold your decisions on {agent}",
-            hint=mend if file else f"akshi-node agents remove {agent} --purge",
+            f"{file or 'a row of node.db'} cannot be read, and may contain your decisions "
+            f"about {agent}",
+            hint=fix if file else f"akshi-node agents remove {agent} --purge",
         )
 
 
 @dataclass(frozen=True, slots=True)
 class AgentVersion:
-    """The code of an agent at one time; `cid` is what its owner has approved."""
+    """One version of an agent's code. `cid` is the CID that the owner approved."""
 
     path: str
     cid: str
@@ -64,7 +65,7 @@ class AgentVersion:
 
 @dataclass(frozen=True, slots=True)
 class VersionChange:
-    """An agent goes from `old`, if it had code, to `new`; without `deployer`, by its owner."""
+    """A switch from `old` (None for a new agent) to `new`. `deployer` is empty for the owner."""
 
     new: AgentVersion
     old: AgentVersion | None
@@ -72,14 +73,14 @@ class VersionChange:
 
 
 class AgentRecords:
-    """The records of all agents. Readers raise RecordUnreadable, and writers StoreError."""
+    """The records of all agents. Reads raise RecordUnreadable, and writes raise StoreError."""
 
     def __init__(self, database: Database, home: Home) -> None:
         self._database = database
         self._home = home
 
     def denied(self, agent: str) -> set[str]:
-        """Return the rights that no deployment may give to an agent with this name."""
+        """Return the permissions that a deployment may not grant to an agent with this name."""
         return set(self._read(agent, "denied") or ())
 
     def set_denied(self, agent: str, rights: set[str]) -> None:
@@ -87,7 +88,7 @@ class AgentRecords:
             self._write(agent, "denied", sorted(rights))
 
     def deployer(self, agent: str) -> tuple[str, str]:
-        """Return the DID that has deployed the last code and its path, or two empty texts."""
+        """Return the DID that last deployed the agent and the code's path, or two empty strings."""
         did, path = self._read(agent, "deployer") or ("", "")
         return did, self._home.package_source(path)
 
@@ -102,21 +103,22 @@ class AgentRecords:
         return any(self._row(agent, kind) for kind in _IN_FILES)
 
     def purge(self, agent: str) -> None:
-        """Delete the rows of an agent. The caller has deleted its folder."""
+        """Delete an agent's rows. The caller must already have deleted its package directory."""
         with self._database.transaction(fsync=True):
             self._database.execute("DELETE FROM agent_records WHERE agent = ?", (agent,))
 
     # --- changes of version -----------------------------------------------------------------------
 
     def begin(self, agent: str, change: VersionChange) -> None:
-        """Store a change before runtime.toml has it."""
-        if change.old is None or change.old.path != change.new.path:  # else both are the same code
+        """Record a version change before it is written to runtime.toml."""
+        # Otherwise the code is the same.
+        if change.old is None or change.old.path != change.new.path:
             new = self._stored(change.new)
             old = self._stored(change.old)
             self._write(agent, "change", {"new": new, "old": old, "deployer": change.deployer})
 
     def finish(self, agent: str, change: VersionChange) -> None:
-        """Store that the agent runs its new version."""
+        """Record that the agent is running its new version."""
         deployer = [change.deployer, self._home.package_path(change.new.path)]
         with self._database.transaction(fsync=True):
             if change.old is None or change.old.path != change.new.path:
@@ -125,7 +127,7 @@ class AgentRecords:
             self._end_change(agent)
 
     def settle(self, specs: Iterable[AgentSpec], approve: Callable[[str, str], None]) -> None:
-        """Finish or drop each interrupted change, and `approve` the version that `specs` name."""
+        """Complete or discard each interrupted change, and `approve` the version in `specs`."""
         paths = {spec.name: spec.path for spec in specs}
         for agent, change in self.changes().items():
             with self._database.transaction(fsync=True):
@@ -137,14 +139,14 @@ class AgentRecords:
                 self._end_change(agent)
 
     def changes(self) -> dict[str, VersionChange]:
-        """Return the changes that have begun and not ended, by agent."""
+        """Return the unfinished version changes, by agent."""
         if not self._database.has_table("agent_records"):
             return {}
         found = {}
         for (agent,) in self._database.rows(
             "SELECT agent FROM agent_records WHERE kind = 'change'"
         ):
-            with suppress(RecordUnreadable):  # then its owner is asked to approve the agent
+            with suppress(RecordUnreadable):  # the owner then has to approve the agent manually
                 change = self._read(agent, "change")
                 if change and (new := self._version(change["new"])):
                     old = self._version(change["old"])
@@ -158,14 +160,14 @@ class AgentRecords:
     # --- the files of release 0.2 -----------------------------------------------------------------
 
     def import_files(self) -> None:
-        """Copy each file that has no row and can be read."""
+        """Import each readable release 0.2 file that has no row yet."""
         with self._database.transaction():
             for agent, kind in self._only_in_files():
-                with suppress(RecordUnreadable):  # `unreadable` names it
+                with suppress(RecordUnreadable):  # reported by `unreadable`
                     self._write(agent, kind, self._read(agent, kind))
 
     def unreadable(self) -> Iterator[RecordUnreadable]:
-        """Yield the error for each file that counts and cannot be read."""
+        """Yield an error for each release 0.2 file that is still in use but cannot be read."""
         for agent, kind in self._only_in_files():
             try:
                 self._read(agent, kind)
@@ -183,7 +185,7 @@ class AgentRecords:
     # --- rows -------------------------------------------------------------------------------------
 
     def _read(self, agent: str, kind: Kind) -> Any:
-        """Return the checked value of a record; None if there is none."""
+        """Return a record's validated value, or None if there is no record."""
         data: str | bytes | None = self._row(agent, kind)
         file = None
         try:
@@ -209,7 +211,7 @@ class AgentRecords:
         return found
 
     def _write(self, agent: str, kind: Kind, value: object) -> None:
-        """Store a value. None has a row, too, which overrides a file."""
+        """Store a value. None is also stored as a row, so that it overrides a release 0.2 file."""
         row = (agent, kind, json.dumps(value))
         with self._database.transaction(fsync=True):
             self._database.execute("INSERT OR REPLACE INTO agent_records VALUES (?, ?, ?)", row)
@@ -226,18 +228,18 @@ class AgentRecords:
 
 
 def _files(home: Home, kind: Kind) -> list[Path]:
-    """Return the files of one kind that release 0.2 has written."""
+    """Return the record files of one kind that were written by release 0.2."""
     found = home.packages_path.glob(f"*/{kind}.json")
     return sorted(path for path in found if NAME_PATTERN.fullmatch(path.parent.name))
 
 
 def _is_valid(kind: Kind, value: object) -> bool:
-    """Return True if `value` has the form of its kind. Raises MalformedInput for a wrong right."""
+    """Return whether `value` is a valid `kind` record. A bad permission raises MalformedInput."""
     from akshi_mesh.features.agents.packages.denials import is_spelled
 
     match kind, value:
         case "denied", list(rights):
-            return all(isinstance(one, str) and is_spelled(one) for one in rights)
+            return all(isinstance(right, str) and is_spelled(right) for right in rights)
         case "deployer", [str(), str()]:
             return True
         case "previous", {

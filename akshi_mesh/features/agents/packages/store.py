@@ -1,7 +1,7 @@
-"""Keep the unpacked packages of one agent: the version that runs, and the one before it.
+"""Store an agent's unpacked packages: the current version and the previous one.
 
 packages/AGENT/
-  DIGEST/        the files of a package
+  DIGEST/        the package's files
   DIGEST.head    its signed manifest
 """
 
@@ -18,29 +18,30 @@ from identity.errors import Malformed
 from identity.files import replace_file
 from sandbox.rules.names import NAME_PATTERN
 
-DIGEST_DIGITS: Final = 32  # 128 bits, in a path that people read
+DIGEST_DIGITS: Final = 32  # 128 bits, which keeps paths readable
 
 
 class PackageStore:
     """The packages of the agent `name`. Every method may raise OSError."""
 
     def __init__(self, home: Home, name: str) -> None:
-        assert NAME_PATTERN.fullmatch(name), "a name is one part of a path"
+        assert NAME_PATTERN.fullmatch(name), "a name is a single path component"
         self.path = home.packages_path / name
         self._home = home
 
     def source_of(self, package: AgentPackage) -> Path:
-        """Return the file or folder that runs when `package` is unpacked."""
+        """Return the path of the agent's code once `package` is unpacked."""
         return self.path / package.digest[:DIGEST_DIGITS] / package.manifest.main
 
     def unpack(self, package: AgentPackage) -> Path:
-        """Write the files of a package, all or none, and return its `source_of`."""
+        """Unpack a package atomically, and return the path of the agent's code."""
         folder = self.path / package.digest[:DIGEST_DIGITS]
         self.path.mkdir(mode=0o700, parents=True, exist_ok=True)
-        if not _has_files(folder, package.files):  # it may run now, or somebody has changed it
+        # Leave an intact copy alone, because it may be running.
+        if not _has_files(folder, package.files):
             with replacing_folder(folder, prefix=".new") as new:
                 _write_files(new, package.files)
-        replace_file(folder.with_suffix(".head"), package.head)  # also syncs the folder's name
+        replace_file(folder.with_suffix(".head"), package.head)  # also fsyncs the parent directory
         return self.source_of(package)
 
     def manifest(self, source: str) -> Manifest | None:
@@ -51,7 +52,7 @@ class PackageStore:
             return None
 
     def prune(self, sources: Iterable[str]) -> None:
-        """Delete the packages that none of `sources` belongs to, and half unpacked ones."""
+        """Delete partially unpacked packages, and any that no path in `sources` belongs to."""
         kept = set(map(self._digest, sources))
         for work in self.path.glob(".new*"):
             shutil.rmtree(work, ignore_errors=True)
@@ -69,7 +70,7 @@ class PackageStore:
 
 
 def _has_files(folder: Path, files: Mapping[str, bytes]) -> bool:
-    """Return True if `folder` holds exactly these files."""
+    """Return whether `folder` contains exactly these files, with the same contents."""
     found = [path for path in folder.rglob("*") if path.is_symlink() or not path.is_dir()]
     return len(found) == len(files) and all(
         path.is_file()
@@ -80,7 +81,7 @@ def _has_files(folder: Path, files: Mapping[str, bytes]) -> bool:
 
 
 def _write_files(folder: Path, files: Mapping[str, bytes]) -> None:
-    """Write the files, and wait until the disk holds them: runtime.toml will name them."""
+    """Write and fsync the files, which must be durable before runtime.toml refers to them."""
     for path, data in files.items():
         (folder / path).parent.mkdir(parents=True, exist_ok=True)
         with (folder / path).open("xb") as file:
@@ -88,6 +89,6 @@ def _write_files(folder: Path, files: Mapping[str, bytes]) -> None:
     for written in (*folder.rglob("*"), folder):
         descriptor = os.open(written, os.O_RDONLY | os.O_CLOEXEC)
         try:
-            os.fsync(descriptor)  # on macOS, the next `replace_file` empties the drive's cache
+            os.fsync(descriptor)  # on macOS, the next `replace_file` flushes the drive's cache
         finally:
             os.close(descriptor)

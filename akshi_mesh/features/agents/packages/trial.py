@@ -1,6 +1,7 @@
-"""Start an agent of tier 1 once, in its jail and without any right, to see whether it can start.
+"""Check that a tier 1 agent can start by running it once in its jail, with no permissions.
 
-Each of its requests is refused. So after one, only a missing library counts as a failure.
+All of the agent's requests are refused. After a refusal, errors are expected, so only a missing
+library counts as a failure.
 """
 
 import json
@@ -29,7 +30,7 @@ from sandbox.runtimes.wasm.runtime import KEY_BYTES, Compiler, WasmRuntime
 from sandbox.runtimes.wasm.zygote import Zygote
 
 NO_MODULE: Final = "No module named"
-CALLS_MAX: Final = 4_096  # while it is imported
+CALLS_MAX: Final = 4_096  # host calls during import
 RANDOM_BYTES_MAX: Final = 65_536
 _IMPORT: Final = """\
 import importlib
@@ -50,12 +51,12 @@ def answer(task):
 async def why_not_starting(
     runtime: WasmRuntime, source: Path, memory_mb: int, features: Collection[str] = ()
 ) -> str:
-    """Return why a component or a Python agent cannot start with this memory; empty if it can.
+    """Return why a component or Python agent cannot start within `memory_mb`, or "" if it can.
 
-    A component may use the `features` of WebAssembly.
+    `features` lists the WebAssembly features that a component may use.
 
     Raises:
-        JailMissing: this machine cannot try it.
+        JailMissing: this machine has no jail to run the agent in.
     """
     try:
         if source.suffix == COMPILED:
@@ -78,13 +79,13 @@ async def try_alone(
     features: Collection[str] = (),
     minimum: Level = "jail",
 ) -> str:
-    """Do the same as `why_not_starting`, where no node runs."""
+    """Like `why_not_starting`, but with a temporary runtime, for use without a running node."""
     zygote = Zygote(jail_required=trial_needs_jail(minimum))
     async with _own_runtime(zygote, on_progress) as runtime:
         try:
             return await why_not_starting(runtime, source, memory_mb, features)
         except JailMissing as failure:
-            missing = failure  # raised outside of the nursery, so that it is in no group
+            missing = failure  # raise it outside the nursery to avoid an ExceptionGroup
     raise missing
 
 
@@ -107,7 +108,7 @@ async def _own_runtime(
 
 
 def _write_trial(source: Path, trial: Path) -> str:
-    """Write an agent that has the modules of `source` as libraries; return the main one."""
+    """Write a wrapper agent that has `source` as a library. Return the main module's name."""
     order = json.loads(read_source(source).order)
     folder = trial.with_name(LIBRARIES)
     for name, (_, file, text) in order["modules"].items():
@@ -121,16 +122,17 @@ def _write_trial(source: Path, trial: Path) -> str:
 
 @dataclass(eq=False)
 class _Trial:
-    """One start."""
+    """A single test run of a tier 1 agent."""
 
     runtime: WasmRuntime
     memory_mb: int
     features: tuple[Any, ...] = ()
     _was_refused: bool = False
-    _ended: list[Answer] = field(default_factory=list)  # of started calls, until it asks for them
+    # Results of asynchronous calls, until `task.next` collects them.
+    _ended: list[Answer] = field(default_factory=list)
 
     async def run(self, path: Path, module: str | None) -> str:
-        """Start a worker, and let it import `module` if there is one."""
+        """Start a worker and import `module`, if given. Return the error, or "" on success."""
         spec = replace(
             spec_of("tried", str(path), {}), memory_mb=self.memory_mb, wasm_features=self.features
         )
@@ -159,8 +161,8 @@ class _Trial:
                 case GuestReturned(ok=True, text=text):
                     return _text_of(text)
                 case GuestReturned(text=why) | Faulted(why=why):
-                    return why or "it has failed"
-        return f"it makes over {CALLS_MAX} calls while it is imported"
+                    return why or "it failed without an error message"
+        return f"it made more than {CALLS_MAX} host calls during import"
 
     def _frames(self, call: Call) -> list[Answer]:
         if call.function == "task.next":
@@ -182,14 +184,14 @@ class _Trial:
             case "task.is-cancelled", _:
                 return "false"
         self._was_refused = True
-        return Fault(FaultCode.UNAVAILABLE, "this is a trial")
+        return Fault(FaultCode.UNAVAILABLE, "requests are disabled during the test run")
 
 
 def _text_of(result: str) -> str:
-    """Return the text in the result of a guest, which the tried code may have made."""
+    """Extract the text from a guest's result, which the code under test may have forged."""
     try:
         answer = json.loads(result[:RANDOM_BYTES_MAX])
         parts = answer["parts"] if isinstance(answer, dict) else answer
         return "".join(part.get("text", "") for part in parts)
     except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
-        return "its answer is no message"
+        return "its result is not a valid message"

@@ -1,7 +1,8 @@
-"""Recipes for other people's coding agents: one TOML file each, named as in `agents add`.
+"""Recipes for third-party coding agents: one TOML file per name that `agents add` accepts.
 
-A recipe pins a package of npm, sets the agent to the node's model, and switches off its telemetry,
-its updates and its own questions: approvals stay at the gate. Its code first runs in the jail.
+A recipe pins an npm package, points the agent at the node's model, and disables its telemetry,
+updates and permission prompts, since the gate handles approvals. The agent's code never runs
+outside the jail, not even during installation.
 """
 
 import hashlib
@@ -21,7 +22,8 @@ from akshi_mesh.process.home import Home
 from akshi_mesh.process.installer import data_folder, open_to_all
 
 MODELS_URL: Final = "http://akshi.internal/v1"
-MODEL_VARIABLE: Final = "OPENAI_MODEL"  # this and the next are as in akshi_settings.py
+# This and TEMPLATE_SUFFIX must match the in-jail settings module.
+MODEL_VARIABLE: Final = "OPENAI_MODEL"
 TEMPLATE_SUFFIX: Final = ".akshi-template"
 _JAIL_PATH: Final = "/usr/local/bin:/usr/bin:/bin"
 _FOLDER: Final = Path(__file__).parent
@@ -29,16 +31,16 @@ _FOLDER: Final = Path(__file__).parent
 
 @dataclass(frozen=True, slots=True)
 class CodingRecipe:
-    """How one agent is installed and started.
+    """How to install and start one coding agent.
 
     Attributes:
-        packages: its package for each processor, as `uname -m` names it, or for "any".
-        pinned: further packages with their versions, which it would take from a range.
-        node: the oldest major version of Node.js that runs `program`; 0 for a binary.
-        program: a file of the package.
-        executables: patterns for programs in the package that it would make executable itself.
-        tools: programs of the system that it needs, with the package that has each.
-        home: templates of its settings. `$models_url` is replaced here, and the rest in the jail.
+        packages: the npm package for each CPU architecture (as in `uname -m`), or for "any".
+        pinned: exact versions of dependencies that the package only specifies as a range.
+        node: the minimum major version of Node.js for `program`; 0 for a binary.
+        program: the path of the executable within the package.
+        executables: glob patterns of files that the package would otherwise chmod itself.
+        tools: required system programs, mapped to the system package that provides each.
+        home: settings templates. `$models_url` is replaced here, and the rest in the jail.
     """
 
     title: str
@@ -55,18 +57,18 @@ class CodingRecipe:
 
     @classmethod
     def named(cls, name: str) -> Self:
-        """Return the recipe with one of the `names`."""
+        """Load the recipe `name`, which must be one of `names()`."""
         return cls(**tomllib.loads((_FOLDER / f"{name}.toml").read_text("utf-8")))
 
     @property
     def package(self) -> str:
-        """Its package for this machine. Raises UsageError if there is none."""
+        """The npm package for this machine's architecture. Raises UsageError if there is none."""
         if found := self.packages.get(platform.machine(), self.packages.get("any")):
             return found
         raise UsageError(f"{self.title} runs only on {' and '.join(self.packages)}")
 
     def command(self, folder: Path) -> tuple[str, ...]:
-        """Return what starts it from `folder`. Raises UsageError without a fitting Node.js."""
+        """Return the start command. Raises UsageError if Node.js is missing or too old."""
         program = str(folder / npm.MODULES / self.package / self.program)
         if not self.node:
             return (program, *self.arguments)
@@ -79,21 +81,23 @@ class CodingRecipe:
         return (node, program, *self.arguments)
 
     def missing_packages(self) -> list[str]:
-        """Return the packages of the system whose programs its jail would lack."""
-        return [one for tool, one in self.tools.items() if not shutil.which(tool, path=_JAIL_PATH)]
+        """Return the required system packages whose programs are not on the jail's PATH."""
+        return [
+            name for tool, name in self.tools.items() if not shutil.which(tool, path=_JAIL_PATH)
+        ]
 
     def install(self, folder: Path) -> None:
-        """Install it into `folder`; the owner's own files in its `home` stay.
+        """Install the agent into `folder`, preserving the user's own files in `folder/home`.
 
         Raises:
-            UsageError, CommandFailed: there is no npm, or it has failed.
+            UsageError, CommandFailed: npm is not installed, or failed.
         """
         shutil.rmtree(folder / npm.MODULES, ignore_errors=True)
         (folder / "package-lock.json").unlink(missing_ok=True)
         npm.install([f"{self.package}@{self.version}", *self.pinned], folder, needed_by=self.title)
         for name, text in self.home.items():
             (file := folder / "home" / name).parent.mkdir(parents=True, exist_ok=True)
-            file.unlink(missing_ok=True)  # an earlier release wrote the settings themselves
+            file.unlink(missing_ok=True)  # an earlier release wrote settings instead of templates
             template = Template(text).safe_substitute(models_url=MODELS_URL)
             file.with_name(file.name + TEMPLATE_SUFFIX).write_text(template, "utf-8")
         for pattern in self.executables:
@@ -108,6 +112,6 @@ def names() -> list[str]:
 
 
 def folder_of(home: Home, agent: str) -> Path:
-    """Return where a recipe is installed for an agent: not in the home, which no agent may see."""
-    whose = hashlib.sha256(os.fsencode(home.path.resolve())).hexdigest()[:8]
-    return data_folder("akshi-agents") / f"{agent}-{whose}"
+    """Return a recipe's install directory. It is outside the home, which agents must not see."""
+    home_hash = hashlib.sha256(os.fsencode(home.path.resolve())).hexdigest()[:8]
+    return data_folder("akshi-agents") / f"{agent}-{home_hash}"

@@ -1,7 +1,8 @@
-"""Run the tasks of agents in a node. Begin with `host.py`, which constructs the rest.
+"""Run agent tasks in a node. Start with `host.py`, which constructs everything else.
 
-attempts.py     runs tasks, stores their results, and connects agents with the engines
-on_cancel.py    lets an agent tidy up after a task that was cancelled
-task_codes.py   keeps the code with which an unfinished task began
-agent_log.py    keeps what agents print
+attempts.py     runs tasks, stores their results, and connects agents to the engines
+on_cancel.py    forwards cancellations to remote A2A servers
+task_codes.py   keeps the code that each unfinished task started with
+agent_log.py    buffers agent output
+needs.py        finds what an agent is missing
 """

@@ -1,6 +1,6 @@
-"""The log of agents: all lines go to the node's log, and the newest of each agent are kept here.
+"""Write agent output to the node's log, and keep each agent's recent lines in memory.
 
-`agents logs` and `agents dev` read them. They are gone when the node ends.
+`agents logs` and `agents dev` read the buffered lines, which are lost when the node stops.
 """
 
 import json
@@ -21,17 +21,17 @@ from sandbox.rules.remedies import endpoint_rule
 log = structlog.get_logger()
 
 CHARS_KEPT: Final = 256 << 10  # for each agent; with 64 agents, at most 64 MiB of memory
-LINE_CHARS: Final = 64  # of a line besides its text
+LINE_CHARS: Final = 64  # overhead counted per line, in addition to its text
 
 
 @dataclass(frozen=True, slots=True)
 class KeptLine:
-    """One line of an agent.
+    """One buffered line of an agent's log.
 
     Attributes:
-        number: of the line, counted over all agents.
-        kind: the level of what it said, or `called` or `refused` for a host call.
-        missing: the right that would allow a refused call.
+        number: a sequence number shared by all agents.
+        kind: the log level, or `called` or `refused` for a host call.
+        missing: the permission that would allow a refused call.
     """
 
     number: int
@@ -48,13 +48,13 @@ class KeptLine:
 
 @dataclass(eq=False, repr=False)
 class AgentLog:
-    """The `GuestLog`: writes to the log of the node, and keeps the newest lines of each agent."""
+    """The node's `GuestLog`. Writes to the node's log and buffers each agent's recent lines."""
 
     wall_ms: Callable[[], int] = wall_ms
     _lines: dict[str, deque[KeptLine]] = field(default_factory=dict, init=False)
     _chars: dict[str, int] = field(default_factory=dict, init=False)
     _next: int = field(default=1, init=False)
-    _grown: trio.Event | None = field(default=None, init=False)  # if somebody waits
+    _grown: trio.Event | None = field(default=None, init=False)  # exists while a reader waits
 
     def log_guest_line(self, *, agent: str, task_id: bytes, level: str, text: str) -> None:
         log.info("agent.said", agent=agent, task=task_id.hex(), said=level, text=text)
@@ -89,7 +89,7 @@ class AgentLog:
     async def read(
         self, agent: str, *, after: int, task_prefix: str, wait_s: float
     ) -> list[KeptLine]:
-        """Return the kept lines after line `after`; if there is none, wait for one."""
+        """Return the buffered lines numbered above `after`, waiting up to `wait_s` for one."""
         found: list[KeptLine] = []
         with trio.move_on_after(max(0.0, wait_s)):
             while not (found := self._find(agent, after, task_prefix)):
@@ -107,7 +107,7 @@ class AgentLog:
 
 
 def remedy(missing: MissingRight | None) -> str:
-    """Return the line of runtime.toml that would allow a refused call; empty if none would.
+    """Return the runtime.toml setting that would allow a refused call, or "" if there is none.
 
     >>> remedy(MissingRight("clerk", "journal"))
     '[agents.capabilities] journal = true'

@@ -6,20 +6,18 @@
                                                  journal entries, and the result is sealed;
                                                  other tasks may share its commit
 
-The database of the agent is a separate file and commits first. From then on the task is done: if
-the node crashes before node.db commits, the next start finds the result in the agent's file.
-Against a power cut, each of the two files is flushed before the other one depends on it.
+The agent's database is a separate file and commits first. That is the task's commit point: if the
+node crashes before node.db commits, the next start recovers the result from the agent's file. To
+survive a power loss, each file is fsynced before the other depends on it.
 
-A task that is parked has no result yet; the engine starts it again when it is woken.
-A task that a stop of the node interrupts has no result and runs again after the next start.
-While the node cannot write to its disk, the result waits in memory.
+A parked task has no result yet; the engine restarts it when it wakes. A task interrupted by a node
+shutdown runs again after the next start. While the disk is unwritable, results wait in memory.
 
-The adapters connect agents with the engines: for remembered calls, tasks for other agents, and
-journals. Each implements a protocol of `sandbox.ports`. Writes belong to the transaction of the
-host call, and messages to peers are sent after its commit.
+The adapters implement the protocols in `sandbox.ports` for recorded calls, subtasks and journals.
+Their writes join the host call's transaction, and messages to peers are sent after it commits.
 
-A task, its agent and its sender choose much of what the node works on here. So an error that nobody
-expected, also a failed `assert`, fails the task and not the node. Only a damaged database does.
+Agents and senders control much of the input to this module. An unexpected error, including a failed
+`assert`, therefore fails only the task. Only a corrupt database stops the node.
 """
 
 import contextlib
@@ -97,24 +95,24 @@ from sync.tasks.store import TaskStore
 
 log = structlog.get_logger()
 
-ERROR_PAUSE_S = 1.0  # between two attempts to commit
-WITHHELD = "[redacted]: the answer holds a secret, and is too long or malformed without it"
+ERROR_PAUSE_S = 1.0  # delay between commit retries
+WITHHELD = "[redacted]: the result contains a secret, and is too long or malformed without it"
 AnswerT = TypeVar("AnswerT")
 Clock = Callable[[], Moment]
-Flushed = Callable[[], Awaitable[None]]  # returns when all commits of node.db are on the disk
-PAGE_BYTES_MAX = 900 << 10  # of entries in one answer, which may have 1 MiB
-ENTRIES_AT_ONCE = 64  # entries to read from the database at once, since they may be long
+Flushed = Callable[[], Awaitable[None]]  # returns once all node.db commits are fsynced
+PAGE_BYTES_MAX = 900 << 10  # entry bytes per response; a response is limited to 1 MiB
+ENTRIES_AT_ONCE = 64  # batch size for database reads, since entries can be large
 _STAGED_CURSOR = re.compile(
     r"staged-([0-9]{1,9})-([0-9]{1,9})"
 )  # entries read, and entries to read
-# The start of a frame of a Python traceback. Those of an exception group have a margin.
+# The first line of a Python traceback frame. In an exception group, it has a margin.
 _FRAME = re.compile(r'([ |]{0,40})  File "')
-# Called with the originator, the hops and the scope of a task; returns the scope for its subtasks.
+# Takes a task's agent, originator, chain and scope, and returns the scope for its subtasks.
 ScopeOf = Callable[[str, str, tuple[str, ...], Scope | None], Scope | None]
 
 
 class SecretCleaner(Protocol):
-    """Removes secrets from texts, for the owner or for peers."""
+    """Redacts secrets from strings that are shown to the owner or to others."""
 
     def cleaned(self, text: str) -> str: ...
 
@@ -154,14 +152,14 @@ class Attempts:
         self._is_stopping = False
         self._ongoing: set[bytes] = set()
         self._cancelled: set[bytes] = set()  # the cancelled tasks among `_ongoing`
-        self._begun: set[bytes] = set()  # stored as running by `_note_start`, and not run yet
-        self._parked: set[bytes] = set()  # among `_ongoing`
-        self._roomy: set[str] = set()  # agents of which the engine may start more tasks
+        self._begun: set[bytes] = set()  # marked as running by `_note_start`, but not yet run
+        self._parked: set[bytes] = set()  # the parked tasks among `_ongoing`
+        self._roomy: set[str] = set()  # agents with a pending `SlotsFreed` event
         self.mesh.on_start.fill(self._note_start)
         self.supervisor.on_room = self._note_room
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Finish the tasks that ended before a crash, then run new ones until cancelled."""
+        """Recover results left by a crash, then run new tasks until cancelled."""
         with contextlib.closing(self.databases):
             await self._recover_results()
             self._hold_unsafe_tasks()
@@ -174,26 +172,26 @@ class Attempts:
                     self._is_stopping = True
 
     def not_begun(self) -> list[bytes]:
-        """Return the tasks that have started, and that no worker has begun."""
+        """Return the tasks that the engine has started but no worker has picked up."""
         return [*self._begun, *self.supervisor.waiting()]
 
     @property
     def ongoing(self) -> int:
-        """The number of tasks that have started and not ended."""
+        """The number of tasks in progress."""
         return len(self._ongoing)
 
     def _note_start(self, attempt: StartAttempt) -> None:
-        """Store a task as running with its start, if a worker is ready. That saves a commit."""
+        """If a worker is ready, mark the task as running now, which saves a separate commit."""
         if self.supervisor.is_ready(attempt.agent) and not self.running.suspects:
             self.running.began(attempt.task_id)
             self._begun.add(attempt.task_id)
-        else:  # an earlier start of it may have been rolled back
+        else:  # an earlier start may have been rolled back
             self._begun.discard(attempt.task_id)
 
     def start(self, attempt: StartAttempt) -> None:
         assert self._nursery is not None, "attempts start while the service runs"
-        # After a failed transaction, the engine may start the same task a second time. What the
-        # last commits of a run start begins with the next run.
+        # After a failed transaction, the engine may start the same task twice. Tasks started during
+        # shutdown are left for the node's next run.
         if attempt.task_id not in self._ongoing and not self._is_stopping:
             self._ongoing.add(attempt.task_id)
             self._nursery.start_soon(self._run, attempt)
@@ -206,9 +204,9 @@ class Attempts:
         self.supervisor.cancel(task_id)
 
     def _withdraw(self, task_id: bytes) -> None:
-        """Withdraw the questions that earlier attempts of a task have left."""
+        """Cancel any approval requests left by earlier attempts of a task."""
         if self.approvals is not None:
-            # Else the question expires by itself; until then, approving it has no effect.
+            # If this fails, the request expires later, and approving it has no effect.
             with contextlib.suppress(PortRefused, AuditUnavailable):
                 self.approvals.withdraw(task_id, "the task has ended")
 
@@ -219,7 +217,7 @@ class Attempts:
 
     async def _fill_room(self, agent: str) -> None:
         self._roomy.discard(agent)
-        with contextlib.suppress(StorageUnavailable):  # the engine then starts all that it can
+        with contextlib.suppress(StorageUnavailable):  # on recovery, the engine starts all it can
             self.mesh.handle_task_event(SlotsFreed(agent))
 
     async def _run(self, attempt: StartAttempt) -> None:
@@ -230,7 +228,7 @@ class Attempts:
             self.labels.leave(task_id)
         if task_id in self.databases.tasks:
             if self.databases.has_written(task_id):
-                await self.flushed()  # its result stays there until node.db cannot lose it
+                await self.flushed()  # keep the result there until node.db is durable
             self.databases.finish(task_id)
         if task_id in self._parked:
             for tasks in (self._parked, self._ongoing, self._cancelled):
@@ -244,10 +242,11 @@ class Attempts:
                     await trio.sleep(ERROR_PAUSE_S)
 
     def _hold_unsafe_tasks(self) -> None:
-        """Hold the tasks that crashed the node repeatedly or were interrupted by the owner."""
+        """Pause tasks that repeatedly crashed the node or were interrupted by the owner."""
         for task_id, why in self.running.load().items():
             first = self.running.recall(task_id, 0)
-            if first is not None and first.request_hash == PROMPTED:  # its mark decides
+            # A coding agent's own marker decides whether its task resumes.
+            if first is not None and first.request_hash == PROMPTED:
                 with self.mesh.transaction():
                     self.running.release(task_id)
                 continue
@@ -286,7 +285,7 @@ class Attempts:
             self.mesh.after_commit(effects)
 
     async def _attempt_in_span(self, attempt: StartAttempt) -> None:
-        """Run the task as a part of its sender's trace; the agent does not see that."""
+        """Run the task within its sender's trace, hiding the trace context from the agent."""
         message, traceparent = messages.split_traceparent(attempt.message)
         CURRENT.set(SpanContext.read(traceparent) if traceparent else None)
         if not traceparent and not self.tracer.is_on:
@@ -294,10 +293,10 @@ class Attempts:
             return
         tracer = self.tracer
         name = attempt.agent
-        came_ns = attempt.received_ms * 1_000_000
+        received_ns = attempt.received_ms * 1_000_000
         about = {"task": attempt.task_id.hex(), "peer": str(Did(attempt.peer))}
-        with tracer.span(f"receive {name}", SpanKind.CONSUMER, began_ns=came_ns, **about):
-            with tracer.span(f"queue {name}", began_ns=came_ns):
+        with tracer.span(f"receive {name}", SpanKind.CONSUMER, began_ns=received_ns, **about):
+            with tracer.span(f"queue {name}", began_ns=received_ns):
                 pass
             await self._attempt(attempt._replace(message=message))
 
@@ -317,14 +316,18 @@ class Attempts:
                 if isinstance(shown, messages.Completed):
                     self.mesh.journals.check_staged(attempt.task_id)
                     if self.databases.has_written(attempt.task_id):
-                        await self.flushed()  # the task itself, and its staged entries
-                        # The agent can measure its file, so the owner's rule must not shape it.
+                        # The task and its staged entries must be durable first.
+                        await self.flushed()
+                        # The agent can measure its own file. If the stored result depended on the
+                        # owner-only redaction, the agent could test guesses of a secret.
                         kept = without_secrets(outcome, self.secrets, is_owners=False)
-                        assert isinstance(kept, messages.Completed), "it completes for everybody"
+                        assert isinstance(kept, messages.Completed), (
+                            "the outcome is the same for every reader"
+                        )
                         await self.databases.commit(attempt.task_id, kept.parts.encode())
                 else:
                     self.databases.roll_back(attempt.task_id)
-                    self._withdraw(attempt.task_id)  # it may have ended before it came to its call
+                    self._withdraw(attempt.task_id)  # replay may have ended before the pending call
                 await self.commit(partial(self._end, attempt, shown))
             except JournalError as refusal:  # without its staged entries, the task fails
                 outcome = messages.Failed("journal", str(refusal))
@@ -345,7 +348,7 @@ class Attempts:
         self.databases.roll_back(attempt.task_id)
 
     def _is_owners(self, task_id: bytes, peer: bytes, chain: tuple[str, ...]) -> bool:
-        """Return whether the owner sent the task, and no agent, peer or client."""
+        """Return whether the owner sent the task directly, rather than an agent, peer or client."""
         if peer != self.mesh.me or chain:
             return False
         try:
@@ -354,7 +357,7 @@ class Attempts:
             return False
 
     async def _run_with_writable_disk(self, attempt: StartAttempt) -> messages.Outcome | None:
-        """Run the task; repeat it if it failed while the node could not write to its disk."""
+        """Run the task, and retry it if it failed while the node's disk was unwritable."""
         while True:
             before = self.mesh.failures
             try:
@@ -429,11 +432,11 @@ class Attempts:
 def without_secrets(
     outcome: messages.Outcome, secrets: SecretCleaner, *, is_owners: bool
 ) -> messages.Outcome:
-    """Return `outcome` without secrets, so that it can be signed and stored.
+    """Redact secrets from `outcome`, so that it can be signed and stored.
 
-    The agent learns whether its task has completed, from its journal or its database. So that never
-    depends on what is removed for the owner alone: it would tell whether a guess was right.
-    Only the owner gets the lines of the agent's source in a traceback.
+    The agent can tell from its journal or database whether its task completed. Completion must
+    therefore never depend on the owner-only redaction, or it would confirm a guessed secret. Only
+    the owner sees the agent's source lines in a traceback.
     """
     if not is_owners and isinstance(outcome, messages.Failed):
         outcome = replace(outcome, why=_without_source(outcome.why))
@@ -450,7 +453,7 @@ def without_secrets(
 
 
 def _without_source(traceback: str) -> str:
-    """Return `traceback` without the lines that are indented below a frame."""
+    """Strip the source lines, which are indented under each frame, from `traceback`."""
     kept = []
     margin = None
     for line in traceback.split("\n"):
@@ -472,9 +475,9 @@ def _cleaned(outcome: messages.Outcome, cleaned: Callable[[str], str]) -> messag
 
 
 def _failed_by(bug: Exception, attempt: StartAttempt) -> messages.Failed:
-    """Return the end of a task in which the node made a mistake; the log says where.
+    """Log an unexpected error in the node, and return a failed outcome for the task.
 
-    Its words are not repeated: a secret may be in them.
+    The exception's message is omitted because it may contain a secret.
     """
     if isinstance(first_of(bug), DatabaseDamaged):
         raise bug
@@ -492,12 +495,12 @@ def _log_unsaved(attempt: StartAttempt, error: StoreError | ActFailed) -> None:
 def task_run(
     attempt: StartAttempt, me: bytes, token_of: Callable[[str], bytes] = lambda _: b""
 ) -> ports.TaskRun:
-    """Return the task of `attempt` as the sandbox gets it; `me` is the key of this node."""
+    """Convert `attempt` to the task that the sandbox runs. `me` is this node's public key."""
     peer = str(Did(attempt.peer))
     chain = attempt.chain
     sender = chain[-1] if chain else peer
     client = client_in(chain)
-    # A conversation keeps what agents remember of the node that began it, and that node's limits.
+    # A continued conversation keeps the agent memory and limits of the node that started it.
     first = sender if attempt.begun_by is None else str(Did(attempt.begun_by))
     return ports.TaskRun(
         id=attempt.task_id,
@@ -513,10 +516,10 @@ def task_run(
 
 
 def originator_of(sender: str, me: str, chain: tuple[str, ...]) -> str:
-    """Return the proven originator of a task.
+    """Return the verified originator of a task.
 
-    Only the last hop of a chain is proven: the node that signed the task. For a chain that this
-    node has extended, skip its own hops at the end. All hops before the proven one are mere claims.
+    Only the last hop in a chain is verified, because that node signed the task. If this node has
+    extended the chain, its own trailing hops are skipped. Earlier hops are unverified claims.
     """
     if sender != me:
         return chain[-1] if chain else sender
@@ -527,15 +530,14 @@ def originator_of(sender: str, me: str, chain: tuple[str, ...]) -> str:
 
 
 class DeadlockCheck:
-    """Refuses a wait that would deadlock the agents of this node.
+    """Detects waits that would deadlock this node's agents.
 
-    A waiting task may keep its slot, or its agent's turn. If all such slots of agent A wait for B
-    and all of B wait for A, none of the awaited tasks may ever end. So the wait that would complete
-    such a cycle is refused.
+    A waiting task may hold a worker slot or its agent's lock. If all of A's slots wait for B and
+    all of B's wait for A, no task can finish, so the wait that would close the cycle is refused.
 
     Args:
-        slots: returns the number of such slots of an agent.
-        blocks_others: returns whether a task keeps one; other tasks are part of no cycle.
+        slots: returns an agent's number of slots.
+        blocks_others: returns whether a task holds a slot; other tasks cannot be in a cycle.
     """
 
     def __init__(
@@ -543,7 +545,7 @@ class DeadlockCheck:
     ) -> None:
         self.blocks_others = blocks_others
         self._slots = slots
-        # By wait, since a task may have started several.
+        # Keyed by wait, because one task can have several in progress.
         self._waiting: dict[object, tuple[bytes, str, frozenset[str]]] = {}
 
     @contextmanager
@@ -581,7 +583,7 @@ class DeadlockCheck:
 
 @dataclass(eq=False, repr=False)
 class CallLog:
-    """The `CallMemory`: the answered host calls of unfinished tasks."""
+    """The node's `CallMemory`. Records the host call results of unfinished tasks for replay."""
 
     mesh: SyncEngine
     running: RunningTasks
@@ -627,7 +629,10 @@ class CallLog:
 
 @dataclass(eq=False, repr=False)
 class ParkingAdapter:
-    """The `ParkingPort`. A task that only waits is not running: no crash holds it."""
+    """The node's `ParkingPort`.
+
+    A waiting task is not marked as running, so a crash never pauses it.
+    """
 
     tables: TaskStore
 
@@ -685,7 +690,7 @@ class TaskAdapter:
         address = AgentAddress.parse(target)
         try:
             with self.tracer.span(f"send {address.agent}", SpanKind.PRODUCER, peer=address.node):
-                order = NewTask(
+                subtask = NewTask(
                     peer=key_of(address.node),
                     agent=address.agent,
                     parts=parts_json,
@@ -696,7 +701,7 @@ class TaskAdapter:
                     traceparent=current_traceparent(),
                     label=self.label_bits(task_id),
                 )
-                made, effects = self.mesh.tasks.submit(order, self.clock())
+                made, effects = self.mesh.tasks.submit(subtask, self.clock())
         except (SubmitRefused, MalformedTask) as refusal:
             code = (
                 FaultCode.INVALID if isinstance(refusal, MalformedTask) else FaultCode.NOT_ALLOWED
@@ -706,7 +711,7 @@ class TaskAdapter:
         return made.hex()
 
     def _scope_of(self, task_id: bytes) -> Scope | None:
-        """Return the current scope of the sending task; its subtask gets no more rights."""
+        """Return the sending task's current scope, which limits its subtask's permissions."""
         task = self.tables.received.get(task_id)
         assert task is not None, "only a task that runs here sends"
         sender = str(Did(task.peer))
@@ -722,7 +727,7 @@ class TaskAdapter:
         wanted = [bytes.fromhex(text) for text in ids]
         agent, targets = self._who_waits(task_id, wanted)
         if self.waits.blocks_others(task_id) and self.waits.would_deadlock(agent, targets):
-            why = f"{', '.join(sorted(targets))} waits for {agent} itself"
+            why = f"deadlock: {', '.join(sorted(targets))} waits for {agent} itself"
             raise PortRefused(FaultCode.NOT_ALLOWED, why)
         with self.waits.under_way(task_id, agent, targets), trio.move_on_after(timeout_s):
             while True:
@@ -736,21 +741,21 @@ class TaskAdapter:
         task = self.tables.sent.get(bytes.fromhex(id))
         if task is None or task.state is TaskState.SUBMITTED:
             return False
-        # One that has just ended counts, too: the next wait returns its answer.
+        # A task that just finished also counts, because the next wait returns its result.
         is_reachable = task.peer == self.mesh.me or task.peer in self.router.is_linked
         return is_reachable or task.ended_ms is not None
 
     def _who_waits(self, task_id: bytes, ids: Sequence[bytes]) -> tuple[str, frozenset[str]]:
         """Return the waiting agent and the local agents that it waits for.
 
-        The second part is empty if a task on another node may end the wait first.
+        The set is empty if a remote or finished task can end the wait.
         """
-        asking = self.tables.received.get(task_id)
-        assert asking is not None, "only a task that runs here waits"
+        waiter = self.tables.received.get(task_id)
+        assert waiter is not None, "only a task that runs here waits"
         sent = [task for task in map(self.tables.sent.get, ids) if task is not None]
         if any(task.peer != self.mesh.me or task.ended_ms is not None for task in sent):
-            return asking.agent, frozenset()
-        return asking.agent, frozenset(task.agent for task in sent)
+            return waiter.agent, frozenset()
+        return waiter.agent, frozenset(task.agent for task in sent)
 
     @refuse_without_storage()
     def cancel(self, *, task_id: bytes, id: str) -> None:  # noqa: ARG002 - as `wait`
@@ -772,19 +777,19 @@ class FoundEntries(Protocol):
 
 
 class EntrySearch(Protocol):
-    """The search in journals."""
+    """The journal search interface that `JournalAdapter` needs."""
 
     async def ask(self, ask: Callable[[Database], str]) -> str:
-        """Run `ask` in a thread with its own connection."""
+        """Run `ask` in a thread that has its own database connection."""
 
     async def find(self, journal: str, wanted: FindEntries, *, now_ms: int) -> FoundEntries: ...
 
 
 @dataclass(eq=False, repr=False)
 class JournalAdapter:
-    """The `JournalPort`: each agent has the journal with its own name.
+    """The node's `JournalPort`. Each agent uses the journal that has its name.
 
-    `keys` has the key of each agent, which signs its entries. `fetch` gets those of a fleet.
+    `keys` contains each agent's key for signing entries. `fetch` pulls a journal from the fleet.
     """
 
     mesh: SyncEngine
@@ -813,7 +818,7 @@ class JournalAdapter:
         return json.dumps({"id": entry_id})
 
     async def read(self, *, agent: str, task_id: bytes, after: str, limit: int) -> str:
-        """Return a page of entries. Passing very many hidden ones takes long, so a thread reads."""
+        """Return a page of entries, read in a thread because skipping hidden ones can be slow."""
         if self.fetch is not None and not after:
             await self.fetch(agent)
         now_ms = self.clock().wall_ms
@@ -840,7 +845,7 @@ class JournalAdapter:
 
 
 async def _answered(answer: Awaitable[AnswerT]) -> AnswerT:
-    """Return the answer about a journal, or refuse the agent's call with the reason."""
+    """Await a journal query, converting its errors into refusals of the agent's call."""
     try:
         with refuse_without_storage():
             return await answer
@@ -853,9 +858,9 @@ async def _answered(answer: Awaitable[AnswerT]) -> AnswerT:
 def read_page(
     view: JournalView, agent: str, task_id: bytes, *, after: str, limit: int, now_ms: int
 ) -> str:
-    """Return at most `limit` entries after `after`, as many as fit into an answer.
+    """Return up to `limit` entries after the cursor `after`, as many as fit in a response.
 
-    The entries that the task itself has staged follow at the end.
+    The task's own staged entries come last.
     """
     entries: list[str] = []
     left = PAGE_BYTES_MAX
@@ -875,18 +880,19 @@ def read_page(
 def _entries(
     view: JournalView, agent: str, task_id: bytes, after: str, *, at_once: int, now_ms: int
 ) -> Iterator[tuple[str, str | None]]:
-    """Yield each entry after `after` as JSON, with the cursor to go on from.
+    """Yield each entry after `after` as JSON, together with the cursor to resume from.
 
-    The end is fixed when the staged entries begin, so a task that writes while it reads gets there.
+    The number of staged entries is fixed on reaching them, so that a task that writes while reading
+    still terminates.
     """
     if place := _STAGED_CURSOR.fullmatch(after):
         done, end = map(int, place.groups())
     else:
         while True:
             seen = view.read(agent, after=after, limit=at_once, now_ms=now_ms)
-            for one in seen:
-                after = str(one.cursor)
-                yield json.dumps(as_json(one)), after
+            for entry in seen:
+                after = str(entry.cursor)
+                yield json.dumps(as_json(entry)), after
             if len(seen) < at_once:
                 break
         done = 0

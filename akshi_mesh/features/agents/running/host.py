@@ -1,6 +1,6 @@
-"""Construct all that runs agents in a node: their ports, their runtimes and their supervisor.
+"""Construct the ports, runtimes and supervisor that run a node's agents.
 
-This is not in `service.py`, which the commands of a stopped node load.
+This is separate from `service.py` so that commands on a stopped node do not have to import it.
 """
 
 import hashlib
@@ -64,7 +64,7 @@ CACHE_KEY = b"akshi-mesh aot 1"
 
 
 class TaskPermissions(PermissionsPort, Protocol):
-    """The permissions of a task, which follow from those who sent it."""
+    """Determines a task's permissions from its chain of senders."""
 
     def scope_of(
         self, agent: str, originator: str, chain: tuple[str, ...], scope: Scope | None
@@ -72,26 +72,26 @@ class TaskPermissions(PermissionsPort, Protocol):
 
 
 class KnownValues(SecretCleaner, Protocol):
-    """The secrets of the node."""
+    """Detects and redacts the node's secret values."""
 
     def is_in(self, data: bytes) -> bool: ...
 
 
 class AgentHost:
-    """Runs the agents of a node. The constructor sets `ports` and `http` of the node.
+    """Builds and wires together everything that runs a node's agents.
 
     Args:
         node: the running node.
-        zygote: the process that starts workers.
-        start_zygote: starts it if it does not run.
-        refusal: the reason why no agent may start here, or None.
+        zygote: the process that forks workers.
+        start_zygote: starts the zygote if it is not running.
+        refusal: the reason why no agent may start on this machine, or None.
         secrets: finds secrets in results and recordings.
         permissions: limits what a task may use.
         search: finds journal entries.
-        approvals: asks a person.
-        note_past: writes an audit record, and raises no error if it cannot.
-        on_added: called when an agent is new or has other rights.
-        kept: the agents that keep the defaults of an earlier release.
+        approvals: requests approval from the user.
+        note_past: writes an audit record, ignoring failures.
+        on_added: called when an agent is added or its permissions change.
+        kept: tracks the agents that keep an earlier release's defaults.
     """
 
     def __init__(
@@ -169,20 +169,20 @@ class AgentHost:
         return 0, 0.0
 
     def _open_records(self) -> AgentRecords:
-        """Return the records of agents, with the changes ended that a crash has interrupted."""
+        """Open the agent records, and settle any version change that a crash interrupted."""
         node = self._node
         records = AgentRecords(node.database, node.home)
         with as_store_error():
             records.import_files()
             self._components.settle(records, node.config.agents)
-        node.warnings.append(lambda: (f"{one}; {one.hint}" for one in records.unreadable()))
+        node.warnings.append(lambda: (f"{error}; {error.hint}" for error in records.unreadable()))
         node.hooks.has_agent_records.fill(records.has)
         return records
 
     def _ports(
         self, permissions: TaskPermissions, search: EntrySearch, approvals: ApprovalPort
     ) -> Ports:
-        """Return what agents can reach; optional features add the ports that they implement."""
+        """Build the ports that agents call. Optional features add their own later."""
         node, tracer = self._node, Tracer()
         readers = Readers([str(node.home.path)])
         node.early_runs.append(readers.run)
@@ -269,7 +269,7 @@ class AgentHost:
         )
         kept, on_features = KeptCode(node.home.code_path), partial(note_features, node.database)
         wasm = self._wasm = WasmRuntime(self._zygote, compiler, kept, on_features=on_features)
-        self._trials = WasmRuntime(self._zygote, compiler)  # keeps no code
+        self._trials = WasmRuntime(self._zygote, compiler)  # test runs do not store their code
         codes = TaskCodes(node.database, wasm, node.agents)
         node.early_runs += native.run, codes.run
         node.hooks.end_program_in.fill(native.end_in)
@@ -340,11 +340,11 @@ class AgentHost:
         )
 
     def _fail_tasks(self, agent: str, why: str) -> None:
-        with suppress(StorageUnavailable):  # then they end when they expire
+        with suppress(StorageUnavailable):  # the tasks then fail when they expire
             self._node.mesh.handle_task_event(AgentRemoved(agent, why))
 
     async def _run_agent(self, spec: AgentSpec) -> None:
-        """Run an agent that is new or has other rights, while the node runs."""
+        """Start a new or reconfigured agent on the running node."""
         async with self._adding:
             if not self._zygote.is_running:  # no agent was configured
                 await self._start_zygote()

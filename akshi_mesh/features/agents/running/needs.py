@@ -1,4 +1,4 @@
-"""Find what an agent lacks: its folders, what its package wants, and what other features know."""
+"""Find what an agent is missing, such as directories, MCP servers or a model."""
 
 import os
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -11,20 +11,20 @@ from akshi_mesh.process.home import Home
 from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec
 
-_Requested = tuple[bool, frozenset[str]]  # of a package: whether it wants a folder, and its servers
+_Requested = tuple[bool, frozenset[str]]  # whether a package needs a directory, and its MCP servers
 
 
 @dataclass(eq=False, repr=False)
 class AgentNeeds:
-    """The needs of all agents; each of `others` yields what an agent lacks of one feature."""
+    """Finds agents' missing prerequisites. `others` contains the checks of other features."""
 
     home: Home
     others: Sequence[Callable[[AgentSpec], Iterable[Lack]]]
-    # By agent, with its path.
+    # A cache by agent name. Each entry is valid for the stored code path.
     _requested: dict[str, tuple[str, _Requested]] = field(default_factory=dict)
 
     def lacks(self, spec: AgentSpec) -> list[Lack]:
-        return [*(one for find in self.others for one in find(spec)), *self._own(spec)]
+        return [*(lack for find in self.others for lack in find(spec)), *self._own(spec)]
 
     def _own(self, spec: AgentSpec) -> Iterator[Lack]:
         if spec.needs("folder"):
@@ -38,23 +38,24 @@ class AgentNeeds:
         folders = spec.filesystem_allowed if Capability.FILESYSTEM in spec.capabilities else ()
         for folder in folders:
             if not os.path.exists(folder):  # noqa: PTH110 - never raises
-                why = f"its folder {folder} does not exist"
-                yield Lack(state="no-folder", why=why, hint="create the folder, or mount it")
+                why = f"its directory {folder} does not exist"
+                yield Lack(state="no-folder", why=why, hint="create or mount the directory")
         if wants_folder and not folders:
             hint = f"akshi-node agents allow {name} filesystem:DIR"
-            yield Lack(state="no-folder", why="its package wants a folder", hint=hint)
+            yield Lack(state="no-folder", why="its package needs a directory", hint=hint)
 
     def _servers(self, spec: AgentSpec) -> Iterator[Lack]:
         name = spec.name
         (_, servers) = self._requested_by(spec)
-        for server in sorted(servers - {one.name for one in spec.mcp_servers}):
-            why = f"its package wants the MCP server {server}"
+        for server in sorted(servers - {added.name for added in spec.mcp_servers}):
+            why = f"its package needs the MCP server {server}"
             hint = f"akshi-node mcp add {server} --agent {name} -- COMMAND"
             yield Lack(state="no-server", why=why, hint=hint)
 
     def _requested_by(self, spec: AgentSpec) -> _Requested:
-        """Return what a package wants and cannot bring. Its path changes with its content."""
+        """Return whether the agent's package needs a directory, and which MCP servers it needs."""
         known = self._requested.get(spec.name)
+        # Packages are stored by content hash, so the same path means the same manifest.
         if known is None or known[0] != spec.path:
             requested: _Requested = False, frozenset()
             with suppress(OSError):

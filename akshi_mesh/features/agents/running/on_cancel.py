@@ -1,7 +1,8 @@
-"""Tell the A2A server of a `url` agent when a task is given up here.
+"""Notify a `url` agent's A2A server when a task is cancelled or times out on this node.
 
-The guest leaves the request when it learns the id of the server's task. The request is stored, so
-it outlasts the guest's process and a restart. It is sent again only if the node ends meanwhile.
+The guest registers the cancel request as soon as it knows the server's task ID. The request is
+stored, so it survives the guest's process and a restart. It is only resent if the node stops while
+sending it.
 """
 
 import json
@@ -28,18 +29,18 @@ from sync.storage.database import Database
 from sync.tasks.states import TaskState
 from sync.tasks.views import TaskView
 
-AT_ONCE: Final = 8  # requests; a peer that loses our trust ends all of its tasks together
+AT_ONCE: Final = 8  # concurrent requests; removing trust in a peer cancels all of its tasks at once
 
 
 @dataclass(eq=False, repr=False)
 class CancelRequests:
-    """The `OnCancelPort`; start it with ``await nursery.start(requests.run)``.
+    """The node's `OnCancelPort`. Start it with ``await nursery.start(requests.run)``.
 
     Attributes:
-        view: returns a task that this node has received.
-        wait_changed: returns at the next change of any of these tasks.
-        is_stopped: returns whether an agent is stopped; then its server is not asked.
-        note: records that a task is cancelled at the server of an agent.
+        view: returns a task that this node received.
+        wait_changed: waits until any of the given tasks changes.
+        is_stopped: returns whether an agent is stopped, in which case nothing is sent.
+        note: writes an audit record of the cancel request.
     """
 
     database: Database
@@ -59,7 +60,7 @@ class CancelRequests:
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Follow each task that has left a request, until cancelled."""
+        """Watch every task that has registered a cancel request. Runs until cancelled."""
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             for (task_id,) in self.database.rows("SELECT task_id FROM task_cancel_requests"):
@@ -91,7 +92,7 @@ class CancelRequests:
                 )
 
     async def _send(self, task: TaskView) -> None:
-        """Make the request under the rules that the agent has now."""
+        """Send the stored cancel request, if the agent's current rules allow it."""
         sql = "SELECT request FROM task_cancel_requests WHERE task_id = ?"
         stored = self.database.value(sql, (task.id,))
         spec = self.agents.get(task.agent)
@@ -111,27 +112,27 @@ class CancelRequests:
             timeout_s=request.timeout_ms / 1_000,
             still_allowed=lambda: None if self.agents.get(spec.name) is spec else "changed",
         )
-        with suppress(PortRefused):  # then the server goes on, as if it could not cancel
+        with suppress(PortRefused):  # best effort; the server may keep running the task
             await self.http.fetch(outbound)
 
     def _may_ask(self, spec: AgentSpec) -> bool:
-        """Return False if the agent is stopped, or its owner wants to see its requests first."""
+        """Return False if the agent is stopped, or if its HTTP requests need approval."""
         when = spec.approval.get(Capability.HTTP_FETCH, RULE_DEFAULT).when
         return bool(spec.url) and when in {"high", "never"} and not self.is_stopped(spec.name)
 
 
 def _was_given_up(task: TaskView) -> bool:
-    """Return whether an ended task was cancelled, or has run out of time."""
+    """Return whether a finished task was cancelled or timed out."""
     if task.state is not TaskState.FAILED:
         return task.state is not TaskState.COMPLETED
     return json.loads(task.result or "{}").get("metadata", {}).get("code") in {"timeout", "expired"}
 
 
 def attach(node: NodeContext) -> None:
-    """Give the agents of a running node the port."""
+    """Install the `OnCancelPort` on a running node."""
 
     def is_stopped(agent: str) -> bool:
-        states = {one["name"]: one["state"] for one in node.status()["agents"]}
+        states = {info["name"]: info["state"] for info in node.status()["agents"]}
         return states.get(agent, "stopped") == "stopped"
 
     def note(agent: str, what: str) -> None:

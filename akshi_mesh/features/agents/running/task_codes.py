@@ -1,9 +1,9 @@
-"""Remember with which code each unfinished task began, and keep that code until it ends.
+"""Track the code that each unfinished task started with, and keep it until the task finishes.
 
-A task that begins costs no row: it has the code of its agent. Only when an agent gets other code,
-or loses its files, are its begun tasks *pinned* to the code that it had.
+Starting a task writes no row, because the task uses its agent's current code. Only when that code
+changes or its files disappear are the started tasks *pinned* to the old code.
 
-The release 0.1.0 kept no code. Its tasks get the agent's approved files with the SDK of 0.1.0.
+Release 0.1.0 did not store code. Its tasks run the agent's approved files with the 0.1.0 SDK.
 """
 
 import math
@@ -25,7 +25,7 @@ from sync.storage.database import Database
 
 log = structlog.get_logger()
 
-# Between two polls for code that no task needs; the pause doubles while no pinned task runs.
+# The interval between sweeps for unused code. It doubles while no pinned task runs.
 PAUSE_S: Final = 1.0
 PAUSE_S_MAX: Final = 600.0
 _BEGUN: Final = """
@@ -40,9 +40,9 @@ _DELETE_ENDED: Final = """
 
 
 class TaskCodes:
-    """The `CodePort` of a node: construct, then ``await nursery.start(codes.run)``.
+    """The node's `CodePort`. Start it with ``await nursery.start(codes.run)``.
 
-    `agents` has the names of the agents that the node runs, and follows their changes.
+    `agents` is a live view of the names of the node's agents.
     """
 
     def __init__(self, database: Database, runtime: WasmRuntime, agents: Collection[str]) -> None:
@@ -55,7 +55,7 @@ class TaskCodes:
         self._used = Signal()
 
     def change(self, agent: AgentSpec, image: Image | None, *, waiting: Collection[bytes]) -> None:
-        """Do as `CodePort.change`."""
+        """Record an agent's new code, and pin its started tasks to the previous code."""
         code = image.code_id if isinstance(image, WasmImage | PythonImage) else ""
         try:
             before = self._code_of(agent.name)
@@ -77,11 +77,11 @@ class TaskCodes:
         self._used.notify()
 
     def is_pinned(self, task_id: bytes) -> bool:
-        """Do as `CodePort.is_pinned`."""
+        """Return whether a task must run on an earlier version of its agent's code."""
         return task_id in self._pinned
 
     async def image(self, agent: AgentSpec, task_id: bytes) -> Image | None:
-        """Do as `CodePort.image`."""
+        """Return a task's pinned code, or None if it is not pinned or the code is lost."""
         code = self._pinned.get(task_id)
         if code is None:
             return None
@@ -97,10 +97,10 @@ class TaskCodes:
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Remove the code that no agent and no task needs, until cancelled."""
+        """Delete stored code that no agent or task needs. Runs until cancelled."""
         task_status.started()
         backoff = Backoff(PAUSE_S, PAUSE_S_MAX, jitter=0)
-        looks = 1
+        sweeps = 1
         while True:
             await trio.sleep(PAUSE_S)
             used = self._used.watch()
@@ -108,9 +108,9 @@ class TaskCodes:
                 await self._runtime.keep_only(self._needed)
             except (StorageUnavailable, OSError) as error:
                 log.warning("code.not_removed", why=str(error))
-            with trio.move_on_after(backoff.pause_s(looks) if self._pinned else math.inf):
+            with trio.move_on_after(backoff.pause_s(sweeps) if self._pinned else math.inf):
                 await used.wait()
-            looks = 1 if used.is_set() else looks + 1
+            sweeps = 1 if used.is_set() else sweeps + 1
 
     def _needed(self) -> set[str]:
         if self._pinned:
