@@ -21,6 +21,7 @@ from sandbox.runtimes.native import workspace_jail
 from sandbox.runtimes.native.loopback import tasks
 from sandbox.runtimes.native.loopback.calls import json_response
 from sandbox.runtimes.native.loopback.endpoints import MODEL_HOSTS
+from sandbox.runtimes.native.loopback.last_prompt import KEPT
 from sandbox.runtimes.native.loopback.network import JailSockets
 from sandbox.runtimes.native.loopback.server import WebRequest, WebResponse
 from sandbox.runtimes.native.program import Program
@@ -110,7 +111,7 @@ def _why_answered(body: bytes) -> str:
         answer = json.loads(body)
         if "error" in answer:
             why = str(answer["error"]).removeprefix("AgentFailed: ")
-            return why.partition("; its files are kept")[0][:500]
+            return why.removesuffix(f"; {KEPT}")[:500]  # a test run keeps no files
         return f"it did not call a model, and replied {answer['parts'][0]['text'][:300]!r}"
     except (ValueError, LookupError, TypeError, RecursionError):
         return "it did not call a model"

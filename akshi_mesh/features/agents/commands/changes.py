@@ -244,7 +244,7 @@ def _add_other(
     if command is not None or choices.a2a_port or choices.tier not in (None, 1):
         raise UsageError("a package runs in tier 1; omit --tier, --command and --a2a-port")
     with packages.uploaded(session, file) as upload:
-        return packages.add(session, upload, choices)
+        return packages.add(session, upload, choices, file=file)
 
 
 def _print_added(

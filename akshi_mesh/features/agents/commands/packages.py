@@ -114,7 +114,7 @@ def uploaded(session: Session, file: str) -> Iterator[str]:
     if _URL.match(file):
         import trio
 
-        from akshi_mesh.command_proxy import proxy_of_node
+        from akshi_mesh.cli.command_proxy import proxy_of_node
         from akshi_mesh.features.agents.packages.download import fetch
 
         with proxy_of_node(session, without="download the file with another program"):
@@ -123,12 +123,20 @@ def uploaded(session: Session, file: str) -> Iterator[str]:
         raise UsageError(f"{file}: no such file")
     else:
         data = read_file(Path(file).expanduser(), bytes_max=PACKAGE_BYTES_MAX)
+    with Uploads(session.home).holding(data) as upload:
+        yield upload
+
+
+@contextmanager
+def _suggesting_update(seen: PackagePreview, file: str) -> Iterator[None]:
+    """If the block fails and the agent already exists, suggest updating it from `file`."""
     try:
-        with Uploads(session.home).holding(data) as upload:
-            yield upload
-    except OperatorError as error:  # the node knows the upload, but not where it came from
-        if error.hint.endswith(" FILE") and not _URL.match(file):
-            error.hint = error.hint.removesuffix("FILE") + shlex.quote(str(Path(file).expanduser()))
+        yield
+    except OperatorError as error:
+        # The node only knows the upload, so its own hint cannot include the file name.
+        if seen.source and not _URL.match(file):
+            path = shlex.quote(str(Path(file).expanduser()))
+            error.hint = f"akshi-node agents update {seen.name} {path}"
         raise
 
 
@@ -156,7 +164,7 @@ def describe(seen: PackagePreview) -> None:
     output.note(f"it requests {', '.join(seen.wishes.in_words()) or 'no capability'}")
 
 
-def add(session: Session, upload: str, choices: Choices) -> InstalledAgent:
+def add(session: Session, upload: str, choices: Choices, *, file: str) -> InstalledAgent:
     """Describe a package, prompt for the permissions that it requests, and add its agent."""
     seen = session.call(
         operations.preview, upload, agent=choices.name or None, signer=choices.signer
@@ -171,7 +179,7 @@ def add(session: Session, upload: str, choices: Choices) -> InstalledAgent:
         settings = AgentWishes(limits=seen.wishes.limits, schedule=seen.wishes.schedule).in_words()
         if settings and not takes_settings and sys.stdin.isatty():
             takes_settings = click.confirm(f"Apply {', '.join(settings)}?", err=True)
-    with noting_compilation():
+    with noting_compilation(), _suggesting_update(seen, file):
         done = session.call(
             operations.add,
             upload,

@@ -63,10 +63,8 @@ def _agents_overlap(first: str, second: str) -> bool:
         return False  # a DID and a name, however, could refer to the same node
     if "*" not in pattern.agents or "*" not in other.agents:
         return pattern.covers_name(other.agents) or other.covers_name(pattern.agents)
-    (start, *_, end), (other_start, *_, other_end) = (
-        pattern.agents.split("*"),
-        other.agents.split("*"),
-    )
+    start, *_, end = pattern.agents.split("*")
+    other_start, *_, other_end = other.agents.split("*")
     return (start.startswith(other_start) or other_start.startswith(start)) and (
         end.endswith(other_end) or other_end.endswith(end)
     )
