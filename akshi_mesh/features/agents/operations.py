@@ -151,17 +151,20 @@ class AgentWishes:
     def commands(self, agent: str) -> list[str]:
         """Return the commands that grant these permissions and settings to `agent`."""
         options = [
-            f"{one}:DIRECTORY" if one == "filesystem" else shlex.quote(one)
-            for one in self.rights
-            if one != "mcp"  # comes with its server
-        ] + [f"--budget {self.daily}"] * bool(self.daily)
-        servers = self.servers or ("NAME",) * ("mcp" in self.rights)
-        has_settings = bool(self.limits or self.schedule)
-        return [
-            *[f"akshi-node agents allow {agent} {' '.join(options)}"] * bool(options),
-            *[f"akshi-node agents update {agent} FILE --settings"] * has_settings,
-            *(f"akshi-node mcp add {name} --agent {agent} -- COMMAND" for name in servers),
+            f"{right}:DIRECTORY" if right == "filesystem" else shlex.quote(right)
+            for right in self.rights
+            if right != "mcp"  # `mcp add` grants this one
         ]
+        if self.daily:
+            options.append(f"--budget {self.daily}")
+        commands = []
+        if options:
+            commands.append(f"akshi-node agents allow {agent} {' '.join(options)}")
+        if self.limits or self.schedule:
+            commands.append(f"akshi-node agents update {agent} FILE --settings")
+        servers = self.servers or (("NAME",) if "mcp" in self.rights else ())
+        commands += [f"akshi-node mcp add {name} --agent {agent} -- COMMAND" for name in servers]
+        return commands
 
 
 @dataclass(frozen=True, slots=True)

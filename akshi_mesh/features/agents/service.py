@@ -328,9 +328,7 @@ class AgentService(StoppedAgents):
     on_removed: Callable[[str, str], None] = lambda _name, _why: None
     schedules: Callable[[], Mapping[str, object]]  # returns the schedules by agent name
     configured: Callable[[str], AgentSpec | None]  # reads an agent from runtime.toml on disk
-    run_agent: Callable[
-        [AgentSpec], Awaitable[None]
-    ]  # runs a new agent, or an old one by new rules
+    run_agent: Callable[[AgentSpec], Awaitable[None]]  # starts a new or reconfigured agent
     cleaned: Callable[[str], str]  # redacts secrets from a string
     lacks: Callable[[AgentSpec], list[Lack]] = lambda _: []  # returns missing prerequisites
     early_call: Callable[[str], str] = lambda _: ""  # as `WasmRuntime.early_call`

@@ -41,7 +41,8 @@ def allow(node: EditedNode, name: str, texts: Sequence[str], budget: str | None)
         add_rights(node, edit, name, texts)
         daily = None if budget is None else set_budget(edit, name, budget)
     node.reload()
-    node.on_loop(_forget_denials, node.records, name, spelled([*texts, *[BUDGET] * bool(daily)]))
+    granted = [*texts, BUDGET] if daily else texts
+    node.on_loop(_forget_denials, node.records, name, spelled(granted))
     return RightsGiven(name, tuple(texts), daily, str(edit.path))
 
 
@@ -129,7 +130,8 @@ def deny(
                 f"{name} gets {kept[0]} from another key in {edit.path}; edit the file by hand"
             )
         # Record the denial before the file is saved, so that a crash cannot lose it.
-        node.on_loop(_keep_denials, node.records, name, spelled([*texts, *[BUDGET] * budget]))
+        revoked = [*texts, BUDGET] if budget else texts
+        node.on_loop(_keep_denials, node.records, name, spelled(revoked))
     node.reload()
     return RightsTaken(name, tuple(texts), budget, str(edit.path))
 

@@ -57,8 +57,9 @@ def asked_budget(session: Session) -> str | None:
     def read(typed: str) -> str:
         typed = typed.strip()
         try:
-            is_number = typed[-1:].isdigit()
-            return typed if typed == "none" else read_budget(typed + currency * is_number)
+            if typed[-1:].isdigit():
+                typed += currency
+            return typed if typed == "none" else read_budget(typed)
         except UsageError as wrong:
             raise click.BadParameter(str(wrong)) from wrong
 

@@ -71,7 +71,9 @@ def pack(
         )
     if packed.left_out:
         more = len(packed.left_out) - LEFT_OUT_SHOWN_MAX
-        named = ", ".join(packed.left_out[:LEFT_OUT_SHOWN_MAX]) + f" and {more} more" * (more > 0)
+        named = ", ".join(packed.left_out[:LEFT_OUT_SHOWN_MAX])
+        if more > 0:
+            named += f" and {more} more"
         output.note(f"skipped files that are not code: {named}; add them with --include PATTERN")
 
 

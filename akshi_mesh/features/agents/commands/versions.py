@@ -21,13 +21,13 @@ def show_changes(session: Session, changes: PackagePreview) -> None:
     if not changes.source:
         raise UnknownAgent(changes.name)
     describe(changes)
+    signer_change = f"{changes.old_signer or 'none'} -> {changes.signer}"
     rows = {
         "version": [f"{changes.old_version or 'none'} -> {changes.version}"],
         "new requests": changes.wants_more or ["nothing"],
-        "lacks": changes.missing,
+        "not granted": changes.missing,
         "not requested": changes.unused,
-        "signer": [f"{changes.old_signer or 'none'} -> {changes.signer}"]
-        * (changes.old_signer != changes.signer),
+        "signer": [signer_change] if changes.old_signer != changes.signer else [],
         "files": changes.files,
         "libraries": changes.libraries,
     }

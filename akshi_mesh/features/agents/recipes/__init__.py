@@ -96,7 +96,8 @@ class CodingRecipe:
         (folder / "package-lock.json").unlink(missing_ok=True)
         npm.install([f"{self.package}@{self.version}", *self.pinned], folder, needed_by=self.title)
         for name, text in self.home.items():
-            (file := folder / "home" / name).parent.mkdir(parents=True, exist_ok=True)
+            file = folder / "home" / name
+            file.parent.mkdir(parents=True, exist_ok=True)
             file.unlink(missing_ok=True)  # an earlier release wrote settings instead of templates
             template = Template(text).safe_substitute(models_url=MODELS_URL)
             file.with_name(file.name + TEMPLATE_SUFFIX).write_text(template, "utf-8")

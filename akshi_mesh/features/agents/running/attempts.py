@@ -102,9 +102,8 @@ Clock = Callable[[], Moment]
 Flushed = Callable[[], Awaitable[None]]  # returns once all node.db commits are fsynced
 PAGE_BYTES_MAX = 900 << 10  # entry bytes per response; a response is limited to 1 MiB
 ENTRIES_AT_ONCE = 64  # batch size for database reads, since entries can be large
-_STAGED_CURSOR = re.compile(
-    r"staged-([0-9]{1,9})-([0-9]{1,9})"
-)  # entries read, and entries to read
+# The groups are the number of staged entries already read, and the total to read.
+_STAGED_CURSOR = re.compile(r"staged-([0-9]{1,9})-([0-9]{1,9})")
 # The first line of a Python traceback frame. In an exception group, it has a margin.
 _FRAME = re.compile(r'([ |]{0,40})  File "')
 # Takes a task's agent, originator, chain and scope, and returns the scope for its subtasks.

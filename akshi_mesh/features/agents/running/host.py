@@ -109,23 +109,16 @@ class AgentHost:
         on_added: Callable[[AgentSpec], Awaitable[None]],
         kept: KeptDefaults,
     ) -> None:
-        def note_database(agent: str, why: str) -> None:
-            note_past(AuditEvent.AGENT, subject=agent, code="database", detail=why, agent=agent)
-
-        self._node, self._on_added, self._kept = node, on_added, kept
-        self._zygote, self._start_zygote = zygote, start_zygote
+        self._node = node
+        self._on_added = on_added
+        self._kept = kept
+        self._zygote = zygote
+        self._start_zygote = start_zygote
         self._adding = trio.Lock()  # one agent at a time
         self._log = AgentLog()
         self._components = ApprovedComponents(node.database, node.audit, wall_ms=wall_ms)
         self._records = self._open_records()
-        self.databases = Databases(
-            node.home.databases_path,
-            zygote,
-            spec_of=node.agents.get,
-            durability=node.config.mesh.durability,
-            refusal=refusal,
-            on_error=note_database,
-        )
+        self.databases = self._open_databases(refusal, note_past)
         self.ports = self._ports(permissions, search, approvals)
         runtime, codes = self._runtime()
         self.supervisor = Supervisor(
@@ -155,6 +148,20 @@ class AgentHost:
         self.service = self._service(refusal)
         self._fill_hooks()
 
+    def _open_databases(self, refusal: str | None, note_past: Callable[..., None]) -> Databases:
+        def audit_error(agent: str, why: str) -> None:
+            note_past(AuditEvent.AGENT, subject=agent, code="database", detail=why, agent=agent)
+
+        node = self._node
+        return Databases(
+            node.home.databases_path,
+            self._zygote,
+            spec_of=node.agents.get,
+            durability=node.config.mesh.durability,
+            refusal=refusal,
+            on_error=audit_error,
+        )
+
     def _fill_hooks(self) -> None:
         node = self._node
         node.early_runs += self.supervisor.run, self.attempts.run
@@ -183,7 +190,8 @@ class AgentHost:
         self, permissions: TaskPermissions, search: EntrySearch, approvals: ApprovalPort
     ) -> Ports:
         """Build the ports that agents call. Optional features add their own later."""
-        node, tracer = self._node, Tracer()
+        node = self._node
+        tracer = Tracer()
         readers = Readers([str(node.home.path)])
         node.early_runs.append(readers.run)
 
@@ -254,7 +262,8 @@ class AgentHost:
         return host_context
 
     def _runtime(self) -> tuple[TieredRuntime, TaskCodes]:
-        node, shared = self._node, shared_cache(os.environ)
+        node = self._node
+        shared = shared_cache(os.environ)
         cache_key = hashlib.blake2b(CACHE_KEY, key=node.key.seed, digest_size=32).digest()
         compiler = Compiler(
             self._zygote, directory=node.home.cache_path / "aot", key=cache_key, shared=shared
@@ -267,7 +276,8 @@ class AgentHost:
             traits=node.hooks.model_traits,
             on_card=node.hooks.card_seen,
         )
-        kept, on_features = KeptCode(node.home.code_path), partial(note_features, node.database)
+        kept = KeptCode(node.home.code_path)
+        on_features = partial(note_features, node.database)
         wasm = self._wasm = WasmRuntime(self._zygote, compiler, kept, on_features=on_features)
         self._trials = WasmRuntime(self._zygote, compiler)  # test runs do not store their code
         codes = TaskCodes(node.database, wasm, node.agents)
