@@ -51,7 +51,7 @@ class _Talk:
 
 
 class EditorAgent:
-    """Answers an editor for the agent whose address `find_target` returns."""
+    """Serves an editor on behalf of the agent whose address `find_target` returns."""
 
     def __init__(self, session: Session, wire: EditorWire, find_target: Callable[[], str]) -> None:
         self._session = session
@@ -61,11 +61,11 @@ class EditorAgent:
 
     @cached_property
     def _target(self) -> str:
-        """Found late, since an editor shows the error of a request, and not that of a start."""
+        """The agent's address, resolved lazily: editors show request errors, not startup errors."""
         return self._find_target()
 
     def run(self) -> None:
-        """Serve until the editor leaves."""
+        """Handle requests until the editor disconnects."""
         for call in self._wire.calls():
             talk = self._talks.get(str(call["params"].get("sessionId")))
             if call["method"] == "session/cancel" and talk is not None:
@@ -95,14 +95,14 @@ class EditorAgent:
                     stop = self._prompt(name, blocks, cancelled)
                     self._wire.send(id=id, result={"stopReason": stop})
                 case "session/load" | "session/prompt", _:
-                    raise UsageError("expected a sessionId, and for a prompt its blocks")
+                    raise UsageError("expected a sessionId and, for session/prompt, a list of content blocks")
                 case method, _:
-                    self._wire.refuse(id, editor_wire.NO_METHOD, f"no method {method[:80]}")
+                    self._wire.refuse(id, editor_wire.NO_METHOD, f"unknown method {method[:80]}")
         except OperatorError as failure:
             is_usage = isinstance(failure, UsageError)
             code = editor_wire.INVALID_PARAMS if is_usage else editor_wire.FAILED
             self._wire.refuse(id, code, _words_of(failure))
-        except Exception as failure:  # without an answer, the editor would wait for ever
+        except Exception as failure:  # without a response, the editor would wait forever
             self._wire.refuse(id, editor_wire.FAILED, f"internal error: {failure!r}")
             raise
 
@@ -120,18 +120,18 @@ class EditorAgent:
         )
         sessions = [
             {
-                "sessionId": one["context_id"],
-                "cwd": params.get("cwd") or "/",  # a conversation belongs to no folder here
-                "title": one["title"],
-                "updatedAt": datetime.fromtimestamp(one["updated_ms"] / 1000, UTC).isoformat(),
+                "sessionId": info["context_id"],
+                "cwd": params.get("cwd") or "/",  # conversations have no local directory
+                "title": info["title"],
+                "updatedAt": datetime.fromtimestamp(info["updated_ms"] / 1000, UTC).isoformat(),
             }
-            for one in found
+            for info in found
         ]
         more = {"nextCursor": str(found[-1]["updated_ms"])} if len(found) == PAGE else {}
         return {"sessions": sessions, **more}
 
     def _load(self, id: object, name: str, params: Json) -> None:
-        """Repeat a conversation, answer, and then follow its task if that has not ended."""
+        """Replay a conversation, respond to the request, then follow any unfinished task."""
         turns = shown_turns(self._session.call(tasks.turns, self._target, name))
         talk = self._open(name, params)
         is_open = bool(turns and turns[-1]["state"]) and not TaskState(turns[-1]["state"]).is_final
@@ -154,7 +154,7 @@ class EditorAgent:
 
     def _prompt(self, name: str, blocks: list[object], cancelled: threading.Event) -> str:
         if (talk := self._talks.get(name)) is None:
-            raise UsageError(f"no session {name[:80]!r}: begin or load it first")
+            raise UsageError(f"no session {name[:80]!r}: create or load it first")
         call = self._session.call
         parts = self._parts(EditorPrompt.read(blocks, talk.cwd))
         with talk.busy:
@@ -177,7 +177,7 @@ class EditorAgent:
         return stop
 
     def _parts(self, prompt: EditorPrompt) -> list[dict[str, Any]]:
-        """Return the parts of a message: what the person wrote, then each attached file."""
+        """Upload a prompt and return its message parts: the text, then each attached file."""
         node = self._session.node()
         parts = [node.upload(prompt.text)]
         for file in prompt.files:

@@ -1,7 +1,7 @@
-"""Read the prompt of an editor: one text, in which each mention keeps its place, and the files.
+"""Convert an editor's prompt into one string with inline mentions, plus attached files.
 
-An editor sends words and mentions in turn. The agent may work on another machine, so a mention is
-written with its path from the folder of the session, and with its lines.
+An editor sends alternating text and mention blocks. The agent may be on another machine, so a
+mention is written as a path relative to the session's directory, with its line range.
 """
 
 import base64
@@ -21,7 +21,7 @@ _OPENING: Final = "([{<\"'`"
 
 @dataclass(frozen=True, slots=True)
 class AttachedFile:
-    """The content of a picture, a sound or a mention."""
+    """The content of an attached image, audio clip or mentioned file."""
 
     name: str
     media_type: object
@@ -30,7 +30,9 @@ class AttachedFile:
 
 @dataclass(frozen=True, slots=True)
 class Mention:
-    """A file, a folder or another resource: its `words` in the text, and the `name` of its copy.
+    """A mentioned file, directory or other resource.
+
+    `words` is how it appears in the prompt, and `name` is the file name of its attachment.
 
     >>> Mention.parse("file:///shop/cart/models.py?symbol=Cart#L10:20", "/shop")
     Mention(words='cart/models.py:10-20 (Cart)', name='models.py', is_file=True)
@@ -42,33 +44,33 @@ class Mention:
 
     @classmethod
     def parse(cls, uri: str, cwd: str) -> Self:
-        """Return the mention of any `uri`; a file outside of `cwd` keeps its whole path."""
+        """Parse any `uri`. A file outside `cwd` keeps its absolute path."""
         rest, _, fragment = uri.partition("#")
-        place, _, query = rest.partition("?")
-        asked = {key: values[0] for key, values in parse_qs(query).items()}
-        name = unquote(place.rstrip("/").rpartition("/")[2]) or "file"
-        if place.startswith("file://"):
-            whole = "/" + unquote(place.removeprefix("file://").partition("/")[2])
-        elif place.startswith("zed:") and "path" in asked:
-            whole = asked["path"]
+        location, _, query = rest.partition("?")
+        params = {key: values[0] for key, values in parse_qs(query).items()}
+        name = unquote(location.rstrip("/").rpartition("/")[2]) or "file"
+        if location.startswith("file://"):
+            full_path = "/" + unquote(location.removeprefix("file://").partition("/")[2])
+        elif location.startswith("zed:") and "path" in params:
+            full_path = params["path"]
         else:
             return cls(uri, name, is_file=False)
-        path = PurePosixPath(whole)
+        path = PurePosixPath(full_path)
         top = PurePosixPath(cwd)
         is_inside = bool(top.name) and path.is_relative_to(top)
         words = str(path.relative_to(top) if is_inside else path)
-        if whole.endswith("/") and path.name:
+        if full_path.endswith("/") and path.name:
             words += "/"
         if lines := _LINES.fullmatch(fragment):
             words += f":{lines[1]}" + ("" if lines[2] in (None, lines[1]) else f"-{lines[2]}")
-        if "symbol" in asked:
-            words += f" ({asked['symbol']})"
+        if "symbol" in params:
+            words += f" ({params['symbol']})"
         return cls(words, path.name or "file", is_file=True)
 
 
 @dataclass(slots=True)
 class EditorPrompt:
-    """What a person has written and attached."""
+    """The text and attachments of a user's prompt."""
 
     text: str = ""
     files: list[AttachedFile] = field(default_factory=list)
@@ -76,7 +78,7 @@ class EditorPrompt:
 
     @classmethod
     def read(cls, blocks: Iterable[object], cwd: str) -> Self:
-        """Return the prompt in the content blocks of ACP. Raises UsageError."""
+        """Build a prompt from ACP content blocks. Raises UsageError."""
         prompt = cls()
         for block in blocks:
             prompt._take(block, cwd)
@@ -91,7 +93,7 @@ class EditorPrompt:
                 self._mention(Mention.parse(uri, cwd))
             case {"type": "image" | "audio" as kind, "data": str(data), **rest}:
                 mention = Mention.parse(str(rest.get("uri") or kind), cwd)
-                if mention.is_file:  # a pasted picture has no place
+                if mention.is_file:  # a pasted image has no path
                     self._mention(mention)
                 self._attach(mention, rest.get("mimeType"), _decoded(data))
             case {"type": "resource", "resource": {"text": str(text), "uri": uri} as inner}:
@@ -102,7 +104,7 @@ class EditorPrompt:
                 self._mention(mention := Mention.parse(str(uri), cwd))
                 self._attach(mention, inner.get("mimeType"), _decoded(data))
             case _:
-                raise UsageError("a block of the prompt is no text, picture, sound or file")
+                raise UsageError("unsupported block in the prompt: expected text, an image, audio or a file")
 
     def _say(self, text: str) -> None:
         if self._ends_in_mention:
@@ -113,6 +115,7 @@ class EditorPrompt:
         self._ends_in_mention = False
 
     def _mention(self, mention: Mention) -> None:
+        # The empty string also matches, so no space is added at the start or after whitespace.
         is_apart = self.text[-1:].strip() in _OPENING
         self.text += mention.words if is_apart else f" {mention.words}"
         self._ends_in_mention = True
@@ -129,4 +132,4 @@ def _in_utf8(text: str) -> str:
 def _decoded(data: str) -> bytes:
     with suppress(ValueError):
         return base64.b64decode(data, validate=True)
-    raise UsageError("an attached file is not in base64")
+    raise UsageError("an attached file is not valid base64")

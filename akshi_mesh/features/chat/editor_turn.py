@@ -1,4 +1,4 @@
-"""Follow one task for an editor: its text, its steps, its approvals, and why it waits."""
+"""Stream one task's output, steps, approval requests and wait reasons to an editor."""
 
 import queue
 import threading
@@ -16,16 +16,16 @@ from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.features.task.operations import TaskEvent, TaskInfo, TaskQuestion, TaskState
 from identity.blobs import kind_of
 
-POLL_S: Final = 0.7  # without an event, until the next poll for the reason why the task waits
+POLL_S: Final = 0.7  # idle time before checking why the task is waiting
 PATCH: Final = "changes.patch"
-PATCH_BYTES_MAX: Final = 100_000  # that the editor shows
+PATCH_BYTES_MAX: Final = 100_000  # the most that is shown in the editor
 
 
 class EditorTurn:
-    """A task that an editor has sent or taken up; it may outlast several of the editor's prompts.
+    """A task that an editor sent or reattached to. It can span several editor prompts.
 
     Attributes:
-        question: the one that the next prompt replies to.
+        question: the open question that the next prompt replies to.
     """
 
     def __init__(self, session: Session, view: EditorView, task_id: str) -> None:
@@ -41,17 +41,18 @@ class EditorTurn:
 
     def _watch(self) -> None:
         try:
-            with connect(home=self._session.home.path) as node:  # it outlasts a restart
+            # This client survives a node restart.
+            with connect(home=self._session.home.path) as node:
                 for step in node.call(tasks.watch, self.task_id, pieces=True):
                     self._events.put(step.event)
         except OperatorError as failure:
             self._events.put(failure)
 
     def follow(self, cancelled: threading.Event) -> str:
-        """Wait until the task ends or asks in words, and return ACP's reason for the stop.
+        """Wait until the task finishes or asks a question, and return the ACP stop reason.
 
         Raises:
-            OperatorError: the task has failed, or the node stays away.
+            OperatorError: the task failed, or the node remained unreachable.
         """
         self.question = None
         try:
@@ -76,7 +77,7 @@ class EditorTurn:
             self._view.pause()
 
     def _show(self, event: TaskEvent, cancelled: threading.Event) -> TaskQuestion | None:
-        """Show an event; return its question if the person must answer that in words."""
+        """Show an event. Return its question if the user has to type a reply."""
         question = event["question"]
         if event["piece"]:
             self._written += event["piece"]
@@ -97,7 +98,7 @@ class EditorTurn:
         return task["question"] == question
 
     def _took_permission(self, question: TaskQuestion, cancelled: threading.Event) -> bool:
-        """Show an agent's own request for permission with buttons; return False for any other."""
+        """If `question` is a permission request, show buttons. Return whether it was handled."""
         match question["message"]["parts"]:
             case [{"metadata": {"permission": {"title": str(asked)}}}]:
                 pass
@@ -126,7 +127,7 @@ class EditorTurn:
         for part in files:
             if part.get("filename") == PATCH:
                 patch = self._session.node().download(task["id"], part)
-                cut = "\n… the file has the rest" if len(patch) > PATCH_BYTES_MAX else ""
+                cut = "\n… see the file for the rest" if len(patch) > PATCH_BYTES_MAX else ""
                 shown = patch[:PATCH_BYTES_MAX].decode(errors="replace") + cut
                 self._view.write_code(shown, "diff")
         if files:
@@ -136,7 +137,7 @@ class EditorTurn:
         return "end_turn"
 
     def _explain(self, cancelled: threading.Event) -> None:
-        """Let the person answer an approval, or say what the task waits for."""
+        """Prompt for pending approvals, or show what the task is waiting for."""
         try:
             task = self._session.call(tasks.get, self.task_id)
             waiting = requests_of(self._session, task)
@@ -146,16 +147,16 @@ class EditorTurn:
                     self._offer(request, cancelled)
             reason = "" if waiting else task["why"]
         except NoNode:
-            reason = "this node does not answer"
+            reason = "this node is not responding"
         if reason not in {"", self._reason}:
             self._view.begin_step(reason)
         self._reason = reason
 
     def _offer(self, request: ShownRequest, cancelled: threading.Event) -> None:
         sentence, lines = command_hooks().approval_in_words(request.info)
-        # An editor has one button for "always", so it gets no rule beyond the destination.
+        # An editor has only one "always" button, so offer no rule broader than the destination.
         rules = [] if request.info["is_cut"] else request.rules()
-        rule = next((one for one in rules if one.kind in ("", "destination")), None)
+        rule = next((option for option in rules if option.kind in ("", "destination")), None)
         labels = {} if request.info["is_cut"] else {"yes": "Allow once"}
         if rule is not None:
             labels["always"] = "Allow always"
@@ -174,9 +175,9 @@ class EditorTurn:
             elif choice:
                 why = request.answer("approve" if choice == "yes" else "deny")
             elif request.is_open():
-                self._view.begin_step(f"it waits: akshi-node approvals show {request.id}")
+                self._view.begin_step(f"still waiting for approval: akshi-node approvals show {request.id}")
         except ControlError as refusal:
             why = str(refusal)
         if why:
-            self._view.begin_step(f"your answer did not count: {why}")
+            self._view.begin_step(f"your answer was not accepted: {why}")
             self._asked.discard(request.key)

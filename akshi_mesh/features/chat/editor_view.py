@@ -1,4 +1,4 @@
-"""What the editor shows of one conversation: text, steps, and questions with buttons."""
+"""Render a conversation in an editor: text, steps, and prompts with buttons."""
 
 import re
 import secrets
@@ -13,7 +13,7 @@ _TICKS: Final = re.compile(r"`+")
 
 
 class EditorView:
-    """One session of an editor. It takes the texts of agents for Markdown that loads nothing."""
+    """One editor session. Agent text is sanitized so that its Markdown cannot load images."""
 
     def __init__(self, wire: EditorWire, name: str) -> None:
         self.name = name
@@ -22,27 +22,27 @@ class EditorView:
         self._step = ""  # the id of the step that is shown as running
 
     def write(self, text: str) -> None:
-        """Add to the agent's message; its end may be held back until `pause`."""
+        """Append to the agent's message. The end of `text` may be buffered until `pause`."""
         if text:
             self._end_step()
             self._chunk("agent_message_chunk", self._guard.write(text))
 
     def pause(self) -> None:
-        """Show all that was written, and end the running step."""
+        """Flush buffered text and finish the running step."""
         self._chunk("agent_message_chunk", self._guard.flush())
         self._end_step()
 
     def write_code(self, text: str, language: str) -> None:
-        """Add a block of code to the agent's message, which may have left another one open."""
+        """Append a code block. It is still sanitized, as the agent may have left a fence open."""
         self.write(f"\n\n{_fenced(text, language)}\n")
 
     def repeat_own(self, text: str) -> None:
-        """Show a message that the person has sent earlier."""
+        """Replay a message that the user sent earlier."""
         self.pause()
         self._chunk("user_message_chunk", text)
 
     def begin_step(self, title: str) -> None:
-        """Show what the task does or waits for, until something else happens."""
+        """Show what the task is doing or waiting for, until the next update."""
         self.pause()
         self._step = secrets.token_hex(8)
         self._update("tool_call", **_call(self._step, title), status="in_progress")
@@ -56,19 +56,19 @@ class EditorView:
     def choose(
         self, title: str, labels: Mapping[str, str], *, text: str, is_open: Callable[[], bool]
     ) -> str:
-        """Let the person choose among "yes", "always" and "no"; return nothing if they do not.
+        """Let the user choose "yes", "always" or "no". Return "" if no choice is made.
 
         Args:
-            title: of the question.
-            labels: the words on the button of each choice that is offered.
-            text: all that the person must read first.
-            is_open: returns False once the question needs no answer.
+            title: the title of the prompt.
+            labels: the button label for each choice that is offered.
+            text: the details that the user should read first.
+            is_open: returns False once an answer is no longer needed.
         """
         self.pause()
         call = _call(secrets.token_hex(8), title)
         call["content"] = [{"type": "content", "content": {"type": "text", "text": _fenced(text)}}]
         self._update("tool_call", **call, status="pending")
-        options = [{"optionId": one, "name": labels[one], "kind": _KINDS[one]} for one in labels]
+        options = [{"optionId": key, "name": labels[key], "kind": _KINDS[key]} for key in labels]
         params = {"sessionId": self.name, "toolCall": call, "options": options}
         match self._wire.ask("session/request_permission", params, is_wanted=is_open):
             case {"outcome": {"outcome": "selected", "optionId": str(choice)}} if choice in labels:
@@ -93,7 +93,7 @@ def _call(id: str, title: str) -> Json:
 
 
 def _fenced(text: str, language: str = "") -> str:
-    """Return a block of code that no line of `text` can end."""
+    """Wrap `text` in a Markdown code fence that `text` itself cannot close."""
     fence = "`" * max([3, *(len(ticks) + 1 for ticks in _TICKS.findall(text))])
     body = text.removesuffix("\n")
     return f"{fence}{language}\n{body}\n{fence}"

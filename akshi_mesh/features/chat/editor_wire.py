@@ -1,4 +1,4 @@
-"""JSON-RPC with an editor, one message a line. Any thread may send."""
+"""Newline-delimited JSON-RPC with an editor. Sending is thread-safe."""
 
 import itertools
 import json
@@ -10,8 +10,8 @@ from typing import Any, BinaryIO, Final
 
 Json = dict[str, Any]
 
-LINE_BYTES_MAX: Final = 64 << 20  # a file of 32 MiB in base64 fits
-POLL_S: Final = 0.5  # between two polls of a request that the editor may no longer need
+LINE_BYTES_MAX: Final = 64 << 20  # fits a 32 MiB file in base64
+POLL_S: Final = 0.5  # how often to check that a pending request is still needed
 PARSE_ERROR: Final = -32700
 INVALID_REQUEST: Final = -32600
 NO_METHOD: Final = -32601
@@ -20,7 +20,7 @@ FAILED: Final = -32603
 
 
 class EditorWire:
-    """Both directions of the connection with an editor."""
+    """A bidirectional JSON-RPC connection to an editor."""
 
     def __init__(self, reading: BinaryIO, writing: BinaryIO) -> None:
         self._reading = reading
@@ -30,9 +30,10 @@ class EditorWire:
         self._asked: dict[int, Future[object]] = {}
 
     def calls(self) -> Iterator[Json]:
-        """Yield the editor's requests and notifications until its output ends.
+        """Yield the editor's requests and notifications until EOF.
 
-        Each has a text as `method` and a table as `params`. Any other line is answered here.
+        Each has a string `method` and a dict `params`. Responses and malformed lines are handled
+        here.
         """
         while line := self._reading.readline(LINE_BYTES_MAX):
             if len(line) == LINE_BYTES_MAX and not line.endswith(b"\n"):
@@ -62,7 +63,7 @@ class EditorWire:
         return None
 
     def send(self, **message: object) -> None:
-        """Write a message. If the editor has gone, `calls` ends."""
+        """Send a message. A broken pipe is ignored, because `calls` detects the disconnect."""
         line = json.dumps({"jsonrpc": "2.0", **message}).encode() + b"\n"
         with self._lock, suppress(BrokenPipeError):
             self._writing.write(line)
@@ -72,7 +73,7 @@ class EditorWire:
         self.send(id=id, error={"code": code, "message": why})
 
     def ask(self, method: str, params: Json, *, is_wanted: Callable[[], bool]) -> object:
-        """Return the editor's result; None for an error, or once it is not wanted any more."""
+        """Send a request and return its result, or None on error or once `is_wanted` is false."""
         number = next(self._numbers)
         answer = self._asked[number] = Future()
         self.send(id=number, method=method, params=params)

@@ -1,4 +1,4 @@
-"""Read what a person types in a terminal: messages of several lines, and short answers."""
+"""Read multi-line messages and short answers from a terminal."""
 
 import asyncio
 import sys
@@ -17,16 +17,17 @@ from prompt_toolkit.output import create_output
 from prompt_toolkit.output.vt100 import Vt100_Output
 from prompt_toolkit.shortcuts import CompleteStyle
 
-POLL_S: Final = 1.0  # between two polls of an open question
+POLL_S: Final = 1.0  # how often to check that a question is still open
 
 
 class Keyboard:
-    """The terminal on standard input; Tab completes `commands`."""
+    """Interactive input from the terminal. Tab completes `commands`."""
 
     def __init__(self, commands: Sequence[str]) -> None:
         self._output = create_output(always_prefer_tty=True)
         if isinstance(self._output, Vt100_Output):
-            self._output.enable_cpr = False  # only menus need it, and some terminals never answer
+            # Only menus need cursor position reports, and some terminals never send them.
+            self._output.enable_cpr = False
         self._history = InMemoryHistory()
         self._messages = PromptSession[str](
             history=self._history,
@@ -40,7 +41,7 @@ class Keyboard:
         )
 
     def remember(self, texts: Iterable[str]) -> None:
-        """Let the arrow keys and Ctrl-R find these texts, the oldest first."""
+        """Add `texts`, oldest first, to the history for the arrow keys and Ctrl-R."""
         for text in texts:
             self._history.append_string(text)
 
@@ -52,9 +53,9 @@ class Keyboard:
             return None
 
     def ask(self, question: str, *, is_open: Callable[[], bool] | None = None) -> str | None:
-        """Return one line; None after Ctrl-D, or nothing once `is_open` returns False.
+        """Prompt for one line. Return None on Ctrl-D, or "" once `is_open` returns False.
 
-        Keys from before the question do not count: nobody can allow what was not shown yet.
+        Type-ahead is discarded, so that the user cannot approve something before seeing it.
         """
         prompt = PromptSession[str](output=self._output)
         termios.tcflush(sys.stdin, termios.TCIFLUSH)
@@ -76,7 +77,7 @@ class Keyboard:
 
 
 def _enter_sends() -> KeyBindings:
-    """Return the keys of a chat; a pasted text keeps its lines anyway."""
+    """Return the chat's key bindings. They do not affect newlines in pasted text."""
     keys = KeyBindings()
 
     @keys.add("enter", filter=~is_searching)
@@ -96,7 +97,7 @@ def _enter_sends() -> KeyBindings:
 
 
 class _Completer(Completer):
-    """Completes commands, and the path behind /file and /save."""
+    """Completes slash commands, and the path after /file and /save."""
 
     def __init__(self, commands: Sequence[str]) -> None:
         self._commands = commands
@@ -110,5 +111,5 @@ class _Completer(Completer):
             yield from paths.get_completions(Document(rest), complete_event)
         elif word and not space:
             yield from (
-                Completion(one, -len(word)) for one in self._commands if one.startswith(word)
+                Completion(name, -len(word)) for name in self._commands if name.startswith(word)
             )

@@ -1,4 +1,4 @@
-"""Read the messages of a chat from a pipe or a file, each as soon as its line has ended."""
+"""Read chat messages from a pipe or file, one per line, as they arrive."""
 
 import codecs
 from collections.abc import Iterator
@@ -7,11 +7,11 @@ from typing import BinaryIO
 from akshi_mesh.cli.arguments import STDIN_BYTES_MAX
 from akshi_mesh.errors import UsageError
 
-_UTF_16 = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)  # as PowerShell writes files
+_UTF_16 = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)  # PowerShell writes files as UTF-16
 
 
 def lines_of(stream: BinaryIO) -> Iterator[str]:
-    """Yield the lines of `stream` that are not blank, without their ends.
+    """Yield the non-blank lines of `stream`, without line endings.
 
     Raises:
         UsageError: a line is too long, or is neither UTF-8 nor UTF-16.

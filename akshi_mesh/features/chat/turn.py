@@ -1,4 +1,4 @@
-"""Follow one task of a chat until it ends or asks: show its text, and why it waits."""
+"""Follow one chat task until it finishes or asks a question, showing output and wait reasons."""
 
 import sys
 import time
@@ -21,14 +21,15 @@ from akshi_mesh.features.task.operations import TaskInfo, TaskState, TaskStep
 if TYPE_CHECKING:
     from akshi_mesh.features.chat.keyboard import Keyboard
 
-POLL_S: Final = 0.7  # without new text, until the next poll for the reason why the task waits
-ANSWERED_S: Final = 3.0  # after an answer, until the other node has said that the task goes on
+POLL_S: Final = 0.7  # idle time before checking why the task is waiting
+# After an approval, time for the other node to report that the task resumed.
+ANSWERED_S: Final = 3.0
 
 
 class ChatTurn:
-    """A task as it was seen last, and how much of its text was shown.
+    """The last known state of a task, and how much of its output has been shown.
 
-    Only a terminal gets the text while it is written, since the answer may differ from it.
+    Output is only streamed to a terminal, because the final result may differ from it.
     """
 
     def __init__(self, session: Session, keyboard: "Keyboard | None", task: TaskInfo) -> None:
@@ -37,20 +38,20 @@ class ChatTurn:
         self._keyboard = keyboard
         self._has_preview = sys.stdout.isatty() and not session.as_json
         self._printer = PreviewPrinter(sys.stdout, has_marks=True)
-        self._written = ""  # all pieces of the agent, also those before a question
+        self._written = ""  # all streamed text, including any from before a question
         self._reason = ""
         self._attendance = Attendance(session)
-        self._asked: set[tuple[str, str]] = set()  # those shown, each with why an answer failed
+        self._asked: set[tuple[str, str]] = set()  # the keys of approval requests already shown
         self._answered_s = -ANSWERED_S
-        self._status = ExitStack()  # the line that shows how long nothing has come
+        self._status = ExitStack()  # the status line that shows the elapsed time
         self._show_status: output.Advance | None = None
         self._steps = StepPrinter(session, self._make_room)
 
     def follow(self) -> None:
-        """Wait without a limit, then print the answer or the question, if there is one.
+        """Wait indefinitely, then print the task's result or question, if any.
 
         Raises:
-            EOFError: the person has pressed Ctrl-D at an approval.
+            EOFError: the user pressed Ctrl-D at an approval prompt.
         """
         self._printer = PreviewPrinter(sys.stdout, has_marks=True)
         began_s = answered_s = time.monotonic()
@@ -63,20 +64,20 @@ class ChatTurn:
                 except NoNode:
                     if self._keyboard is None and time.monotonic() - answered_s > PATIENCE_S:
                         raise
-                    self._say("waits: this node does not answer", hint="akshi-node run --detach")
+                    self._say("waiting: this node is not responding", hint="akshi-node run --detach")
                     time.sleep(POLL_S)
             self._print_answer()
         finally:
             self._make_room()
 
     def skip_written(self) -> None:
-        """Leave out what the agent has written so far."""
+        """Skip the output that the agent has streamed so far."""
         written = self._session.call(tasks.wait, self.task["id"], wait_s=0.0, shown=0)
         self._written = written["piece"]
         self._steps.skip(written)
 
     def _step(self, began_s: float) -> bool:
-        """Show what is new, and return True if the task has ended or asks."""
+        """Show new output. Return True if the task has finished or asked a question."""
         if self._keyboard is not None:
             self._attendance.renew(self.task["id"])
         has_written = self._show_written(POLL_S)
@@ -87,7 +88,7 @@ class ChatTurn:
         return False
 
     def _show_written(self, wait_s: float) -> bool:
-        """Look at the task; return True if its agent has written more."""
+        """Poll the task and print newly streamed text. Return whether there was any."""
         shown = len(self._written) if self._has_preview else None
         task = self._session.call(tasks.wait, self.task["id"], wait_s=wait_s, shown=shown)
         piece = task.pop("piece", "")
@@ -109,26 +110,26 @@ class ChatTurn:
             text = answers.text_of(self._session, task) or answers.data_of(task)
             if self._printer.shown:
                 shown = (self._printer.shown, self._written)
-                self._printer.write(min((tasks.rest_of(text, shown=one) for one in shown), key=len))
+                self._printer.write(min((tasks.rest_of(text, shown=seen) for seen in shown), key=len))
             elif text:
                 output.print_quoted(text, is_alone=True)
 
     def _explain(self, waited_s: float) -> None:
-        """Let the person answer an approval, or say what the task waits for."""
+        """Prompt for pending approvals, or show what the task is waiting for."""
         if waiting := requests_of(self._session, self.task):
-            self._show_written(0.0)  # words since the last poll may explain the request
+            self._show_written(0.0)  # output since the last poll may explain the request
             for request in waiting:
                 self._offer(request)
         elif time.monotonic() < self._answered_s + ANSWERED_S:
             pass
         elif self.task["why"]:
-            prefix = "" if self.task.get("wait_reason") else "waits: "
+            prefix = "" if self.task.get("wait_reason") else "waiting: "
             self._say(prefix + self.task["why"], hint=self.task["hint"])
         elif not self._steps.has_steps and (progress := self._progress()):
             self._say(f"{self.task['agent']}: {progress}")
         if self._has_preview and not self._printer.shown:
             if self._show_status is None:
-                status = output.progress(f"{self.task['agent']} is at work")
+                status = output.progress(f"{self.task['agent']} is working")
                 self._show_status = self._status.enter_context(status)
             self._show_status(f"{output.duration(max(1, waited_s))}; Ctrl-C cancels")
 
@@ -157,20 +158,20 @@ class ChatTurn:
     # --- approvals --------------------------------------------------------------------------------
 
     def _offer(self, request: ShownRequest) -> None:
-        """Show a whole request, and take the answer. No line of a pipe can allow anything."""
+        """Show an approval request and prompt for a decision. Piped input can never approve."""
         if request.key in self._asked:
             return
         self._asked.add(request.key)
         info = request.info
         if self._keyboard is None:
             hint = f"akshi-node approvals show {request.id}"
-            self._say(f"waits: a person must answer {info['id']}", hint=hint)
+            self._say(f"waiting: approval request {info['id']} needs an answer", hint=hint)
             return
         self._make_room()
-        self._attendance.renew(info["task_id"])  # it may be of a subtask
+        self._attendance.renew(info["task_id"])  # the request may belong to a subtask
         command_hooks().print_approval(info)
         yes = "" if info["is_cut"] else "[y]es once, " + "[a]lways, " * bool(request.rules())
-        choices = f"allow it? {yes}[n]o (and a word to the agent): "
+        choices = f"allow it? {yes}[n]o (optionally with a reason): "
         while request.is_open():
             typed = self._keyboard.ask(choices, is_open=request.is_open)
             if typed is None:
@@ -181,10 +182,10 @@ class ChatTurn:
                     return
             except ControlError as refusal:
                 output.error(str(refusal))
-        output.note(f"{info['id']} waits no more")
+        output.note(f"{info['id']} is no longer pending")
 
     def _answer(self, request: ShownRequest, typed: str, keyboard: "Keyboard") -> bool:
-        """Answer the request as it was shown; return False if it still waits."""
+        """Apply the user's input to the request. Return False if the request is still pending."""
         word, _, note = typed.partition(" ")
         word = word.lower().rstrip(",:")
         if typed.lower() in {"a", "always"}:

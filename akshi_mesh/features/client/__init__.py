@@ -1,4 +1,5 @@
-"""Let A2A clients, assistants and scripts ask agents.
+"""Tokens that let A2A clients, assistants and scripts use this node's agents and models.
 
-Their protocols are in `gateways/`, which is loaded when the first client is added.
+Start with `service.py`. The protocols are implemented in `gateways/`, which is only imported once
+there is a client.
 """

@@ -1,4 +1,4 @@
-"""`client add|list|remove`, as people type and read them."""
+"""The `client add`, `client list` and `client remove` commands."""
 
 import sys
 from collections.abc import Sequence
@@ -18,7 +18,7 @@ from sandbox.rules.defaults import NEW_DEFAULTS, Defaults
 
 TokenDefaultsOption = Annotated[
     Defaults | None,
-    Option(metavar="RELEASE", help="0.2: a stream is silent until its status is known."),
+    Option(metavar="RELEASE", help="Use an older release's defaults. With 0.2, a stream sends nothing until its status is known."),
 ]
 
 
@@ -31,39 +31,38 @@ def register(app: click.Group) -> None:
 
 def add(
     session: Session,
-    name: Annotated[str, Argument(metavar="NAME", help="Name for the program.")],
+    name: Annotated[str, Argument(metavar="NAME", help="A name for the client.")],
     *,
     allow: Annotated[
         list[str],
         Option(
             metavar="RIGHT",
-            help="a2a:AGENT, a2a:NODE/AGENT, inference:MODEL, journal:NAME (a name may be *);"
-            " titles:MODEL, for a chat program's own requests; metrics:read; repeatable.",
+            help="a2a:AGENT, a2a:NODE/AGENT, inference:MODEL or journal:NAME (a name may be *); titles:MODEL, for a chat app's own requests; or metrics:read. Repeatable.",
         ),
     ],
     cap: CapOption = None,
     spend: Annotated[
-        str | None, Option(metavar="AMOUNT", help="Money for its tasks, such as 2.00EUR/day.")
+        str | None, Option(metavar="AMOUNT", help="The client's spending limit, such as 2.00EUR/day.")
     ] = None,
     until: Annotated[
-        str | None, Option(metavar="TIME", help="End of the token: 7d or 2027-01-31.")
+        str | None, Option(metavar="TIME", help="When the token expires: 7d or 2027-01-31.")
     ] = None,
     images: Annotated[
-        bool, Option(help="Leave Markdown images in answers; their addresses can carry data away.")
+        bool, Option(help="Keep Markdown images in responses, although their URLs can exfiltrate data.")
     ] = False,
     defaults: TokenDefaultsOption = None,
 ) -> None:
-    """Let a program ask agents or models.
+    """Create a token that lets a program use agents or models.
 
-    It may be an A2A client, an assistant or a script.
+    The program can be an A2A client, an assistant or a script.
 
-    It gets a token, which is shown once. For its tasks, agents may use only what you allow with
-    --cap.
+    The token is shown only once. While running the client's tasks, agents may use only the
+    capabilities that you allow with --cap.
 
     Example: akshi-node client add editor --allow a2a:reader --cap filesystem:notes
     """
     needs = Needs() if session.as_json else needs_of(session, allow)
-    if not cap and sys.stdin.isatty() and sys.stdout.isatty():  # a script is asked nothing
+    if not cap and sys.stdin.isatty() and sys.stdout.isatty():  # never prompt a script
         cap, spend = needs.asked(spend, name)
     made = session.call(
         operations.add,
@@ -78,23 +77,21 @@ def add(
     session.answer(made, text=made.token)
     if session.as_json:
         return
-    output.note("this is the token of the program; it is not shown again")
+    output.note("this is the client's token; it will not be shown again")
     if defaults is None:
         _note_kept_defaults(made.client)
     _note_addresses(made.client, made.mcp_url)
     missing, options = needs.missing(cap or (), spend)
     if missing:
         output.note(
-            f"for its tasks, {needs.agents} may not use {', '.join(missing)};"
-            f" to allow that, repeat this command with {' '.join(options)}"
+            f"for this client's tasks, {needs.agents} may not use {', '.join(missing)}; to allow that, repeat this command with {' '.join(options)}"
         )
 
 
 def _note_kept_defaults(client: ClientInfo) -> None:
     if client.defaults != NEW_DEFAULTS:
         output.note(
-            f"it keeps the defaults of release {client.defaults};"
-            f" for today's, repeat this command with --defaults {NEW_DEFAULTS}"
+            f"the token keeps the defaults of release {client.defaults}; for the current ones, repeat this command with --defaults {NEW_DEFAULTS}"
         )
 
 
@@ -106,8 +103,7 @@ def _note_addresses(client: ClientInfo, mcp_url: str) -> None:
         output.note(f"OpenAI: {mcp_url.removesuffix('mcp')}v1")
     if "a2a" in kinds and "titles" not in kinds:
         output.note(
-            "Open WebUI: add --allow titles:MODEL, or turn off its titles, tags and follow-ups;"
-            " else each of these is a task"
+            "Open WebUI: add --allow titles:MODEL, or turn off its titles, tags and follow-ups; otherwise each of them runs as a task"
         )
     if "metrics" in kinds:
         output.note(f"metrics: {mcp_url.removesuffix('mcp')}metrics")

@@ -1,4 +1,4 @@
-"""[clients] in runtime.toml: where other programs reach the agents of this node."""
+"""[clients] in runtime.toml: the listener for API clients."""
 
 from dataclasses import dataclass
 from typing import Annotated, Final
@@ -29,11 +29,11 @@ def _is_agent(text: str) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class ClientsConfig(ListenerConfig):
-    """[clients]: where programs with a token are answered. Without clients, nobody listens.
+    """[clients]: the listener for API clients. It only opens once there is a client.
 
-    `port = 0` takes any free port. `url` is the address by which clients find this node, if that is
-    a proxy's or a name. `push` names addresses that are not public, where clients may want to be
-    told of their tasks. `card` is the agent whose card is at the well-known address of the server.
+    `port = 0` picks any free port. `url` is the node's external URL, if clients use a proxy or host
+    name. `push` lists the non-public addresses that may receive push notifications. `card` is the
+    agent whose card is served at the well-known path.
     """
 
     port: Annotated[int, Between(0, 65_535)] = PORT_DEFAULT

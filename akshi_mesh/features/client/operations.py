@@ -1,4 +1,4 @@
-"""Give programs a token with which they may ask agents, and take it back."""
+"""Operations to issue, list and revoke API client tokens."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -14,15 +14,14 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class ClientInfo:
-    """A program that may use this node with its token.
+    """An API client and what its token permits.
 
     Attributes:
-        allow: `a2a:` with an agent that it may ask, `inference:` with a model, `titles:` with the
-            model for a chat program's own requests, `journal:` with a journal that it may read,
-            `approvals:read`, `approvals:answer` or `metrics:read`.
-        caps: what its tasks may use.
-        urls: the A2A addresses of the agents that `allow` names, while the node serves them.
-        defaults: the release whose defaults its token has.
+        allow: `a2a:AGENT`, `inference:MODEL`, `titles:MODEL` (for a chat app's own requests),
+            `journal:NAME` (read-only), `approvals:read`, `approvals:answer` or `metrics:read`.
+        caps: the capabilities that agents may use for this client's tasks.
+        urls: the A2A URLs of the agents in `allow`, while the node is serving them.
+        defaults: the release whose defaults apply to the token.
     """
 
     name: str
@@ -59,10 +58,10 @@ async def add(
     images: bool = False,
     defaults: Defaults | None = None,
 ) -> NewClient:
-    """Let a program use this node, and return its token; an existing name gets a new token.
+    """Add an API client and return its token. An existing client gets a new token.
 
-    With `images`, a chat program gets the Markdown images in the answers of agents. Without
-    `defaults`, the new token of an existing name has those of its old one.
+    With `images`, Markdown images in agent responses are passed on to chat apps. Without
+    `defaults`, a replacement token keeps the defaults of the old one.
     """
     return await client.add(
         name,
@@ -77,7 +76,7 @@ async def add(
 
 @operations.reads(offline=True)
 async def list_(client: "ClientService") -> list[ClientInfo]:
-    """List the programs that have a token.
+    """List the API clients that have a token.
 
     Example: akshi-node client list
     """
@@ -86,13 +85,13 @@ async def list_(client: "ClientService") -> list[ClientInfo]:
 
 @operations.reads(for_clients=True)
 async def agents(client: "ClientService", caller: Caller) -> list[str]:
-    """List the agents that this client may ask, such as ``self/reader`` or ``bob/reader``."""
+    """List the agents that this client may use, such as ``self/reader`` or ``bob/reader``."""
     return client.agents(caller)
 
 
 @operations.changes(offline=True, urgent=True)
 async def remove(client: "ClientService", name: Annotated[str, "Name of the client."]) -> Done:
-    """Take the token of a program back, and cancel its tasks.
+    """Revoke a client's token and cancel its tasks.
 
     Example: akshi-node client remove editor
     """

@@ -1,8 +1,8 @@
-"""Remember where clients want to be told about their tasks.
+"""Store the push notification webhooks that clients register for their tasks.
 
-An address may hold a secret, and the token and the credentials are secrets of the client. So a row
-is encrypted with a key that comes from the node's own. When a client has been told the end of
-a task, its address moves to a second table, without the credentials, until the task is forgotten.
+The URL, token and credentials can all be secret, so each row is encrypted with a key derived from
+the node's key. After the final notification, a webhook moves to a second table, without its
+credentials, until the task is deleted.
 """
 
 import json
@@ -37,7 +37,7 @@ CREATE TABLE IF NOT EXISTS client_pushes_retired (
 ) STRICT
 """
 _TABLES: Final = ("client_pushes", "client_pushes_retired")
-SWEPT_MAX: Final = 8  # old rows that are looked at for each new one, so the table shrinks
+SWEPT_MAX: Final = 8  # old rows checked per new row, so that the table shrinks over time
 OF_TASK_MAX: Final = 4
 OF_CLIENT_MAX: Final = 1_024
 log = structlog.get_logger()
@@ -45,12 +45,12 @@ log = structlog.get_logger()
 
 @dataclass(frozen=True, slots=True)
 class Push:
-    """A web address that a client wants to be told of a task.
+    """A webhook that receives push notifications about a task.
 
     Attributes:
-        token: sent with each message, so that the receiver knows who sends it.
-        scheme, credentials: for the header `Authorization`; or empty.
-        version: of A2A, in which the client is told.
+        token: sent with each notification, so that the receiver can verify the sender.
+        scheme, credentials: for the `Authorization` header, or empty.
+        version: the A2A version of the notifications.
     """
 
     task_id: str
@@ -63,7 +63,10 @@ class Push:
 
 
 class PushStore:
-    """The addresses of all clients; `key` has 32 bytes, and `has_task` knows the kept tasks."""
+    """All clients' webhooks, encrypted with a 32-byte `key`.
+
+    `has_task` checks that a task exists.
+    """
 
     def __init__(
         self, database: Database, key: bytes, has_task: Callable[[str], bool] = lambda _: True
@@ -74,17 +77,17 @@ class PushStore:
         self._box = SecretBox(key)
 
     def keep(self, client: str, push: Push) -> None:
-        """Store an address, or replace the one with the same id.
+        """Store a webhook, replacing any with the same ID.
 
         Raises:
-            Denied: the task, or the client, has too many.
+            Denied: the task or the client has too many webhooks.
         """
-        kept = {one.id for one in self.of_task(client, push.task_id)}
+        kept = {stored.id for stored in self.of_task(client, push.task_id)}
         count = self._database.value(
             "SELECT count(*) FROM client_pushes WHERE client = ?", (client,)
         )
         if push.id not in kept and (len(kept) >= OF_TASK_MAX or count >= OF_CLIENT_MAX):
-            raise Denied(f"at most {OF_TASK_MAX} addresses for a task, and {OF_CLIENT_MAX} in all")
+            raise Denied(f"too many push notification URLs: at most {OF_TASK_MAX} per task and {OF_CLIENT_MAX} per client")
         with self._database.transaction():
             self._delete(client, push.task_id, push.id)
             self._database.execute(
@@ -92,7 +95,7 @@ class PushStore:
             )
 
     def retire(self, client: str, push: Push) -> None:
-        """Keep an address only for `of_task`: nothing more is sent there."""
+        """Stop sending to a webhook, but keep listing it in `of_task`."""
         with self._database.transaction():
             if self._delete(client, push.task_id, push.id):
                 row = self._row(client, replace(push, credentials=""))
@@ -105,7 +108,7 @@ class PushStore:
                     )
 
     def of_task(self, client: str, task_id: str) -> list[Push]:
-        """Return the addresses that `client` has given for one of its tasks."""
+        """Return the webhooks that `client` registered for one of its tasks."""
         where = "client = ? AND task_id = ?"
         found = (
             push for table in _TABLES for _, push in self._found(table, where, client, task_id)
@@ -113,7 +116,7 @@ class PushStore:
         return sorted(found, key=lambda push: push.id)
 
     def all(self) -> list[tuple[str, Push]]:
-        """Return every address that is still to be told something, with its client."""
+        """Return every active webhook, together with its client's name."""
         return list(self._found("client_pushes", "?", 1))
 
     def _row(self, client: str, push: Push) -> tuple[str, str, str, bytes]:
@@ -129,22 +132,22 @@ class PushStore:
             try:
                 yield client, Push(**json.loads(self._box.decrypt(sealed)))
             except CryptoError:  # from another node's database
-                log.warning("client.refused", why=f"an address of {client} cannot be decrypted")
+                log.warning("client.refused", why=f"a push notification URL of {client} cannot be decrypted")
 
     def drop(self, client: str, task_id: str, push_id: str) -> None:
-        """Delete an address. Raises NotFound if there is none."""
+        """Delete a webhook. Raises NotFound if it does not exist."""
         with self._database.transaction():
             if not self._delete(client, task_id, push_id):
-                raise NotFound(f"no push notification {push_id[:80]!r} of this task")
+                raise NotFound(f"no push notification {push_id[:80]!r} for this task")
 
     def forget(self, client: str) -> None:
-        """Delete all addresses of a client."""
+        """Delete all of a client's webhooks."""
         with self._database.transaction():
             for table in _TABLES:
                 self._database.execute(f"DELETE FROM {table} WHERE client = ?", (client,))  # noqa: S608 - our own text
 
     def _delete(self, client: str, task_id: str, push_id: str) -> bool:
-        """Delete an address, and return whether there was one."""
+        """Delete a webhook, and return whether it existed."""
         deleted = 0
         for table in _TABLES:
             self._database.execute(

@@ -1,4 +1,4 @@
-"""Know the programs that have a token, and serve them once there is one."""
+"""Manage API clients and their tokens, and start the gateway once there is a client."""
 
 import hashlib
 import json
@@ -50,7 +50,7 @@ CREATE TABLE IF NOT EXISTS clients (
     made_ms INTEGER NOT NULL
 ) STRICT, WITHOUT ROWID
 """
-# The tokens for which Markdown images are broken. Those of release 0.2 are not among them.
+# The clients for which Markdown images are disabled. Tokens from release 0.2 are not listed.
 _NO_IMAGES = """
 CREATE TABLE IF NOT EXISTS clients_without_images (
     name TEXT PRIMARY KEY
@@ -60,11 +60,11 @@ TABLES = (_CLIENTS, _NO_IMAGES, PUSHES, RETIRED)
 GATEWAY: Final = "akshi_mesh.gateways.clients"
 PUSH_KEY: Final = b"akshi-mesh push 1"
 CLIENTS_MAX: Final = 256
-NAME_CHARACTERS_MAX: Final = 57  # agents see it as `client.NAME`, which has up to 64
+NAME_CHARACTERS_MAX: Final = 57  # agents see `client.NAME`, which is limited to 64
 RIGHTS_MAX: Final = 64
-TOKEN_PREFIX: Final = "akshi_"  # noqa: S105 - scanners find a token in a public file by it
+TOKEN_PREFIX: Final = "akshi_"  # noqa: S105  # lets secret scanners find leaked tokens
 TOKEN_BYTES: Final = 32
-# The operations that each kind of right opens.
+# The API scopes that each kind of permission grants.
 SCOPES: Final[Mapping[str, frozenset[str]]] = {
     "a2a": frozenset(
         {"task:read", "task:write", "client:read", "directory:read", "blob:read", "blob:write"}
@@ -81,7 +81,7 @@ log = structlog.get_logger()
 
 @dataclass(frozen=True, slots=True)
 class _Client:
-    """One row of the table."""
+    """One row of the `clients` table."""
 
     name: str
     token_hash: bytes
@@ -100,21 +100,21 @@ class _Client:
 
 
 class ClientService:
-    """The clients of this node, and their tokens.
+    """This node's API clients and their tokens.
 
     Args:
-        database: of the node.
-        trust: resolves the names of nodes, and has the clock by which tokens end.
+        database: the node's database.
+        trust: resolves node names, and provides the clock for token expiry.
         audit: gets a record before each change.
-        config: where the clients are served.
-        me: the DID of this node.
-        agents: the names of its agents.
-        push_key: encrypts the addresses that clients name.
-        has_task: returns whether the task with this id is still kept.
-        release: cancels the tasks of a client, and makes them the owner's.
-        settled_ms: a clock that follows a step of the wall clock late.
-        serve: serves the clients until cancelled, and reports the URL at which it does. It loads
-            the protocols, so it is called only if there are clients.
+        config: the listener's configuration.
+        me: this node's DID.
+        agents: the names of this node's agents.
+        push_key: encrypts the clients' webhooks.
+        has_task: returns whether the task with this ID is still stored.
+        release: cancels a client's tasks and transfers them to the owner.
+        settled_ms: a wall clock that follows jumps only after a delay.
+        serve: reports its URL, then serves clients until cancelled. It imports the gateways,
+            so it is only called if there are clients.
     """
 
     def __init__(
@@ -143,8 +143,8 @@ class ClientService:
         self._release = release
         self._serve = serve
         self._settled_ms = settled_ms
-        self._requests: dict[trio.CancelScope, str] = {}  # under way, each with its client
-        self._ended: set[bytes] = set()  # the tokens whose tasks were cancelled at their end
+        self._requests: dict[trio.CancelScope, str] = {}  # in-flight requests and their clients
+        self._ended: set[bytes] = set()  # expired tokens whose tasks have been cancelled
         self._wanted = trio.Event()
         self._served = trio.Event()
         self._url = ""
@@ -162,7 +162,7 @@ class ClientService:
     async def run(
         self, api: Api, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Serve the operations of `api` to clients as soon as there are some, until cancelled."""
+        """Wait until there is a client, then serve `api` until cancelled."""
         task_status.started()
         await self._wanted.wait()
         try:
@@ -170,7 +170,7 @@ class ClientService:
                 nursery.start_soon(self._end_tokens)
                 self._url = await nursery.start(self._serve, self._config, api, self)
                 self._served.set()
-        except* Unavailable as failures:  # the node has more to do than to serve clients
+        except* Unavailable as failures:  # the rest of the node should keep running
             self._error = str(failures.exceptions[0])
             log.error("clients.failed", why=self._error, hint="change `port` in [clients]")
             self._served.set()
@@ -178,7 +178,7 @@ class ClientService:
         raise AssertionError("unreachable: it runs until it is cancelled")
 
     async def _end_tokens(self) -> NoReturn:
-        """End the work of programs whose tokens have expired."""
+        """Periodically cancel the requests and tasks of clients whose tokens have expired."""
         while True:
             await wait_tick()
             now_ms = self._trust.now_ms()
@@ -188,13 +188,14 @@ class ClientService:
                         self._date_back(client, now_ms)
                 if client.has_ended(now_ms) and client.token_hash not in self._ended:
                     self._cut(client.name)
-                    if client.has_ended(self._settled_ms()):  # ADR 0014
+                    # Cancelling is irreversible, so wait until the clock has settled (ADR 0014).
+                    if client.has_ended(self._settled_ms()):
                         with contained("client.not_ended", client=client.name):
                             self._end_work(client.name)
                             self._ended.add(client.token_hash)
 
     def _date_back(self, client: _Client, now_ms: int) -> None:
-        """Let the life of a token from a clock that was ahead begin now."""
+        """Restart the lifetime of a token that was issued while the clock was ahead."""
         until_ms = client.until_ms and client.until_ms - (client.made_ms - now_ms)
         with self._database.transaction():
             self._database.execute(
@@ -205,7 +206,7 @@ class ClientService:
         self._read()
 
     def release_removed(self, senders: Iterable[str]) -> None:
-        """End the work of those `senders` of tasks that were removed while the node was stopped."""
+        """Cancel the tasks of any `senders` that were removed while the node was stopped."""
         for name in set(senders) - self._clients.keys():
             with contained("client.not_ended", client=name):
                 self._end_work(name)
@@ -222,7 +223,7 @@ class ClientService:
     # --- for the protocols ------------------------------------------------------------------------
 
     def caller(self, token: str) -> Caller | None:
-        """Return the client with this token, or None if it is wrong or has ended."""
+        """Return the client with this token, or None if the token is invalid or expired."""
         found = self._callers.get(_hash(token))
         if found is None:
             return None
@@ -231,14 +232,14 @@ class ClientService:
 
     @contextmanager
     def serving(self, client: str, request: trio.CancelScope) -> Iterator[None]:
-        """Cancel `request` if the client's token is removed or replaced, or ends, in this block."""
+        """Within this block, cancel `request` if the token is revoked, replaced or expires."""
         self._requests[request] = client
         token_hash = self._token_hash(client)
         try:
             yield
         finally:
             del self._requests[request]
-            # Its last task may have waited for a commit.
+            # The request may have submitted a task that only committed after the revocation.
             if token_hash is None or token_hash != self._token_hash(client):
                 self._end_work(client)
 
@@ -252,7 +253,7 @@ class ClientService:
 
     def named(self, client: str) -> Caller | None:
         """Return the client with this name, or None."""
-        return next((one for one in self._valid() if one.name == client), None)
+        return next((caller for caller in self._valid() if caller.name == client), None)
 
     def budget(self, agent: str) -> SpendPolicy | None:
         """Return the budget of the client that agents see as `agent`, such as `client.editor`."""
@@ -263,7 +264,7 @@ class ClientService:
         return SpendPolicy(Money(spend.micro, spend.currency))
 
     def token_of(self, hop: str) -> bytes:
-        """Return the hash of the token of the client that is `hop` in a chain, or nothing."""
+        """Return the token hash of the client at `hop` in a task's chain, or empty bytes."""
         return self._token_hash(hop.removeprefix(f"{self._me}/{CLIENT}")) or b""
 
     def is_exposed(self, target: str) -> bool:
@@ -271,11 +272,11 @@ class ClientService:
         return any(caller.may_send_to(target) for caller in self._valid())
 
     def agents(self, caller: Caller) -> list[str]:
-        """Return the agents that `caller` may ask; elsewhere, only those that its rights name."""
+        """Return the agents that `caller` may use. Remote wildcards are not expanded."""
         here = [f"self/{name}" for name in self._agents if caller.may_send_to(f"{self._me}/{name}")]
-        rights = sorted(one.scope or "" for one in caller.agents or ())
-        away = [one for one in rights if "*" not in one and not one.startswith(f"{self._me}/")]
-        return here + [self._named(one) for one in away]
+        rights = sorted(right.scope or "" for right in caller.agents or ())
+        remote = [target for target in rights if "*" not in target and not target.startswith(f"{self._me}/")]
+        return here + [self._named(target) for target in remote]
 
     # --- for the operator -------------------------------------------------------------------------
 
@@ -290,21 +291,21 @@ class ClientService:
         images: bool = False,
         defaults: Defaults | None = None,
     ) -> NewClient:
-        """Add a client, or give one other rights and a new token; the work of its old one ends.
+        """Add a client, or replace its permissions and token, which cancels its existing tasks.
 
         Raises:
-            BadRequest: the name or a right is malformed, or the token would have ended already.
-            Denied: there are too many clients, or they are not served.
+            BadRequest: the name or a permission is malformed, or `until_ms` is in the past.
+            Denied: there are too many clients, or client access is disabled.
         """
         if not is_petname(name) or len(name) > NAME_CHARACTERS_MAX:
             why = f"expected up to {NAME_CHARACTERS_MAX} letters, digits and ._-"
             raise BadRequest(f"name {name[:80]!r}: {why}")
         if not self._config.enabled:
-            raise Denied("clients are not served", hint="remove `enabled` from [clients]")
+            raise Denied("client access is disabled", hint="remove `enabled = false` from [clients] in runtime.toml")
         if name not in self._clients and len(self._clients) >= CLIENTS_MAX:
-            raise Denied(f"there are {CLIENTS_MAX} clients already", hint="akshi-node client list")
+            raise Denied(f"the limit of {CLIENTS_MAX} clients has been reached", hint="akshi-node client list")
         if until_ms is not None and until_ms <= self._trust.now_ms():
-            raise BadRequest("the token would have ended already", hint="--until 7d")
+            raise BadRequest("the token's expiry time is in the past", hint="pass a future time, such as --until 7d")
         rights = self._rights(allow)
         scope = read_scope(caps, spend, self._trust.store)
         token = TOKEN_PREFIX + secrets.token_urlsafe(TOKEN_BYTES)
@@ -318,7 +319,8 @@ class ClientService:
             self._trust.now_ms(),
         )
         self._note("client-added", name, rights)
-        if name in self._clients:  # first, so that no crash leaves this work to the new token
+        # Do this first, so that a crash cannot hand the old tasks to the new token.
+        if name in self._clients:
             self._end_work(name)
         with self._database.transaction(fsync=True):
             self._database.execute(
@@ -326,7 +328,7 @@ class ClientService:
                 tuple(getattr(client, field) for field in _Client.__slots__),
             )
             self._store_images(name, gets_them=images)
-            self.pushes.forget(name)  # whoever had the old token has chosen these addresses
+            self.pushes.forget(name)  # the old token's holder registered these webhooks
         self._clients[name] = client
         if defaults is not None:
             self._kept.keep(TOKEN, name, defaults)
@@ -347,7 +349,7 @@ class ClientService:
         return [self._info(self._clients[name]) for name in sorted(self._clients)]
 
     def remove(self, name: str) -> str:
-        """Remove a client and cancel its tasks; return a sentence about it.
+        """Remove a client, cancel its tasks, and return a confirmation message.
 
         Raises:
             NotFound: there is no such client.
@@ -363,40 +365,40 @@ class ClientService:
             self._store_images(name, gets_them=True)
         self._kept.keep(TOKEN, name, NEW_DEFAULTS)
         self._end_work(name)
-        return f"removed: the token of {name} works no more"
+        return f"removed: the token of {name} no longer works"
 
     def _rights(self, allow: Sequence[str]) -> list[str]:
-        """Return the rights of one client in their stored form. Raises as `_right`."""
+        """Validate a client's permissions and return them in their stored form."""
         if not 0 < len(allow) <= RIGHTS_MAX:
-            raise BadRequest(f"expected 1 to {RIGHTS_MAX} rights", hint="--allow a2a:AGENT")
+            raise BadRequest(f"expected 1 to {RIGHTS_MAX} permissions", hint="--allow a2a:AGENT")
         rights = sorted({self._right(text) for text in allow})
-        if sum(one.startswith("titles:") for one in rights) > 1:
+        if sum(right.startswith("titles:") for right in rights) > 1:
             raise BadRequest("only one model can write titles", hint="--allow titles:MODEL")
         return rights
 
     def _right(self, text: str) -> str:
-        """Return a right in its stored form.
+        """Validate one permission and return it in its stored form.
 
         Raises:
-            BadRequest, Malformed: it is malformed.
-            NotFound: no trusted node has the name in it.
+            BadRequest, Malformed: the permission is malformed.
+            NotFound: it refers to a node name that is not in the trust list.
         """
         act, _, target = text.partition(":")
         if text in SCOPES and target:
             return text
         if act not in SCOPES or not target:
             kinds = ", ".join(kind if ":" in kind else f"{kind}:NAME" for kind in SCOPES)
-            raise BadRequest(f"right {text[:80]!r}: expected one of {kinds}")
+            raise BadRequest(f"permission {text[:80]!r}: expected one of {kinds}")
         if act == "inference":
             return str(CapRight.parse(text))
         if act == "titles":
             if "*" in target:
-                raise BadRequest(f"right {text[:80]!r}: name one", hint="akshi-node models list")
+                raise BadRequest(f"permission {text[:80]!r}: specify one model, without wildcards", hint="akshi-node models list")
             return f"titles:{CapRight.parse(f'inference:{target}').scope}"
         if act != "a2a":
             return str(Right.parse(text))
         if target.startswith("@") and "/" not in target:
-            why = f"right {text[:80]!r}: add the name of an agent to the pool"
+            why = f"permission {text[:80]!r}: add an agent name after the pool"
             raise BadRequest(why, hint="--allow a2a:@TAG/AGENT")
         node_and_agent = target if "/" in target else f"self/{target}"
         node = node_and_agent.partition("/")[0]
@@ -406,7 +408,7 @@ class ClientService:
         return str(cap)
 
     def _read(self) -> None:
-        """Follow the changed clients."""
+        """Rebuild the token index after a change, and start the gateway if it is needed."""
         self._callers = {
             client.token_hash: (client, self._caller(client)) for client in self._clients.values()
         }
@@ -414,18 +416,18 @@ class ClientService:
             self._wanted.set()
 
     def _caller(self, client: _Client) -> Caller:
-        agents = [CapRight.parse(one) for one in client.rights if one.startswith("a2a:")]
-        opened = (SCOPES.get(one) or SCOPES[one.partition(":")[0]] for one in client.rights)
+        agents = [CapRight.parse(right) for right in client.rights if right.startswith("a2a:")]
+        opened = (SCOPES.get(right) or SCOPES[right.partition(":")[0]] for right in client.rights)
         scope = read_scope(json.loads(client.caps), client.spend, self._trust.store)
-        named = [(one.partition(":")[0], one.partition(":")[2]) for one in client.rights]
+        named = [(right.partition(":")[0], right.partition(":")[2]) for right in client.rights]
         models = [name for kind, name in named if kind in {"inference", "titles"}]
         return Caller(
             client.name,
             frozenset().union(*opened),
-            agents=frozenset(one.resolve_self(self._me) for one in agents),
+            agents=frozenset(agent.resolve_self(self._me) for agent in agents),
             work=scope,
             journals=tuple(
-                one.partition(":")[2] for one in client.rights if one.startswith("journal:")
+                right.partition(":")[2] for right in client.rights if right.startswith("journal:")
             ),
             models=frozenset(CapRight.parse(f"inference:{name}") for name in models),
             titles=dict(named).get("titles"),
@@ -453,7 +455,7 @@ class ClientService:
         )
 
     def _named(self, right: str) -> str:
-        """Return `right` with the name of its node instead of the DID, if it has one."""
+        """Replace the DID in `right` with that node's petname, if it has one."""
         for trusted in self._trust.store:
             if trusted.petname and str(trusted.did) in right:
                 return right.replace(str(trusted.did), trusted.petname)
@@ -519,8 +521,8 @@ def build_offline(node: StoppedNode) -> ClientService:
         ClientsConfig(enabled=False),
         me=str(did_of(node.home)),
         agents=(),
-        push_key=bytes(32),  # addresses are only deleted
-        release=lambda _client: None,  # the next start does it
+        push_key=bytes(32),  # unused: webhooks are only deleted here
+        release=lambda _client: None,  # tasks are cancelled at the next start
         settled_ms=settled_ms,
         serve=trio.sleep_forever,
     )

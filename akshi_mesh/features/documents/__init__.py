@@ -1,5 +1,5 @@
-"""Let the agents for documents read in the background.
+"""Keep the indexes of `documents` agents up to date in the background.
 
-The agent is in `sandbox/builtin/documents`. This feature sends it a task whenever its folders have
-changed, and goes on with further ones until all is read.
+The agent itself is in `sandbox/builtin/documents`. Whenever its directories change, `service.py`
+sends it indexing tasks until everything has been read.
 """

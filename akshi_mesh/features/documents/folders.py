@@ -1,4 +1,4 @@
-"""Notice that something below some folders has changed, without opening a file."""
+"""Detect changes in directory trees without opening any file."""
 
 import hashlib
 import os
@@ -7,13 +7,13 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
-NAMES_MAX: Final = 500_000  # more than an agent reads
+NAMES_MAX: Final = 500_000  # more files than an agent indexes
 
 
 def digest_of(folders: Sequence[str], *, hidden: str) -> bytes:
-    """Return bytes that change with the name, size or time of each visible file. Blocks.
+    """Hash the path, size, mtime and mode of every visible file under `folders`. Blocking.
 
-    It follows no link, and does not enter the directory `hidden`.
+    Symlinks are not followed, and the directory `hidden` is skipped.
     """
     digest = hashlib.blake2b(digest_size=16)
     waiting = deque(folders)
@@ -28,7 +28,7 @@ def digest_of(folders: Sequence[str], *, hidden: str) -> bytes:
                 if entry.is_dir(follow_symlinks=False):
                     waiting.append(entry.path)
                     continue
-                with suppress(OSError):  # it is gone
+                with suppress(OSError):  # the file was just deleted
                     found = entry.stat(follow_symlinks=False)
                     digest.update(b"%d %d %d" % (found.st_size, found.st_mtime_ns, found.st_mode))
     return digest.digest()

@@ -1,11 +1,11 @@
-"""Send each agent for documents the tasks in which it reads.
+"""Send indexing tasks to each `documents` agent.
 
-    look at the folders ──changed──▶ a task ──more to read──▶ the next task
-           ▲  └─as before─┐            ├──all is read───┐
-           └──── pause ◀──┴────────────┴──failed: a longer pause each time
+    scan directories ─────changed──▶ a task ──more to read──▶ the next task
+           ▲  └─unchanged─┐            ├──finished──────┐
+           └──── sleep ◀──┴────────────┴──failed: exponential backoff
 
-Each task commits what it has read, so questions find it, and a crash loses some seconds. Nothing is
-stored here: after a start, the first task finds out what is left to do.
+Each task commits what it has indexed, so queries see it early and a crash loses only seconds of
+work. This service stores nothing: after a restart, the first task finds out what is left.
 """
 
 import json
@@ -36,7 +36,7 @@ BUILTIN: Final = "documents"
 TEXT: Final = "Read what is new in your folders."
 FIRST_S, LATER_S = 3.0, 20.0  # of reading in one task; the first is short, so that questions begin
 PAUSE_S = 20.0
-PAUSE_FACTOR: Final = 200  # so that looking at a large folder takes 0.5 % of a core
+PAUSE_FACTOR: Final = 200  # limits scanning a large directory to 0.5% of a core
 RETRY: Final = Backoff(30.0, 3_600.0, jitter=0)
 
 log = structlog.get_logger()
@@ -44,23 +44,23 @@ log = structlog.get_logger()
 
 @dataclass(eq=False, slots=True)
 class _Reader:
-    """What the service knows of one agent. `line` is the answer to its last task."""
+    """The indexing state of one agent. `line` is the status that its last task returned."""
 
     changed: Signal = field(default_factory=Signal)
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     generation: int = 0
     task: bytes | None = None
-    line: str = "begins to read"
+    line: str = "starting to read"
 
 
 @dataclass(eq=False, repr=False)
 class ReadingService:
-    """The service that lets agents read; start it with ``await nursery.start(it.run)``."""
+    """Drives document indexing. Start it with ``await nursery.start(service.run)``."""
 
     mesh: SyncEngine
     _: KW_ONLY
     agents: Callable[[], Iterable[AgentSpec]]
-    model: Callable[[], str]  # returns the name of the model for vectors, or ""
+    model: Callable[[], str]  # returns the embedding model's name, or ""
     held: Callable[[str], list[bytes]]  # returns the tasks of an agent that wait for `task resume`
     wait_changed: Callable[[Iterable[bytes]], Awaitable[None]]  # until a task changes
     home: str
@@ -84,19 +84,19 @@ class ReadingService:
         raise AssertionError("unreachable: the nursery ends only by raising")
 
     def change(self) -> None:
-        """Look again at once, because the configuration has changed."""
+        """Rescan immediately, because the configuration has changed."""
         self._changed.notify()
         for reader in self._readers.values():
             reader.changed.notify()
 
     def renew(self, agent: str) -> None:
-        """Let an agent read that is new or has changed; one of this name may have been purged."""
+        """Force an indexing pass for a new or changed agent, whose index may have been purged."""
         if agent in self._readers:
             self._readers[agent].generation += 1
         self.change()
 
     def progress(self, agent: str) -> str:
-        """Return how far an agent has read; an empty text for any other kind of agent."""
+        """Return an agent's indexing progress, or "" if it is not a `documents` agent."""
         reader = self._readers.get(agent)
         if reader is None:
             return ""
@@ -119,8 +119,8 @@ class ReadingService:
         with reader.scope:
             while spec := self._specs().get(name):
                 reader.changed.clear()
-                look = partial(_timed_digest, spec.filesystem_allowed, self.home)
-                digest, cost_s = await trio.to_thread.run_sync(look, abandon_on_cancel=True)
+                scan = partial(_timed_digest, spec.filesystem_allowed, self.home)
+                digest, cost_s = await trio.to_thread.run_sync(scan, abandon_on_cancel=True)
                 seen = (reader.generation, spec, self.model(), digest)
                 if seen != done:
                     failures = 0 if await self._read_all(name, reader) else failures + 1
@@ -131,7 +131,7 @@ class ReadingService:
             del self._readers[name]
 
     async def _read_all(self, name: str, reader: _Reader) -> bool:
-        """Send tasks until all is read; return False if that has failed."""
+        """Send tasks until everything is indexed. Return False on failure."""
         seconds = FIRST_S
         while spec := self._specs().get(name):
             try:
@@ -151,11 +151,11 @@ class ReadingService:
         return True
 
     def _send(self, spec: AgentSpec, seconds: float) -> bytes:
-        """Store the next task. It replaces one that a stop of the node has interrupted."""
+        """Submit the next indexing task, cancelling any that a node shutdown interrupted."""
         has_folders = Capability.FILESYSTEM in spec.capabilities and bool(spec.filesystem_allowed)
         model = self.model() if Capability.INFERENCE in spec.capabilities else ""
-        order = {"reading": {"seconds": seconds, "model": model, "has_folders": has_folders}}
-        task = NewTask(self.mesh.me, spec.name, text_parts(TEXT), metadata=order)
+        metadata = {"reading": {"seconds": seconds, "model": model, "has_folders": has_folders}}
+        task = NewTask(self.mesh.me, spec.name, text_parts(TEXT), metadata=metadata)
         with self.mesh.transaction():
             for view in filter(None, map(self._view, self.held(spec.name))):
                 if view.title == TEXT and view.peer == self.mesh.me:
@@ -182,7 +182,7 @@ def _text(parts: Iterable[Mapping[str, Any]]) -> str:
 
 def _failed(name: str, reader: _Reader, why: str) -> bool:
     log.warning("documents.not_read", agent=name, why=why)
-    reader.line = f"reading has failed, and is tried again: {why}"
+    reader.line = f"reading failed and will be retried: {why}"
     return False
 
 

@@ -1,16 +1,18 @@
-"""Add, list and test the language models that agents can ask.
+"""Route prompts to language models, and add, list and test those models.
 
-router.py        sends a prompt to its route, repeats what is safe, and books the answer
-exchange.py      one request to a provider, and its answer
-side_process.py  runs `side/`, where pydantic-ai speaks the dialects of the large providers
-providers.py     the providers that the node knows by name
-clients.py       prompts of programs with a token, under the rules for agents
-traits.py        the context window of a model, and whether it takes pictures
-trials.py        the owner's test prompts
-proposals.py     a route for the name of a provider, with its prices
-ollama.py        finds the models that a local Ollama passes on to its service
-adding.py        writes and removes routes
-questions.py     what `models add` asks at a terminal
+A configured model is called a route. Start with `router.py`.
 
-The formats of providers are in `sandbox/models/provider_*.py`.
+    router.py        sends a prompt to its route, retries when safe, and records the cost
+    exchange.py      one request to a provider, and its response
+    side_process.py  runs `side/`, a helper process in which pydantic-ai handles provider APIs
+    providers.py     the providers that the node knows by name
+    clients.py       prompts from API clients, under the same rules as for agents
+    traits.py        a model's context window and image support
+    trials.py        the owner's test prompts
+    proposals.py     suggests a route and prices for a provider
+    ollama.py        detects models that a local Ollama forwards to the cloud
+    adding.py        adds and removes routes
+    questions.py     the interactive prompts of `models add`
+
+The providers' wire formats are in `sandbox/models/provider_*.py`.
 """

@@ -1,8 +1,8 @@
-"""Add a route to runtime.toml, and remove one.
+"""Add routes to runtime.toml, and remove them.
 
     test prompt ─▶ write the route ─▶ store the key ─▶ reload
 
-Nothing is stored before the test prompt has its answer.
+Nothing is stored until the test prompt succeeds.
 """
 
 from collections.abc import Mapping
@@ -31,12 +31,12 @@ from sandbox.rules.budget import Money
 
 ROUTES: Final = ("router", "routes")
 DEFAULT: Final = ("router", "default_route")
-_HINTS: Final = {401: "check the API key", 404: "check the name of the model, and the URL"}
+_HINTS: Final = {401: "check the API key", 404: "check the model name and the URL"}
 
 
 @dataclass(frozen=True, slots=True)
 class RouteEditor:
-    """Changes the routes in the file at `path`; a node that `is_running` then uses them."""
+    """Edits the routes in the file at `path`, and reloads the node if it `is_running`."""
 
     path: Path
     trials: Trials
@@ -46,16 +46,16 @@ class RouteEditor:
     async def add(
         self, route: Mapping[str, Any], key: str | None, *, default: bool, replace: bool, test: bool
     ) -> AddedRoute:
-        """Add the route, or change nothing. With an `api_key` in it, `key` is not stored.
+        """Add a route atomically. If the route sets `api_key`, `key` is not stored.
 
         Raises:
-            UsageError: the route or the key is not valid, or the name is taken.
-            CommandFailed: the model does not answer, or the running node does not take the file.
+            UsageError: the route or the key is invalid, or the name is taken.
+            CommandFailed: the test prompt failed, or the running node rejected the file.
         """
         tiers = route.get("price_tiers", [])
         tables = [{**route, "price_tiers": ""}, *(tiers if isinstance(tiers, list) else [tiers])]
         if not all(map(_is_flat, tables)):
-            raise BadRequest("the settings of a new route are texts and numbers")
+            raise BadRequest("route settings must be strings or numbers")
         checked = read_route(route, key)
         is_paid = checked.price is not None
 
@@ -74,7 +74,7 @@ class RouteEditor:
             )  # a test may cost money
             tested = await self._tested(route, key)
         with trio.CancelScope(shield=True):
-            # First the file, as a key that is replaced cannot be brought back.
+            # Write the file first: that can be undone, but replacing a key cannot.
             edit, config = await trio.to_thread.run_sync(write)
             if key is not None and "api_key" not in route:
                 with undone_on_failure(edit):
@@ -94,14 +94,14 @@ class RouteEditor:
         )
 
     async def remove(self, name: str) -> str:
-        """Remove a route with its key, and return a sentence about it. Raises UsageError."""
+        """Remove a route and its API key, and return a confirmation message. Raises UsageError."""
         default = await trio.to_thread.run_sync(_remove, self.path, name)
         await self._reload()
-        with suppress(OperatorError, AkshiError):  # it has no key, or the vault is locked
+        with suppress(OperatorError, AkshiError):  # there is no key, or the secret store is locked
             stored = await self.call(secrets_operations.list_)
-            if {one.agent for one in stored if one.name == _secret(name)} == {f"route.{name}"}:
+            if {entry.agent for entry in stored if entry.name == _secret(name)} == {f"route.{name}"}:
                 await self.call(secrets_operations.remove, _secret(name))
-        return f"{name} is removed" + (f"; the default is {default}" if default else "")
+        return f"{name} was removed" + (f"; the default is {default}" if default else "")
 
     async def _tested(self, route: Mapping[str, Any], key: str | None) -> RouteTest:
         draft = {setting: value for setting, value in route.items() if setting != "api_key"}
@@ -129,39 +129,40 @@ def _is_flat(table: object) -> bool:
 def _put_route(edit: ConfigEdit, route: Mapping[str, Any], *, default: bool, replace: bool) -> None:
     name = route["name"]
     before = edit.check().section(RouterConfig).spec
-    names = [one.name for one in before.routes]
+    names = [spec.name for spec in before.routes]
     if name not in names:
         edit.append(ROUTES, route)
     elif replace:
         edit.set((*ROUTES, names.index(name)), route)
     else:
-        raise BadRequest(f"there is a model {name} already; choose another name, or replace it")
-    talks = any(one.name == before.default_route and not one.only_embeds for one in before.routes)
-    if default or (talks and name not in names):  # a single one was the default
+        raise BadRequest(f"model {name} already exists; choose another name, or replace it")
+    has_chat_default = any(spec.name == before.default_route and not spec.only_embeds for spec in before.routes)
+    # A lone route was the implicit default, so make that explicit.
+    if default or (has_chat_default and name not in names):
         edit.set(DEFAULT, name if default else before.default_route)
     edit.check()
 
 
 def _remove(path: Path, name: str) -> str | None:
-    """Remove the route from the file; if it was the default, return the one that takes over."""
+    """Remove a route from the file. If it was the default, return the new default."""
     with changing(path) as edit:
         config = edit.check()
-        names = [one.name for one in config.section(RouterConfig).routes]
+        names = [route.name for route in config.section(RouterConfig).routes]
         if name not in names:
             raise NotFound(f"no model {name[:64]!r}", hint="akshi-node models list")
         for agent, profile in config.of_agents(RouteProfile).items():
             if name in {profile.prefer, profile.fallback}:
                 raise BadRequest(
-                    f"[agents.route_profile] of {agent} names {name}; change that first"
+                    f"[agents.route_profile] of {agent} refers to {name}; change that first"
                 )
         edit.remove((*ROUTES, names.index(name)))
         names.remove(name)
-        heir = None
+        new_default = None
         if edit.get(DEFAULT) == name:
             edit.remove(DEFAULT)
-            if heir := next(iter(names), None):
-                edit.set(DEFAULT, heir)
-    return heir
+            if new_default := next(iter(names), None):
+                edit.set(DEFAULT, new_default)
+    return new_default
 
 
 async def _store(call: OwnerCall, route: Mapping[str, Any], key: str) -> None:

@@ -1,6 +1,6 @@
-"""The cost of an answer, and what its provider thereby tells about the next ones.
+"""Compute the cost of a response, and use it to refine later cost estimates.
 
-The node keeps this in memory, until it stops or the route changes.
+This state is kept in memory until the node stops or the route changes.
 """
 
 import json
@@ -17,17 +17,17 @@ from sandbox.rules.budget import MICRO_MAX, Money
 
 log = structlog.get_logger()
 
-# By which a cost may exceed the ceiling. A tokenizer that normalises the text (NFKC) makes at most
-# 11 tokens of a byte.
+# The factor by which a cost may exceed the reserved amount. A tokenizer that applies NFKC
+# normalization produces at most 11 tokens per byte.
 PLAUSIBLE_FACTOR: Final = 16
-COUNTS_MAX: Final = 256  # of one agent at one route; the oldest go
+COUNTS_MAX: Final = 256  # per agent and route; the oldest are evicted
 USUAL_PERCENT: Final = 100
-# Of the usual price: the most that any model has in the list of genai-prices.
+# Service tier prices as a percentage of the base price: the highest for any model in genai-prices.
 _TIER_PERCENTS: Final = {"priority": 250, "fast": 250, "ultrafast": 600}
 
 
 class CountedPrompts:
-    """The provider's counts of one agent's latest requests. A count holds only for its form."""
+    """Provider-reported token counts of an agent's recent requests, per request format."""
 
     def __init__(self) -> None:
         self._tokens: dict[tuple[str, bytes], int] = {}
@@ -40,7 +40,7 @@ class CountedPrompts:
             del self._tokens[next(iter(self._tokens))]
 
     def excess(self, form: str, size: RequestSize) -> int:
-        """Return by how many tokens `size.tokens_max` is known to be too high."""
+        """Return the number of tokens by which `size.tokens_max` is known to overestimate."""
         found = (most - self._tokens.get((form, digest), most) for digest, most in size.prefixes)
         return max((0, *found))
 
@@ -49,12 +49,12 @@ class CountedPrompts:
 
 
 class Billing:
-    """Books the answers of one route.
+    """Computes the cost of one route's responses.
 
     Attributes:
-        counted: by agent, so that no refusal tells one what another has asked.
-        percent: of the route's prices, the most that its provider has stated.
-        asks_default_tier: the provider has chosen a dearer tier, so requests must name theirs.
+        counted: token counts per agent, so that a budget refusal cannot leak another's prompts.
+        percent: the highest cost that the provider reported, relative to the route's prices.
+        asks_default_tier: the provider chose a more expensive tier, so requests must specify one.
     """
 
     def __init__(self) -> None:
@@ -63,7 +63,7 @@ class Billing:
         self.asks_default_tier = False
 
     def cost(self, spec: RouteSpec, route: Route, counts: TokenCounts) -> Money | None:
-        """Return what an answer has cost; without credible counts, all that was reserved."""
+        """Return a response's cost. Without token counts, the full reservation is charged."""
         if spec.price is None or route.ceiling is None:
             return None
         cost = route.ceiling
@@ -81,13 +81,13 @@ class Billing:
             stated = stated or of_tier.micro
         micro = max(cost.micro, stated)
         if micro > route.ceiling.micro:
-            said = Money(min(micro, MICRO_MAX), cost.currency)
-            log.warning("inference.over_ceiling", model=route.name, cost=str(said))
-        # One false answer must not use up everybody's budget.
+            reported = Money(min(micro, MICRO_MAX), cost.currency)
+            log.warning("inference.over_ceiling", model=route.name, cost=str(reported))
+        # Cap the cost, so that one bogus response cannot exhaust every budget.
         return Money(min(micro, PLAUSIBLE_FACTOR * route.ceiling.micro, MICRO_MAX), cost.currency)
 
     def _tier_percent(self, spec: RouteSpec, tier: str) -> int:
-        """Return the price of a tier. If the owner has named one, the route's prices are its."""
+        """Return a tier's price in percent. A configured tier is already in the route's prices."""
         if tier not in _TIER_PERCENTS or "service_tier" in json.loads(spec.extra_body):
             return USUAL_PERCENT
         if not self.asks_default_tier:

@@ -1,11 +1,10 @@
-"""Let programs with a token ask models, each as if it were an agent with one capability.
+"""Let API clients call models, treating each as an agent with only the inference capability.
 
-    prompt ─▶ Attempt ─▶ gate: may it use this model; rate, risk, budget, approval; audit
+    prompt ─▶ Attempt ─▶ gate: model permission, rate, risk, budget, approval; audit
                           └─▶ Router
 
-So a program cannot do more than an agent: its requests pass the same gate and the same router. It
-has the models and the money a day that its owner gave it, for its tasks and its prompts together.
-A request is never repeated, so its answer is not stored.
+Requests pass the same gate and router, so a client cannot do more than an agent. Its daily budget
+covers both its tasks and its prompts. Requests are never replayed, so responses are not stored.
 """
 
 import json
@@ -44,14 +43,14 @@ from sandbox.rules.permissions import Permissions, permissions_of_client
 from sync.storage.database import Database
 
 TASK_ID_BYTES: Final = 32
-WAIT_MS: Final = 3_600_000  # for an approval, at most
+WAIT_MS: Final = 3_600_000  # the longest wait for an approval
 CONTEXTS_MAX: Final = 512  # there are at most 256 clients; their names may change
-FLUSH_S: Final = 1.1  # refusals are collected for a second
+FLUSH_S: Final = 1.1  # audit records of refusals are coalesced for one second
 log = structlog.get_logger()
 
 
 class _NoMemory:
-    """The `CallMemory` of requests that are never repeated: it only opens transactions."""
+    """A `CallMemory` for requests that are never replayed. It only opens transactions."""
 
     has_suspects = False
 
@@ -70,7 +69,7 @@ class _NoMemory:
         await self._flushed()
 
     def recall(self, task_id: bytes, number: int) -> RememberedAnswer | None:  # noqa: ARG002
-        return None  # no request was ever made before
+        return None  # nothing is ever replayed
 
     def remember(self, task_id: bytes, number: int, request_hash: bytes, answer: bytes) -> None:
         """Store nothing."""
@@ -83,7 +82,7 @@ class _NoMemory:
 
 
 class _OwnPermissions:
-    """The `PermissionsPort` of requests of clients: only the client limits them."""
+    """The `PermissionsPort` for client requests, which are limited only by the client's scope."""
 
     def permissions(self, run: TaskRun) -> tuple[Permissions, ...]:
         assert run.scope is not None, "a client has a scope"
@@ -91,12 +90,12 @@ class _OwnPermissions:
 
 
 class ModelClients:
-    """Answers the prompts of programs with a token.
+    """Handles prompts from API clients.
 
     Args:
-        ports: of the node. They are read with the first prompt, when all features have set theirs.
-        database: of the node.
-        me: the DID of this node.
+        ports: the node's ports, read at the first prompt, once all features have added theirs.
+        database: the node's database.
+        me: this node's DID.
         models: returns the names of all routes.
         wall_ms: the wall clock.
         risks: the risk table.
@@ -118,7 +117,7 @@ class ModelClients:
         self._models = models
         self._wall_ms = wall_ms
         self._risks = risks
-        self._rate: Rate | None = None  # of the prompts of each client
+        self._rate: Rate | None = None  # the prompt rate limit per client
         self._host_context: HostContext | None = None
         self._contexts: dict[str, AgentContext] = {}
 
@@ -126,28 +125,28 @@ class ModelClients:
         self._streams: trio.Nursery | None = None
 
     def change(self, *, risks: RiskTable, rate: Rate | None) -> None:
-        """Use the rules of another configuration from now on."""
+        """Apply a reloaded configuration's risk table and rate limit."""
         self._risks = risks
         self._rate = rate
         if self._host_context is not None:
             self._host_context.risks = risks
 
     def models(self, caller: Caller) -> list[str]:
-        """Return the models that `caller` may ask; the owner sees all."""
+        """Return the models that `caller` may use. The owner sees all of them."""
         return [name for name in self._models() if caller.client is None or _may(caller, name)]
 
     async def prompt(self, caller: Caller, request: dict[str, Any]) -> ModelReply:
-        """Ask the model that `request` names, and return its answer or the reason for none.
+        """Call the model specified in `request`, and return its response or the error.
 
-        A model that does not exist and one that `caller` may not use get the same reply. If this is
-        cancelled, the request to the provider ends at once, and what it may have cost is counted.
+        A forbidden model gets the same reply as a nonexistent one. Cancellation aborts the provider
+        request immediately, and its possible cost is still charged.
 
         Raises:
-            Denied: `caller` is not a program with a token.
+            Denied: `caller` is not an API client.
         """
         if caller.client is None:
             hint = "akshi-node client add NAME --allow inference:MODEL"
-            raise Denied("only programs with a token ask models here", hint=hint)
+            raise Denied("only API clients with a token can call models directly", hint=hint)
         model = request.get("model")
         if not isinstance(model, str):
             return ModelReply(None, FaultCode.INVALID, "model: expected the name of a route")
@@ -155,27 +154,27 @@ class ModelClients:
             argument = await argument_of(request)
         except MalformedInput as malformed:
             return ModelReply(None, FaultCode.INVALID, malformed.why)
-        await trio.lowlevel.checkpoint()  # a long prompt takes some ms each time that it is read
+        await trio.lowlevel.checkpoint()  # each pass over a long prompt takes milliseconds
         original = request.original if isinstance(request, ProgramPrompt) else None
         answer = await self._answer(caller, Call(0, AskModel.name, (argument,), original=original))
         if not isinstance(answer, Fault):
             return ModelReply(json.loads(answer))
         if model not in self.models(caller):
             return ModelReply(None, NO_MODEL, f"no model {model[:80]!r}")
-        if (said := answer.provider) is None:
+        if (refusal := answer.provider) is None:
             return ModelReply(None, answer.code, answer.why)
-        facts = (said.status, said.code, said.param, said.retry_after_s, said.words)
+        facts = (refusal.status, refusal.code, refusal.param, refusal.retry_after_s, refusal.words)
         return ModelReply(None, answer.code, answer.why, *facts)
 
     async def stream(self, caller: Caller, request: dict[str, Any]) -> AsyncGenerator[ModelPart]:
-        """Do as `prompt`, but yield the text of the answer while it arrives.
+        """Like `prompt`, but yield the response text as it arrives.
 
         Raises:
-            Denied: `caller` is not a program with a token.
+            Denied: `caller` is not an API client.
         """
         assert self._streams is not None, "the node runs"
-        # Without a limit: an answer has one, and a slow reader must not hold
-        # the connection to the provider.
+        # The channel is unbounded because responses have a size limit, and a slow reader must not
+        # keep the provider connection open.
         send, receive = trio.open_memory_channel[ModelPart | Exception](math.inf)
         scope = trio.CancelScope()
 
@@ -184,7 +183,7 @@ class ModelClients:
             with scope, send:
                 try:
                     send.send_nowait(ModelPart(reply=await self.prompt(caller, request)))
-                except Exception as failure:  # raised where the parts are read, not in the node
+                except Exception as failure:  # re-raised in the reader, so that the node survives
                     send.send_nowait(failure)
 
         self._streams.start_soon(ask)
@@ -199,7 +198,7 @@ class ModelClients:
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Ask for the streams, and write the audit records that were merged."""
+        """Host streaming requests and flush coalesced audit records, until cancelled."""
         async with trio.open_nursery() as self._streams:
             task_status.started()
             await self._keep_records()
@@ -218,7 +217,7 @@ class ModelClients:
                 self._write(context.audit_writer.close)
 
     async def _answer(self, caller: Caller, call: Call) -> Answer:
-        """Answer `call` as for an agent. It is always settled, even if this is cancelled."""
+        """Handle `call` like an agent's host call. Its cost is settled even on cancellation."""
         task = self._task(caller)
         attempt = Attempt(self._context(caller), task)
         answer: Answer | None = None
@@ -240,7 +239,7 @@ class ModelClients:
             self._asked.notify()
             approvals = self._ports.approvals
             if attempt.has_asked and approvals is not None:
-                why = "the program no longer waits"
+                why = "the client is no longer waiting"
                 self._write(partial(approvals.withdraw, task.id, why))
         assert answer is not None, "only a cancellation skips it"
         return answer
@@ -259,7 +258,7 @@ class ModelClients:
         )
 
     def _context(self, caller: Caller) -> AgentContext:
-        """Return what all requests of `caller` share: its rate, its share of the event loop."""
+        """Return the state shared by all of a client's requests, such as its rate limiter."""
         spend = caller.work.spend if caller.work else None
         spec = AgentSpec(
             f"{CLIENT}{caller.name}",

@@ -35,42 +35,42 @@ def add(
         ),
     ],
     *,
-    model: Annotated[Text, Option(metavar="MODEL", help="Its name at the provider.")] = None,
+    model: Annotated[Text, Option(metavar="MODEL", help="The provider's name for the model.")] = None,
     name: Annotated[
-        Text, Option(metavar="NAME", help="Its name for agents; by default that of the provider.")
+        Text, Option(metavar="NAME", help="The name that agents use. Defaults to the provider's name.")
     ] = None,
     url: Annotated[
-        Text, Option("--url", "--base-url", metavar="URL", help="Another address of the provider.")
+        Text, Option("--url", "--base-url", metavar="URL", help="Override the provider's base URL.")
     ] = None,
     price_in: Annotated[
-        Text, Option(metavar="PRICE", help="Price of a million tokens of input, such as 3.00USD.")
+        Text, Option(metavar="PRICE", help="Price per million input tokens, such as 3.00USD.")
     ] = None,
-    price_out: Annotated[Text, Option(metavar="PRICE", help="The same for output.")] = None,
-    max_tokens: Annotated[int | None, Option(min=1, help="Limit of an answer.")] = None,
+    price_out: Annotated[Text, Option(metavar="PRICE", help="Price per million output tokens.")] = None,
+    max_tokens: Annotated[int | None, Option(min=1, help="Maximum tokens per response.")] = None,
     effort: Annotated[
-        Text, Option(metavar="EFFORT", help="How much it thinks: none, low, medium, high, …")
+        Text, Option(metavar="EFFORT", help="Reasoning effort: none, low, medium, high, …")
     ] = None,
     like: Annotated[
-        Text, Option(metavar="MODEL", help="A known model with the same rules and prices.")
+        Text, Option(metavar="MODEL", help="A known model with the same API behavior and prices.")
     ] = None,
-    num_ctx: Annotated[int | None, Option(min=1, help="Ollama's context, in tokens.")] = None,
+    num_ctx: Annotated[int | None, Option(min=1, help="Ollama's context window, in tokens.")] = None,
     key_env: Annotated[
-        Text, Option(metavar="VARIABLE", help="Let the node read the key from this variable.")
+        Text, Option(metavar="VARIABLE", help="Read the API key from this environment variable.")
     ] = None,
-    no_key: Annotated[bool, Option(help="Ask for no API key.")] = False,
+    no_key: Annotated[bool, Option(help="Do not ask for an API key.")] = False,
     vectors: Annotated[
-        bool, Option(help="Use it to search documents by meaning; most such models say so by name.")
+        bool, Option(help="Use it as the embedding model for semantic search. Usually detected by name.")
     ] = False,
-    default: Annotated[bool, Option(help="Use it for prompts that name no model.")] = False,
+    default: Annotated[bool, Option(help="Use it for prompts that do not specify a model.")] = False,
     replace: Annotated[bool, Option(help="Replace the model that has this name.")] = False,
-    no_test: Annotated[bool, Option(help="Send no test prompt.")] = False,
-    yes: Annotated[bool, Option("-y", "--yes", help="Take the proposed prices.")] = False,
+    no_test: Annotated[bool, Option(help="Skip the test prompt.")] = False,
+    yes: Annotated[bool, Option("-y", "--yes", help="Accept the suggested prices.")] = False,
 ) -> None:
-    """Add a model, with its API key and its prices.
+    """Add a model, with its API key and prices.
 
-    It asks for the key, proposes prices, sends a test prompt, and writes the route.
+    This asks for the key, suggests prices, sends a test prompt and saves the route.
 
-    The key is typed without echo, or read from standard input.
+    The key is read from a hidden prompt or from standard input.
 
     Example: akshi-node models add anthropic --model claude-sonnet-5
     """
@@ -91,15 +91,14 @@ def vectors(
         Text,
         Argument(
             "MODEL",
-            help="A sentence encoder in ONNX: its directory, or its name on Hugging Face."
-            " By default the one that the node has, else Xenova/all-MiniLM-L6-v2.",
+            help="An ONNX sentence encoder: a directory or a Hugging Face name. Defaults to the configured model, or Xenova/all-MiniLM-L6-v2.",
         ),
     ] = None,
 ) -> None:
-    """Search by meaning, with a small model in the node.
+    """Enable semantic search with a small local embedding model.
 
-    It installs the libraries that are missing, downloads and tries the model, writes [embeddings],
-    and restarts a running node. No text leaves this machine.
+    This installs missing libraries, downloads and tests the model, writes [embeddings], and
+    restarts the node if it is running. No text leaves this machine.
 
     Example: akshi-node models vectors
     """
@@ -112,9 +111,9 @@ def _show_routes(session: Session, routes: Sequence[RouteInfo], _: Given) -> Non
     session.rows(routes, _route_row, empty="no models; add one: akshi-node models add PROVIDER")
     for route in () if session.as_json else routes:
         if route.problem:
-            output.note(f"the last prompt to {route.name} has failed: {route.problem}")
+            output.note(f"the last prompt to {route.name} failed: {route.problem}")
         if route.stated_percent > 100:
-            output.note(f"{route.name} has cost {route.stated_percent} % of its prices; raise them")
+            output.note(f"{route.name} charged {route.stated_percent} % of its configured prices; raise them in runtime.toml")
 
 
 def _route_row(route: RouteInfo) -> Sequence[str]:
@@ -134,9 +133,9 @@ def _show_tests(session: Session, tests: Sequence[RouteTest], _: Given) -> None:
     session.rows(tests, _test_row, empty="")
     if failed := [test.name for test in tests if not test.ok]:
         hint = "akshi-node models add PROVIDER --replace"
-        raise CommandFailed(f"no answer from {', '.join(failed)}", hint=hint)
+        raise CommandFailed(f"the test failed for {', '.join(failed)}", hint=hint)
 
 
 def _test_row(test: RouteTest) -> Sequence[str]:
-    said = " ".join(test.text.split()) if test.ok else test.why
-    return ("ok" if test.ok else "bad", test.name, f"{test.seconds:g} s", test.cost or "-", said)
+    detail = " ".join(test.text.split()) if test.ok else test.why
+    return ("ok" if test.ok else "bad", test.name, f"{test.seconds:g} s", test.cost or "-", detail)

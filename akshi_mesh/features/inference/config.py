@@ -35,7 +35,7 @@ MODEL_CHARS_MAX: Final = 128
 TIMEOUT_S_MAX: Final = 3_600
 CONCURRENCY_MAX: Final = 65_536
 _VARIABLE: Final = re.compile(r"\$\{([A-Za-z_][A-Za-z0-9_]{0,63})\}")
-# The node reserves the cost by these fields, and reads the answer by them.
+# The node relies on these fields to reserve the cost and to parse the response.
 _OWN_FIELDS: Final = frozenset(
     {"model", "messages", "input", "stream", "n", "num_predict", *LIMITS}
 )
@@ -74,7 +74,7 @@ class PriceTier:
 
 @dataclass(frozen=True, slots=True)
 class RouteConfig:
-    """[[router.routes]]: one model. Prices are for a million tokens."""
+    """[[router.routes]]: one model. Prices are per million tokens."""
 
     name: Name
     provider: ProviderName
@@ -112,23 +112,23 @@ class RouteConfig:
         if self.base_url is None and (self.provider == "openai" or known.base_url is None):
             example = known.base_url or "https://NAME.openai.azure.com/openai/v1"
             raise WrongValue(
-                why=f"a route of {self.provider!r} needs a 'base_url', such as {example}"
+                why=f"a route for {self.provider!r} needs a 'base_url', such as {example}"
             )
         if self.base_url is not None and self.base_url.query:
-            raise WrongValue("base_url", why="'base_url' has no query")
+            raise WrongValue("base_url", why="'base_url' must not have a query string")
         if (
             self.dialect
             and self.dialect != "plain"
             and PROVIDERS[self.dialect].protocol != known.protocol
         ):
-            raise WrongValue("dialect", why=f"{self.provider!r} does not speak {self.dialect!r}")
+            raise WrongValue("dialect", why=f"{self.provider!r} does not support the dialect {self.dialect!r}")
         for key in ("num_ctx", "omit_fields"):
             if getattr(self, key) and known.protocol != "ollama":
                 raise WrongValue(key, why=f'{key!r} is only for the provider "ollama"')
         if self.vectors and known.protocol == "anthropic":
-            raise WrongValue("vectors", why=f"{self.provider!r} has no model for vectors")
+            raise WrongValue("vectors", why=f"{self.provider!r} has no embedding model")
         if self.local and not is_loopback(self.url):
-            raise WrongValue("local", why=f"{self.url.host} is not this machine, so not 'local'")
+            raise WrongValue("local", why=f"{self.url.host} is not this machine, so the route cannot be 'local'")
         self._check_prices()
         try:
             self.secret()
@@ -137,18 +137,18 @@ class RouteConfig:
 
     def _check_prices(self) -> None:
         if (self.price_in is None) != (self.price_out is None):
-            raise WrongValue(why="'price_in' and 'price_out' belong together")
+            raise WrongValue(why="'price_in' and 'price_out' must be set together")
         keys = ("price_out", "price_cached", "price_cache_write")
-        of_tiers = (("price_tiers", one) for tier in self.price_tiers for one in tier.prices)
+        of_tiers = (("price_tiers", amount) for tier in self.price_tiers for amount in tier.prices)
         for key, price in (*((key, getattr(self, key)) for key in keys), *of_tiers):
             if price and self.price_in is None:
                 raise WrongValue(key, why=f"{key!r} needs 'price_in' and 'price_out'")
             if price and self.price_in and price.currency != self.price_in.currency:
                 raise WrongValue(
-                    key, why=f"{key!r} expects {self.price_in.currency}, as 'price_in'"
+                    key, why=f"{key!r} expects {self.price_in.currency}, the currency of 'price_in'"
                 )
-        # Without a price, no spending limit applies to a remote model. Homes have routes without
-        # one whose model is remote only by its name.
+        # A remote model needs a price, or no spending limit would apply to it. The exception is a
+        # loopback route that only its model name marks as remote, since existing homes have those.
         if self.lacks_prices and (self.local is not None or not is_loopback(self.url)):
             raise WrongValue(why=self.why_prices)
 
@@ -159,13 +159,12 @@ class RouteConfig:
     @property
     def why_prices(self) -> str:
         return (
-            f"route {self.name!r} is not on this machine, so it needs 'price_in' and 'price_out'"
-            ' of a million tokens, such as "3.00USD"; "0.00USD" where nothing is paid'
+            f'route {self.name!r} is not on this machine, so it needs \'price_in\' and \'price_out\' per million tokens, such as "3.00USD", or "0.00USD" if it is free'
         )
 
     @property
     def url(self) -> Url:
-        """Return `base_url`, or the usual address of the provider."""
+        """The configured `base_url`, or the provider's default."""
         return self.base_url or Url.parse(PROVIDERS[self.provider].base_url or "")
 
     @property
@@ -173,15 +172,15 @@ class RouteConfig:
         """Return the prices, or None if the route is free."""
         if self.price_in is None or self.price_out is None:
             return None
-        of_tiers = (one for tier in self.price_tiers for one in (tier.price_in, tier.price_out))
-        if not any(one.micro for one in (self.price_in, self.price_out, *of_tiers)):
+        of_tiers = (price for tier in self.price_tiers for price in (tier.price_in, tier.price_out))
+        if not any(price.micro for price in (self.price_in, self.price_out, *of_tiers)):
             return None
         tiers = {tier.above_tokens: Price(*tier.prices) for tier in self.price_tiers}
         cache = (self.price_cached, self.price_cache_write)
         return Price(self.price_in, self.price_out, *cache, tiers=tuple(sorted(tiers.items())))
 
     def spec(self, timeout_s: float | None = None) -> RouteSpec:
-        """Return the route; `timeout_s` is its time limit if it sets none itself."""
+        """Return the resolved route. `timeout_s` applies if the route sets no timeout itself."""
         known = PROVIDERS[self.provider]
         timeout_s = self.timeout_secs or (None if self.silence_secs else timeout_s)
         dialect, is_guessed = usual_dialect(self.provider, self.url, self.like or self.model)
@@ -219,7 +218,7 @@ class RouteConfig:
         )
 
     def secret(self) -> SecretSource | None:
-        """Return the environment variable that has the API key, or None."""
+        """Return the secret source for the API key's environment variable, or None."""
         if self.api_key is None:
             return None
         spec = self.spec()
@@ -227,39 +226,36 @@ class RouteConfig:
         header = PROVIDERS[self.provider].key_header
         if variable is None:
             why = (
-                "'api_key' expects \"${VARIABLE}\": no key stands in a file; "
-                "or leave it out and type"
-                f" akshi-node secrets set NAME --endpoint {spec.base_url} --agent {spec.user}"
-                f" --header {header[0]} --format '{header[1]}'"
+                "'api_key' expects \"${VARIABLE}\", because keys must not be stored in this file; " f"or omit it and run: akshi-node secrets set NAME --endpoint {spec.base_url} --agent {spec.user} --header {header[0]} --format '{header[1]}'"
             )
             raise WrongValue("api_key", why=why)
         url = spec.url
-        place = EndpointRule(url.host, url.scheme, url.port, url.path, ("POST",))
-        return SecretSource(SecretBinding(variable[1], place, spec.user, *header), variable[1])
+        endpoint = EndpointRule(url.host, url.scheme, url.port, url.path, ("POST",))
+        return SecretSource(SecretBinding(variable[1], endpoint, spec.user, *header), variable[1])
 
 
 @dataclass(frozen=True, slots=True)
 class RouteProfile:
-    """[agents.route_profile]: the route for prompts of an agent that name none."""
+    """[agents.route_profile]: how to route an agent's prompts that do not specify a model."""
 
     prefer: str
     fallback: str | None = None
     max_latency_ms: Annotated[int, Between(1, 1_000 * TIMEOUT_S_MAX)] | None = None
-    max_cost: Money | None = None  # of one prompt
+    max_cost: Money | None = None  # per prompt
 
 
 @dataclass(frozen=True, slots=True)
 class RouterConfig:
-    """[router]: all models, and the default route for prompts that name no model."""
+    """[router]: all models, and the default route for prompts that do not specify one."""
 
     LATER: ClassVar[Mapping[str, str]] = {
-        key: f"{key!r} has no effect: write prefer and fallback in [agents.route_profile]"
+        key: f"{key!r} has no effect: set prefer and fallback in [agents.route_profile]"
         for key in ("profile", "threshold", "fallback_model", "local_model", "cloud_model")
     }
 
     default_route: str | None = None
     timeout_secs: Timeout | None = None
-    client_rate: Rate | None = None  # of the prompts of each program with a token
+    client_rate: Rate | None = None  # the prompt rate limit per API client
     routes: Annotated[tuple[RouteConfig, ...], Length(0, ROUTES_MAX), Distinct("name")] = ()
 
     def __post_init__(self) -> None:
@@ -270,10 +266,10 @@ class RouterConfig:
 
     @property
     def spec(self) -> RouterSpec:
-        """Return the routes. A single route is the default, also beside those for vectors."""
+        """The resolved routes. If there is only one chat route, it is the implicit default."""
         routes = tuple(route.spec(self.timeout_secs) for route in self.routes)
-        talking = [route for route in routes if not route.only_embeds] or routes
-        only = talking[0].name if len(talking) == 1 else None
+        chat_routes = [route for route in routes if not route.only_embeds] or routes
+        only = chat_routes[0].name if len(chat_routes) == 1 else None
         return RouterSpec(routes, self.default_route or only)
 
     @property
@@ -289,17 +285,17 @@ AGENT_SECTIONS: Final = {"route_profile": RouteProfile}
 def with_kept_defaults(
     config: Config, kept: Callable[[str, str, Defaults | None], Defaults | None]
 ) -> Config:
-    """Return `config` with the old defaults for the routes that keep them (`kept_defaults.py`)."""
+    """Return `config` with older releases' defaults applied to the routes that keep them."""
     router = config.section(RouterConfig)
     routes = tuple(
-        replace(one, defaults=kept("route", one.name, one.defaults)) for one in router.routes
+        replace(route, defaults=kept("route", route.name, route.defaults)) for route in router.routes
     )
     sections = {**config.sections, RouterConfig: replace(router, routes=routes)}
     return config if routes == router.routes else replace(config, sections=sections)
 
 
 def check(root: Section, config: Config) -> None:
-    """Report profiles with unknown routes, and note agents that may use `inference` without any."""
+    """Report unknown routes, missing prices, and `inference` grants on a node with no routes."""
     routes = config.section(RouterConfig).routes
     names = {route.name for route in routes}
     for number, route in enumerate(routes):
@@ -309,7 +305,7 @@ def check(root: Section, config: Config) -> None:
     profiles = config.of_agents(RouteProfile)
     for number, spec in enumerate(config.agents):
         if spec.model and spec.model not in names:
-            why = f"'model': there is no route {spec.model[:64]!r}, so each prompt fails"
+            why = f"'model': there is no route {spec.model[:64]!r}, so every prompt will fail"
             root.note("agents", number, "model", why=why)
         profile = profiles.get(spec.name)
         for key in ("prefer", "fallback") if profile else ():
@@ -321,5 +317,5 @@ def check(root: Section, config: Config) -> None:
         return
     for number, spec in enumerate(config.agents):
         if Capability.INFERENCE in spec.capabilities:
-            why = "'inference' is granted without [[router.routes]], so there is no model to ask"
+            why = "'inference' is granted without [[router.routes]], so there is no model to call"
             root.note("agents", number, "capabilities", "inference", why=why)

@@ -1,12 +1,13 @@
-"""Send one request to a provider, and read its answer.
+"""Send one request to a provider and read its response.
 
-    encode ─▶ check, adapt ─▶ send ─▶ decode         the node, or the side process, at both ends
+    encode ─▶ check, adapt ─▶ send ─▶ decode
 
-A passed request needs no encoder, and `AnswerRelay` reads its answer.
+Either the node or the helper process encodes and decodes. A pass-through request needs no encoding,
+and `AnswerRelay` reads its response.
 
-The side process is trusted with nothing that costs money. The node checks its request, sends it
-with its own client, and reads the refusals and the token counts itself. If the side process cannot
-read an answer, the node's own decoder, which forgives more, gets the same bytes.
+The helper process is not trusted with anything that costs money. The node validates its request,
+sends it, and reads errors and token counts itself. If the helper cannot parse a response, the
+node's more lenient decoder gets the same bytes.
 """
 
 import json
@@ -68,37 +69,38 @@ from sandbox.rules.secrets import Redactor
 ResultT = TypeVar("ResultT")
 
 REFUSAL_BYTES_MAX: Final = 16 << 10
-STREAM_BYTES_MAX: Final = 8 << 20  # for any answer
-TOKEN_BYTES: Final = 400  # and for each token that it may have: an event of OpenAI has about 350
+STREAM_BYTES_MAX: Final = 8 << 20  # the minimum size allowed for a response
+TOKEN_BYTES: Final = 400  # size allowed per output token; an OpenAI event is about 350 bytes
 HTTP_OK: Final = 200
 HTTP_BAD_REQUEST: Final = 400
 NO_SUCH_PATH: Final = {404, 405}
-# The only headers that the side process may choose. Its requests are written for its own version.
+# The only headers that the helper process may set. Its requests target a specific API version.
 _SIDE_HEADERS: Final = ("anthropic-version", "anthropic-beta")
 _HEADER_VALUE: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9, ._-]{0,511}")
-_FOR_THE_NODE: Final = re.compile(rb'_tokens"|"error"')  # within a text, the quote is escaped
+# Cannot match model text, where quotes are escaped.
+_FOR_THE_NODE: Final = re.compile(rb'_tokens"|"error"')
 _FINISH: Final = re.compile(rb'"finish_reason": ?"')
 
 
 @dataclass(frozen=True, slots=True)
 class PromptContext:
-    """What all requests for one prompt have in common.
+    """State shared by all requests for one prompt.
 
     Attributes:
-        prompt: with marks in the place of `images`.
-        sent: tells whether a request is under way for which the provider may charge.
-        listener: gets the text while it arrives.
-        passage: the program's own request, which is sent in the place of `prompt`.
-        has_marks: `prompt` gets marks for the cache.
-        counted: the provider's counts of this agent's requests.
-        asks_default_tier: the request names the tier, unless the program has chosen one.
+        prompt: the prompt, with placeholders instead of `images`.
+        sent: tracks whether a billable request has been sent.
+        listener: receives the text as it arrives.
+        passage: the caller's original request, which is passed through instead of `prompt`.
+        has_marks: whether to add cache breakpoints to `prompt`.
+        counted: the provider's token counts for this agent's earlier requests.
+        asks_default_tier: whether to request the default service tier, unless the caller set one.
     """
 
     spec: RouteSpec
     route: Route
     prompt: Prompt
     images: Mapping[str, str]
-    headers: Mapping[str, str] = field(repr=False)  # with the key
+    headers: Mapping[str, str] = field(repr=False)  # includes the API key
     secrets: SecretsPort
     sent: RequestContext
     listener: TextStream | None
@@ -109,15 +111,15 @@ class PromptContext:
 
 
 class _NotPaidFor(Exception):
-    """A request could have more tokens than were reserved, and was not sent."""
+    """A request was not sent because it could have more tokens than were reserved."""
 
 
 class Exchange:
-    """One request and its answer.
+    """One request to a provider, and its response.
 
     Attributes:
-        received: the answer, as far as it has arrived.
-        workarounds: the fields that the request drops or renames, and RESPONSES or PLAIN.
+        received: the response so far.
+        workarounds: the fields that the request drops or renames, plus RESPONSES or PLAIN.
     """
 
     def __init__(self, inquiry: PromptContext, workarounds: Set[str], side: SideProcess) -> None:
@@ -126,7 +128,7 @@ class Exchange:
         self._inquiry = inquiry
         self._spec = inquiry.spec
         self._side = side
-        self._fields: Set[str] = frozenset()  # of the body that was sent
+        self._fields: Set[str] = frozenset()  # top-level keys of the body that was sent
         self._url = inquiry.spec.url
         self._form = (
             PASSED if inquiry.passage else form_for(inquiry.spec, inquiry.prompt, workarounds)
@@ -135,17 +137,17 @@ class Exchange:
 
     @property
     def is_late(self) -> bool:
-        """Return True if a time limit of the route, which begins with the request, has passed."""
+        """Whether one of the route's timeouts expired."""
         return self.timeouts.scope.cancelled_caught
 
     async def run(self) -> None:
-        """Ask, and return when the answer has ended or `is_late`. It may be incomplete.
+        """Send the request, and read until the response ends or times out. It may be incomplete.
 
         Raises:
-            ProviderRefused: the provider has answered with an error.
-            ModelRefused: the model cannot do what the prompt asks for; nothing was sent.
-            RequestFailed: `PromptContext.sent` tells whether the provider may charge.
-            ActFailed: too little is reserved for the request; nothing was sent.
+            ProviderRefused: the provider returned an error.
+            ModelRefused: the model does not support what the prompt requires; nothing was sent.
+            RequestFailed: `PromptContext.sent` indicates whether the provider may charge.
+            ActFailed: too little was reserved for the request; nothing was sent.
         """
         try:
             with self.timeouts.scope:
@@ -153,12 +155,12 @@ class Exchange:
         except ExceptionGroup as group:
             raise first_of(group) from None
         except _NotPaidFor:
-            self._inquiry.counted.clear()  # so the next attempt reserves for each byte
+            self._inquiry.counted.clear()  # the next attempt then reserves one token per byte
             why = f"model {self._spec.name} needs the prompt in a form that may cost more"
-            raise ActFailed(FaultCode.UNAVAILABLE, f"{why} than was reserved; ask again") from None
+            raise ActFailed(FaultCode.UNAVAILABLE, f"{why} than was reserved; try again") from None
         counts = self.received.counts
         is_final = self.received.is_complete and counts.tokens_out is not None
-        # Ollama may leave out of its count what it has cached.
+        # Ollama may omit cached tokens from its count.
         if is_final and counts.tokens_in and self._spec.price and self._spec.provider != "ollama":
             self._inquiry.counted.note(self._form, self._size, counts.tokens_in)
 
@@ -166,7 +168,8 @@ class Exchange:
         if self._inquiry.passage is not None:
             return await self._pass(self._inquiry.passage)
         if self._dialect != PLAIN:
-            # The library may write far more than the prompt has: it spells out each `$ref`.
+            # pydantic-ai inlines every `$ref`, so its request can be far larger than the prompt. If
+            # that exceeds the reservation, fall back to the plain format.
             with (
                 suppress(_NotPaidFor),
                 self._side.line(self._dialect, await self._work(self._question)) as line,
@@ -176,7 +179,7 @@ class Exchange:
         return await self._ask_plainly()
 
     def workaround_for(self, refusal: ErrorBody) -> str | None:
-        """Return a further workaround that the provider may accept, or None."""
+        """Return another workaround that the provider may accept after `refusal`, or None."""
         spec = self._spec
         facts = refusal.facts
         if self._inquiry.has_marks and MARK in refusal.words and MARK not in self.workarounds:
@@ -224,7 +227,7 @@ class Exchange:
     async def _response(
         self, url: Url, body: Table, headers: Mapping[str, str]
     ) -> AsyncIterator["_Body"]:
-        """Send a request, and yield its answer if that has the status 200."""
+        """Send a request and yield the response body. Raises ProviderRefused unless it is a 200."""
         inquiry = self._inquiry
         body = bodies.with_workarounds(body, self.workarounds | self._spec.omit_fields)
         self._url, self._fields = url, body.keys()
@@ -246,7 +249,7 @@ class Exchange:
                 yield _Body(response, self.timeouts)
 
     async def _written(self, body: Table) -> bytes:
-        """Return the bytes that leave the node, on every path. Raises _NotPaidFor."""
+        """Serialize the final request body. Raises _NotPaidFor if it exceeds the reservation."""
         inquiry = self._inquiry
         route = self._inquiry.route
         passage = self._inquiry.passage
@@ -277,7 +280,7 @@ class Exchange:
         return bodies.merged(body, json.loads(self._spec.extra_body))
 
     async def _work(self, work: Callable[[], ResultT]) -> ResultT:
-        """Return the result of work on the whole prompt."""
+        """Call `work`, in a thread if the prompt is long enough to stall the event loop."""
         return await in_thread_if(work, is_long=self._inquiry.prompt.is_long)
 
     def _question(self) -> bytes:
@@ -290,7 +293,7 @@ class Exchange:
             "needs_responses": RESPONSES in self.workarounds,
             "prompt": replace(self._inquiry.prompt, counted_size=None),
         }
-        if self._inquiry.prompt.is_long:  # other threads run between two values
+        if self._inquiry.prompt.is_long:  # `iterencode` lets other threads take the GIL
             return b"".join(map(str.encode, _QUESTIONS.iterencode(question)))
         return _QUESTIONS.encode(question).encode()
 
@@ -302,7 +305,8 @@ class Exchange:
         try:
             await self._relay(line, data, redactor)
         except ProviderRefused as refused:
-            # Claude may refuse old blocks of thinking. Then the library asks once without them.
+            # Claude may reject old thinking blocks. Given the error, the library retries without
+            # them.
             words = refused.refusal.words
             status = refused.refusal.facts.status
             if status != HTTP_BAD_REQUEST or "thinking" not in words:
@@ -318,8 +322,8 @@ class Exchange:
             await self._relay(line, data, redactor)
 
     async def _relay(self, line: Line, request: bytes, redactor: Redactor) -> None:
-        """Make a request of the side process, and let it decode the answer."""
-        keep, kept = trio.open_memory_channel[bytes](math.inf)  # the answer has a limit
+        """Send a request that the helper process built, and have the helper decode the response."""
+        keep, kept = trio.open_memory_channel[bytes](math.inf)  # bounded by the response size limit
         counts = TokenCounts()
         async with (
             self._response(*await self._checked(request)) as response,
@@ -336,6 +340,8 @@ class Exchange:
                 self.received = whole
                 whole.counts = counts
             else:
+                # The helper failed, so decode the buffered bytes here, without streaming any text
+                # twice.
                 listener = None if self.received.parts else self._inquiry.listener
                 self.received = PartialAnswer()
                 await _read_answer(kept, self.received, listener)
@@ -344,7 +350,7 @@ class Exchange:
             nursery.cancel_scope.cancel()
 
     async def _checked(self, request: bytes) -> tuple[Url, Table, dict[str, str]]:
-        """Return the address, the body and the headers of a request of the side process."""
+        """Validate a request from the helper process, and return its URL, body and headers."""
         spec = self._spec
         (first, _, rest) = request.partition(b"\n")
         try:
@@ -355,14 +361,14 @@ class Exchange:
             body = await self._work(check)
             headers = {key: head["headers"][key] for key in _SIDE_HEADERS if key in head["headers"]}
             if not all(map(_HEADER_VALUE.fullmatch, headers.values())):
-                raise RequestFailed("a request with an odd header")
+                raise RequestFailed("a request with an invalid header")
         except (RequestFailed, MalformedInput, LookupError, TypeError) as failure:
             why = failure.why if isinstance(failure, RequestFailed) else "a malformed request"
-            raise SideProcessLost(f"its side process has written {why}") from failure
+            raise SideProcessLost(f"the helper process produced {why}") from failure
         return spec.below(f"/{RESPONSES}") if is_responses else spec.url, body, headers
 
     async def _hear(self, line: Line) -> PartialAnswer | None:
-        """Return the answer as the side process has read it, or None if it could not."""
+        """Return the response as decoded by the helper process, or None if decoding failed."""
         while (received := await line.receive())[0] == SideFrame.TEXT:
             try:
                 self.received.feed_text(received[1].decode(errors="surrogatepass"))
@@ -383,7 +389,7 @@ class Exchange:
 
 @dataclass(frozen=True, slots=True)
 class _Body:
-    """The pieces of an answer; each is a sign of life."""
+    """Iterates over a response's chunks, updating the idle timeout for each."""
 
     response: HttpResponse
     timeouts: Timeouts
@@ -398,7 +404,7 @@ class _Body:
 
 
 async def refusal_in(response: HttpResponse) -> ErrorBody:
-    """Return the reason in an answer with an error. A long or broken body has none."""
+    """Parse an error response. An oversized or malformed body is ignored."""
     data = b""
     body = None
     with suppress(RequestFailed, MalformedInput), trio.move_on_after(USAGE_WAIT_S):
@@ -421,13 +427,16 @@ _QUESTIONS: Final = json.JSONEncoder(ensure_ascii=False, default=_fields_of)
 
 
 def _not_asked(name: str, answer: object) -> Exception:
-    """Return why the side process has written no request. No provider had a part in its words."""
+    """Return the error for a prompt that the helper process could not turn into a request.
+
+    No provider was contacted, so the message cannot contain an API key.
+    """
     answer = answer if isinstance(answer, dict) else {}
     if answer.get("error") != "unsupported":
-        return SideProcessLost(f"its side process has failed: {str(answer.get('error'))[:64]!r}")
-    said = read_refusal(HTTP_BAD_REQUEST, {**answer, "error": None, "message": answer.get("words")})
-    param = said.facts.param
-    why = said.words[:300] or f"it does not support {param} as the prompt asks for it"
+        return SideProcessLost(f"the helper process failed: {str(answer.get('error'))[:64]!r}")
+    refusal = read_refusal(HTTP_BAD_REQUEST, {**answer, "error": None, "message": answer.get("words")})
+    param = refusal.facts.param
+    why = refusal.words[:300] or f"it does not support {param} as used in this prompt"
     facts = ProviderRefusal(HTTP_BAD_REQUEST, "unsupported_parameter", param)
     return ModelRefused(FaultCode.INVALID, f"model {name}: {why}", facts)
 
@@ -439,7 +448,7 @@ async def _pass_on(
     counts: TokenCounts,
     redactor: Redactor,
 ) -> None:
-    """Give an answer to the side process and to `keep`, and read its counts and errors."""
+    """Copy a response to the helper process and `keep`, reading token counts and errors from it."""
     lines = EventLines(bytes_max=EVENT_BYTES_MAX)
     has_begun = False
     line.send(SideFrame.HEAD, b"200")
@@ -449,16 +458,16 @@ async def _pass_on(
             try:
                 found = lines.feed(piece)
             except LineTooLong as failure:
-                raise RequestFailed("a line without end") from failure
-            for one in found:
+                raise RequestFailed("a line in the response is too long") from failure
+            for raw in found:
                 await settle()
-                if b'"delta"' in one:  # the count of before does not hold this part
+                if b'"delta"' in raw:  # any earlier count does not include this delta
                     has_begun = True
                     counts.tokens_out = None
-                if _FOR_THE_NODE.search(one) and (event := await _event_in(one)):
+                if _FOR_THE_NODE.search(raw) and (event := await _event_in(raw)):
                     check_event(event, has_begun=has_begun)
                     counts.feed(event, has_text=has_begun)
-                if _FINISH.search(one):
+                if _FINISH.search(raw):
                     timeout.deadline = min(timeout.deadline, trio.current_time() + USAGE_WAIT_S)
             if found:  # a provider may echo the key, but no key spans two lines
                 line.send(
@@ -468,7 +477,7 @@ async def _pass_on(
 
 
 async def _next_piece(response: _Body) -> bytes:
-    """Return nothing if the body ends or breaks off: a decoder knows whether it is complete."""
+    """Return the next chunk, or b"" at EOF or on error. The decoder detects truncation."""
     try:
         return await anext(response, b"")
     except RequestFailed:
@@ -485,10 +494,10 @@ async def _event_in(line: bytes) -> dict[str, Any] | None:
 async def _read_answer(
     pieces: AsyncIterable[bytes], received: PartialAnswer, listener: TextStream | None
 ) -> None:
-    """Read until the answer says that it is done, or ends.
+    """Read a response until its final event or EOF.
 
     Raises:
-        RequestFailed: it broke off before the text was complete.
+        RequestFailed: the stream failed before the text was complete.
     """
     events = Events(values_max=VECTOR_VALUES_MAX) if received.vectors_wanted else Events()
     lines = EventLines(bytes_max=EVENT_BYTES_MAX)
@@ -507,7 +516,7 @@ async def _read_answer(
         except (RequestFailed, LineTooLong) as failure:
             if not received.is_complete:
                 if isinstance(failure, LineTooLong):
-                    raise RequestFailed("a line without end") from failure
+                    raise RequestFailed("a line in the response is too long") from failure
                 raise
 
 

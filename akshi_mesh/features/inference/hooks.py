@@ -1,4 +1,4 @@
-"""The part of the models in `doctor`."""
+"""Model checks for `doctor`."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def _findings(config: Config) -> list[Finding]:
 
     found = trio.run(ollama.findings, section.spec.routes)
     for route in section.routes:
-        if notes := price_notes(route):  # no failure: the owner may have a rebate
-            why = f"{'; '.join(notes)}; its prices are in runtime.toml"
+        if notes := price_notes(route):  # not a failure: the owner may have a discount
+            why = f"{'; '.join(notes)}; the route's prices are set in runtime.toml"
             found.append({"what": f"model {route.name}", "ok": True, "why": why, "remedy": ""})
     return found

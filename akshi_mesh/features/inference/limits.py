@@ -1,7 +1,7 @@
-"""The limit of an answer, and the highest cost that follows from it.
+"""Choose a response's token limit, and compute the resulting maximum cost.
 
-`max_tokens` of a route is a cap. Without it the route is elastic: a prompt gets the limit that it
-names, or the usual one. The budget (`Route.within`) and a refusal of the provider may lower that.
+A route's `max_tokens` is a hard cap. Without it, the route is *elastic*: a prompt gets the limit
+that it requests, or the default. The budget (`Route.within`) or a provider error may lower that.
 """
 
 import json
@@ -35,8 +35,8 @@ from sandbox.models.provider_refusals import TOO_LONG, ErrorBody
 from sandbox.models.restrictions import GEO, GEO_PERCENT
 from sandbox.rules.budget import Money
 
-TOKENS_OF_PROGRAMS: Final = 32_768  # for a request that names no limit, and so expects none
-_BYTES_AROUND: Final = 384  # that the node adds: the limit, the effort, marks for the cache
+TOKENS_OF_PROGRAMS: Final = 32_768  # for API requests that set no limit, and so expect none
+_BYTES_AROUND: Final = 384  # fields that the node adds: token limit, effort, cache breakpoints
 _WRONG_REQUEST: Final = {400, 422}
 _ABOUT_LENGTH: Final = re.compile("token|context|length|num_predict", re.IGNORECASE)
 _NUMBER: Final = re.compile(r"\b[0-9]{4,7}\b")
@@ -50,14 +50,14 @@ def route_for(
     counted: CountedPrompts | None = None,
     percent: int = USUAL_PERCENT,
 ) -> Route:
-    """Return the route of `prompt`, with its limit and its highest cost. Raises ActFailed.
+    """Return the route for `prompt`, with its token limit and maximum cost. Raises ActFailed.
 
     Args:
-        spec: of the route.
-        prompt: as it was read.
-        workarounds: those that the route has learned.
-        counted: the provider's counts of earlier requests.
-        percent: of the route's prices, the most that the provider has stated.
+        spec: the configured route.
+        prompt: the parsed prompt.
+        workarounds: the workarounds learned for this route.
+        counted: the provider's token counts for earlier requests.
+        percent: the highest cost that the provider reported, relative to the route's prices.
     """
     passed = passed_to(spec, prompt, workarounds)
     original = prompt.original
@@ -65,7 +65,7 @@ def route_for(
         raise ActFailed(FaultCode.INVALID, original.problem)
     wanted = prompt.max_tokens if passed is None else passed.max_tokens
     has_tools = "inference.tools" in passed.fields if passed else bool(prompt.tools)
-    # A cancelled answer costs all that was reserved, so a plain chat keeps the usual limit.
+    # A cancelled response is charged the full reservation, so plain chats keep the default limit.
     may_be_long = original is not None and (spec.price is None or has_tools)
     usual = TOKENS_OF_PROGRAMS if may_be_long and spec.is_elastic else spec.max_tokens
     tokens = 0 if prompt.embed else wanted or usual
@@ -99,18 +99,21 @@ def route_for(
         return paid(route, translated)
     excess = counted.excess(PASSED, passed.size)
     own = tokens_for(spec, route, passed.size) - excess
+    # A rejected pass-through request is resent in translated form, which may be larger.
     either = paid(route, max(own, translated))
     return replace(paid(route, own), wide=either) if excess and own < translated else either
 
 
 def tokens_for(spec: RouteSpec, route: Route, size: RequestSize) -> int:
-    """Return the most tokens of a request, with the fields that the node and its route add."""
+    """Return an upper bound on a request's input tokens, including the fields that the node
+    adds.
+    """
     added = bytes_of([spec.model, json.loads(spec.extra_body), route.restrictions])
     return size.tokens_max + len(added) + _BYTES_AROUND
 
 
 def _paid(price: Price, percent: int, route: Route, tokens_in: int) -> Route:
-    """Return `route` with the highest cost of `tokens_in`, at `percent` of `price`."""
+    """Return `route` with its maximum cost for `tokens_in`, at `percent` of `price`."""
     price = price.with_writes(route.cache_percent)
 
     def ceiling_for(tokens_out: int) -> Money:
@@ -126,9 +129,9 @@ def _paid(price: Price, percent: int, route: Route, tokens_in: int) -> Route:
 
 
 def lower_limit(route: Route, refusal: ErrorBody) -> Route | None:
-    """Return the route with a lower limit, if the provider may have refused only the limit.
+    """Return `route` with a lower token limit if that could fix `refusal`, otherwise None.
 
-    Each step at least halves the limit, or takes one that the provider names.
+    The new limit is one that the provider's message mentions, or a fixed step down.
     """
     facts = refusal.facts
     words = refusal.words[:1_000]
@@ -137,12 +140,12 @@ def lower_limit(route: Route, refusal: ErrorBody) -> Route | None:
         return None
     numbers = set(map(int, _NUMBER.findall(words)))
     if facts.param in LIMITS or tokens in numbers or any(name in words for name in LIMITS):
-        named = [one for one in numbers if TOKENS_MIN <= one < tokens]
+        named = [number for number in numbers if TOKENS_MIN <= number < tokens]
         half = max(min(tokens // 2, TOKENS_USUAL), TOKENS_MIN)
         is_first = not route.is_refused and facts.code != TOO_LONG
         lower = max(named) if named and is_first else half
     elif "prompt is too long" in words or facts.param in {"messages", "input"}:
-        return None  # whatever the limit is
+        return None  # no output limit would help
     elif facts.code == TOO_LONG or _ABOUT_LENGTH.search(words):
         lower = TOKENS_USUAL if tokens > TOKENS_USUAL else TOKENS_MIN
     else:

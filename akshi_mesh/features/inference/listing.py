@@ -1,4 +1,4 @@
-"""Fetch what a provider says about its models."""
+"""Fetch model metadata from a provider."""
 
 import json
 from collections.abc import Mapping
@@ -13,10 +13,10 @@ LIST_BYTES_MAX: Final = 4 << 20  # OpenRouter describes hundreds of models
 
 
 async def get_json(url: Url, headers: Mapping[str, str], body: object = None) -> tuple[int, Any]:
-    """Return the status and the JSON at `url`, to which a `body` is posted.
+    """Return the HTTP status and JSON from `url`, using POST if there is a `body`.
 
     Raises:
-        PortRefused, MalformedInput: there is no such answer.
+        PortRefused, MalformedInput: the request failed, or the response is not JSON.
     """
     with closing(HttpClient()) as client:
         async with client.connection(url, is_private=True) as connection:

@@ -1,7 +1,7 @@
-"""Say whether an agent has a model that it can ask.
+"""Check whether an agent has a usable model.
 
-A model counts as away for a while after a prompt has found it unavailable. Nobody sits beside a
-member of a fleet, so there the node also tries the ports of the models on its own machine.
+A model counts as unavailable for a while after a prompt fails to reach it. Fleet members run
+unattended, so they also probe the ports of their local model servers.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -19,13 +19,13 @@ from sandbox.pacing.ticks import wait_tick
 from sandbox.ports import SecretsPort
 from sandbox.rules.endpoint import Url
 
-POLL_S: Final = 3.0  # between two tries of a port
-CONNECT_S: Final = 1.0  # a server that is slower than this is only busy
+POLL_S: Final = 3.0  # interval between port probes
+CONNECT_S: Final = 1.0  # a slower server is busy, not down
 _TEST: Final = "akshi-node models test"
 
 
 async def is_refused(url: Url) -> bool:
-    """Return True if nothing listens at the port of `url`. No byte is sent."""
+    """Return whether nothing is listening on the port of `url`. No data is sent."""
     with trio.move_on_after(CONNECT_S):
         try:
             stream = await trio.open_tcp_stream(url.host, url.port)
@@ -37,11 +37,11 @@ async def is_refused(url: Url) -> bool:
 
 @dataclass(eq=False, repr=False)
 class ModelNeeds:
-    """The models that agents need.
+    """Reports agents that need a model but have no usable one.
 
     Attributes:
-        missing_secrets: yields the secrets of a route that have no value, or are revoked.
-        is_watched: returns True if ports are to be tried.
+        missing_secrets: yields a route's secrets that are unset or revoked.
+        is_watched: returns whether to probe the ports of local model servers.
     """
 
     router: Router
@@ -52,7 +52,7 @@ class ModelNeeds:
     _closed: set[Url] = field(default_factory=set)
 
     def lacks(self, agent: AgentSpec) -> Iterator[Lack]:
-        """Yield why an agent that may ask models can use none of its own."""
+        """If an agent needs a model and none of its routes is usable, yield the reason."""
         if Capability.INFERENCE not in agent.capabilities or not agent.needs("model"):
             return
         found = [self._lack(agent, route) for route in self.router.routes_of(agent.name)]
@@ -66,7 +66,7 @@ class ModelNeeds:
         if lack := next(iter(self.missing_secrets(route.user)), None):
             return lack
         if route.needs_key and not self.secrets.names_for(route.user, route.url, "POST"):
-            why = f"the key of model {route.name} is not here"
+            why = f"the API key for model {route.name} is missing"
             return Lack(state="no-secret", why=why, hint="akshi-node secrets list")
         price = route.price
         if price and (price.million_in.micro or price.million_out.micro) and not agent.spend:
@@ -74,8 +74,8 @@ class ModelNeeds:
             hint = f"akshi-node agents allow {agent.name} --budget 2.00{price.million_in.currency}"
             return Lack(state="no-model", why=why, hint=hint)
         if route.base_url in self._closed:
-            why = f"the server of model {route.name} does not run at {route.base_url.origin}"
-            return Lack(state="no-model", why=why, hint=f"start it; then: {_TEST}")
+            why = f"the server for model {route.name} is not running at {route.base_url.origin}"
+            return Lack(state="no-model", why=why, hint=f"start the server; then: {_TEST}")
         if self.router.is_away(agent.name, route.name):
             why = f"model {route.name} was unavailable at its last prompt"
             return Lack(state="no-model", why=why, hint=_TEST)
@@ -84,10 +84,10 @@ class ModelNeeds:
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Try the ports, until cancelled."""
+        """Probe the ports of local model servers, until cancelled."""
         task_status.started()
         while True:
             states = self.router.states.values() if self.is_watched() else ()
-            urls = {one.spec.base_url for one in states if is_loopback(one.spec.base_url)}
+            urls = {state.spec.base_url for state in states if is_loopback(state.spec.base_url)}
             self._closed = {url for url in urls if await is_refused(url)}
             await wait_tick(POLL_S)

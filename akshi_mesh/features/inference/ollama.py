@@ -1,6 +1,6 @@
-"""Ask the Ollama of this machine whether it passes the prompts for a model on to another host.
+"""Check whether the local Ollama forwards a model's prompts to another host.
 
-A copy of a cloud model can have any name. Only the list of models tells, by its `remote_host`.
+A copy of a cloud model can have any name, so only `remote_host` in the model list is reliable.
 """
 
 from collections.abc import Sequence
@@ -23,31 +23,33 @@ HOST_CHARS_MAX: Final = 100
 
 
 async def remote_host(provider: str, base_url: Url, model: str) -> str | None:
-    """Return the host to which Ollama sends the prompts; None if it names none, or is not there."""
+    """Return the host that Ollama forwards `model` to, or None if it is local or unknown."""
     if not is_loopback(base_url) or (provider != "ollama" and base_url.port != PORT):
         return None
     url = Url.parse(str(base_url).rstrip("/").removesuffix("/v1") + "/api/tags")
     names = {model.lower(), f"{model.lower()}:latest"}
-    other_form = (LookupError, TypeError, AttributeError)
-    with suppress(PortRefused, MalformedInput, *other_form), trio.move_on_after(ANSWER_S):
-        for one in (await get_json(url, {}))[1]["models"]:
-            if one["name"].lower() in names and one.get("remote_host"):
-                return str(one["remote_host"])[:HOST_CHARS_MAX]
+    malformed = (LookupError, TypeError, AttributeError)
+    with suppress(PortRefused, MalformedInput, *malformed), trio.move_on_after(ANSWER_S):
+        for entry in (await get_json(url, {}))[1]["models"]:
+            if entry["name"].lower() in names and entry.get("remote_host"):
+                return str(entry["remote_host"])[:HOST_CHARS_MAX]
     return None
 
 
 async def findings(routes: Sequence[RouteSpec]) -> "list[Finding]":
-    """Return a line of `doctor` for each local route whose prompts leave this machine."""
+    """Return a `doctor` finding for each supposedly local route whose prompts leave this
+    machine.
+    """
     found: list[Finding] = []
 
     async def check(route: RouteSpec) -> None:
         if host := await remote_host(route.provider, route.base_url, route.model):
-            why = f"it counts as local, but Ollama sends the prompts for {route.model} to {host}"
-            hint = "give its route local = false, price_in and price_out in runtime.toml"
+            why = f"the route counts as local, but Ollama sends the prompts for {route.model} to {host}"
+            hint = "set local = false, price_in and price_out for the route in runtime.toml"
             found.append({"what": f"model {route.name}", "ok": False, "why": why, "remedy": hint})
 
     async with trio.open_nursery() as nursery:
         for route in routes:
             if route.is_local:
                 nursery.start_soon(check, route)
-    return sorted(found, key=lambda one: one["what"])
+    return sorted(found, key=lambda finding: finding["what"])
