@@ -104,11 +104,14 @@ class EditorPrompt:
                 self._mention(mention := Mention.parse(str(uri), cwd))
                 self._attach(mention, inner.get("mimeType"), _decoded(data))
             case _:
-                raise UsageError("unsupported block in the prompt: expected text, an image, audio or a file")
+                raise UsageError(
+                    "unsupported block in the prompt: expected text, an image, audio or a file"
+                )
 
     def _say(self, text: str) -> None:
         if self._ends_in_mention:
-            self.text += " " * text[:1].isalnum()
+            if text[:1].isalnum():
+                self.text += " "
         elif self.text:
             self.text += "\n"
         self.text += text

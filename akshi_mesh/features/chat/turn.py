@@ -64,7 +64,9 @@ class ChatTurn:
                 except NoNode:
                     if self._keyboard is None and time.monotonic() - answered_s > PATIENCE_S:
                         raise
-                    self._say("waiting: this node is not responding", hint="akshi-node run --detach")
+                    self._say(
+                        "waiting: this node is not responding", hint="akshi-node run --detach"
+                    )
                     time.sleep(POLL_S)
             self._print_answer()
         finally:
@@ -110,7 +112,9 @@ class ChatTurn:
             text = answers.text_of(self._session, task) or answers.data_of(task)
             if self._printer.shown:
                 shown = (self._printer.shown, self._written)
-                self._printer.write(min((tasks.rest_of(text, shown=seen) for seen in shown), key=len))
+                self._printer.write(
+                    min((tasks.rest_of(text, shown=seen) for seen in shown), key=len)
+                )
             elif text:
                 output.print_quoted(text, is_alone=True)
 
@@ -170,7 +174,9 @@ class ChatTurn:
         self._make_room()
         self._attendance.renew(info["task_id"])  # the request may belong to a subtask
         command_hooks().print_approval(info)
-        yes = "" if info["is_cut"] else "[y]es once, " + "[a]lways, " * bool(request.rules())
+        yes = ""
+        if not info["is_cut"]:  # a truncated request can only be denied
+            yes = "[y]es once, [a]lways, " if request.rules() else "[y]es once, "
         choices = f"allow it? {yes}[n]o (optionally with a reason): "
         while request.is_open():
             typed = self._keyboard.ask(choices, is_open=request.is_open)

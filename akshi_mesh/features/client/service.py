@@ -275,7 +275,11 @@ class ClientService:
         """Return the agents that `caller` may use. Remote wildcards are not expanded."""
         here = [f"self/{name}" for name in self._agents if caller.may_send_to(f"{self._me}/{name}")]
         rights = sorted(right.scope or "" for right in caller.agents or ())
-        remote = [target for target in rights if "*" not in target and not target.startswith(f"{self._me}/")]
+        remote = [
+            target
+            for target in rights
+            if "*" not in target and not target.startswith(f"{self._me}/")
+        ]
         return here + [self._named(target) for target in remote]
 
     # --- for the operator -------------------------------------------------------------------------
@@ -301,11 +305,20 @@ class ClientService:
             why = f"expected up to {NAME_CHARACTERS_MAX} letters, digits and ._-"
             raise BadRequest(f"name {name[:80]!r}: {why}")
         if not self._config.enabled:
-            raise Denied("client access is disabled", hint="remove `enabled = false` from [clients] in runtime.toml")
+            raise Denied(
+                "client access is disabled",
+                hint="remove `enabled = false` from [clients] in runtime.toml",
+            )
         if name not in self._clients and len(self._clients) >= CLIENTS_MAX:
-            raise Denied(f"the limit of {CLIENTS_MAX} clients has been reached", hint="akshi-node client list")
+            raise Denied(
+                f"the limit of {CLIENTS_MAX} clients has been reached",
+                hint="akshi-node client list",
+            )
         if until_ms is not None and until_ms <= self._trust.now_ms():
-            raise BadRequest("the token's expiry time is in the past", hint="pass a future time, such as --until 7d")
+            raise BadRequest(
+                "the token's expiry time is in the past",
+                hint="pass a future time, such as --until 7d",
+            )
         rights = self._rights(allow)
         scope = read_scope(caps, spend, self._trust.store)
         token = TOKEN_PREFIX + secrets.token_urlsafe(TOKEN_BYTES)
@@ -332,7 +345,10 @@ class ClientService:
         self._clients[name] = client
         if defaults is not None:
             self._kept.keep(TOKEN, name, defaults)
-        (self._without_images.discard if images else self._without_images.add)(name)
+        if images:
+            self._without_images.discard(name)
+        else:
+            self._without_images.add(name)
         self._cut(name)
         self._read()
         await self._served.wait()
@@ -393,7 +409,10 @@ class ClientService:
             return str(CapRight.parse(text))
         if act == "titles":
             if "*" in target:
-                raise BadRequest(f"permission {text[:80]!r}: specify one model, without wildcards", hint="akshi-node models list")
+                raise BadRequest(
+                    f"permission {text[:80]!r}: specify one model, without wildcards",
+                    hint="akshi-node models list",
+                )
             return f"titles:{CapRight.parse(f'inference:{target}').scope}"
         if act != "a2a":
             return str(Right.parse(text))

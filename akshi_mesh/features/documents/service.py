@@ -34,7 +34,9 @@ from sync.tasks.views import TaskView
 TABLES: Final = ()
 BUILTIN: Final = "documents"
 TEXT: Final = "Read what is new in your folders."
-FIRST_S, LATER_S = 3.0, 20.0  # of reading in one task; the first is short, so that questions begin
+# Indexing time per task. The first task is short, so that queries get results early.
+FIRST_S = 3.0
+LATER_S = 20.0
 PAUSE_S = 20.0
 PAUSE_FACTOR: Final = 200  # limits scanning a large directory to 0.5% of a core
 RETRY: Final = Backoff(30.0, 3_600.0, jitter=0)
@@ -144,7 +146,8 @@ class ReadingService:
             if not artifacts:
                 return _failed(name, reader, (view.reason or view.state.value) if view else "lost")
             parts = artifacts[0]["parts"]
-            reader.line, state = _text(parts), parts[-1].get("data", {})
+            reader.line = _text(parts)
+            state = parts[-1].get("data", {})
             if not state.get("has_more") or state.get("is_stuck"):
                 return not state.get("is_stuck")
             seconds = LATER_S

@@ -69,9 +69,8 @@ class RouteEditor:
 
         tested = None
         if test:
-            await trio.to_thread.run_sync(
-                lambda: put(ConfigEdit(self.path))
-            )  # a test may cost money
+            # Validate the edit first, because the test prompt may cost money.
+            await trio.to_thread.run_sync(lambda: put(ConfigEdit(self.path)))
             tested = await self._tested(route, key)
         with trio.CancelScope(shield=True):
             # Write the file first: that can be undone, but replacing a key cannot.
@@ -99,7 +98,9 @@ class RouteEditor:
         await self._reload()
         with suppress(OperatorError, AkshiError):  # there is no key, or the secret store is locked
             stored = await self.call(secrets_operations.list_)
-            if {entry.agent for entry in stored if entry.name == _secret(name)} == {f"route.{name}"}:
+            if {entry.agent for entry in stored if entry.name == _secret(name)} == {
+                f"route.{name}"
+            }:
                 await self.call(secrets_operations.remove, _secret(name))
         return f"{name} was removed" + (f"; the default is {default}" if default else "")
 
@@ -136,7 +137,9 @@ def _put_route(edit: ConfigEdit, route: Mapping[str, Any], *, default: bool, rep
         edit.set((*ROUTES, names.index(name)), route)
     else:
         raise BadRequest(f"model {name} already exists; choose another name, or replace it")
-    has_chat_default = any(spec.name == before.default_route and not spec.only_embeds for spec in before.routes)
+    has_chat_default = any(
+        spec.name == before.default_route and not spec.only_embeds for spec in before.routes
+    )
     # A lone route was the implicit default, so make that explicit.
     if default or (has_chat_default and name not in names):
         edit.set(DEFAULT, name if default else before.default_route)

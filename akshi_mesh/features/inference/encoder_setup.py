@@ -48,11 +48,14 @@ def set_up(session: Session, model: str | None) -> None:
     directory = Path(model).expanduser().absolute()
     is_local = directory.is_dir()
     if not (is_local or _ON_HUB.fullmatch(model)):
-        why = f"{model[:200]} is neither a directory nor a Hugging Face model name such as {DEFAULT}"
+        why = (
+            f"{model[:200]} is neither a directory nor a Hugging Face model name such as {DEFAULT}"
+        )
         raise UsageError(why)
     _install(session.home.path, downloads=not is_local)
     if not is_local:
-        _download(model, directory := session.home.encoders_path.absolute() / model)
+        directory = session.home.encoders_path.absolute() / model
+        _download(model, directory)
     _try(directory)
     # Prefer a relative path, because a backup of the home may be restored elsewhere.
     is_beside = directory.is_relative_to(path.parent)
@@ -81,7 +84,9 @@ def _install(folder: Path, *, downloads: bool) -> None:
         name = "uv"
         argv = [*uv, "pip", "install", "--python", sys.executable]
     else:
-        raise CommandFailed("could not install the missing libraries: neither pip nor uv was found", hint=hint)
+        raise CommandFailed(
+            "could not install the missing libraries: neither pip nor uv was found", hint=hint
+        )
     output.note(f"installing {', '.join(missing)} into {sys.prefix}")
     done = run_installer(name, [*argv, *missing], folder=folder)
     if done.returncode:

@@ -230,7 +230,8 @@ class Exchange:
         """Send a request and yield the response body. Raises ProviderRefused unless it is a 200."""
         inquiry = self._inquiry
         body = bodies.with_workarounds(body, self.workarounds | self._spec.omit_fields)
-        self._url, self._fields = url, body.keys()
+        self._url = url
+        self._fields = body.keys()
         data = await self._written(body)
         self.timeouts.begin(len(data))
         connect_s = min(self._spec.timeout_s, SILENCE_S)
@@ -434,7 +435,9 @@ def _not_asked(name: str, answer: object) -> Exception:
     answer = answer if isinstance(answer, dict) else {}
     if answer.get("error") != "unsupported":
         return SideProcessLost(f"the helper process failed: {str(answer.get('error'))[:64]!r}")
-    refusal = read_refusal(HTTP_BAD_REQUEST, {**answer, "error": None, "message": answer.get("words")})
+    refusal = read_refusal(
+        HTTP_BAD_REQUEST, {**answer, "error": None, "message": answer.get("words")}
+    )
     param = refusal.facts.param
     why = refusal.words[:300] or f"it does not support {param} as used in this prompt"
     facts = ProviderRefusal(HTTP_BAD_REQUEST, "unsupported_parameter", param)

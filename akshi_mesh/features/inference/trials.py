@@ -153,7 +153,8 @@ class Trials:
 
         state = None
         try:
-            route, state = router.route(OWNER, prompt), router.states[spec.name]
+            route = router.route(OWNER, prompt)
+            state = router.states[spec.name]
             state.problem = ""
             answer = json.loads((await router.ask(spec.user, state, route, prompt, allowed)).json)
         except PortRefused as failure:
