@@ -95,7 +95,9 @@ class EditorAgent:
                     stop = self._prompt(name, blocks, cancelled)
                     self._wire.send(id=id, result={"stopReason": stop})
                 case "session/load" | "session/prompt", _:
-                    raise UsageError("expected a sessionId and, for session/prompt, a list of content blocks")
+                    raise UsageError(
+                        "expected a sessionId and, for session/prompt, a list of content blocks"
+                    )
                 case method, _:
                     self._wire.refuse(id, editor_wire.NO_METHOD, f"unknown method {method[:80]}")
         except OperatorError as failure:

@@ -175,7 +175,9 @@ class EditorTurn:
             elif choice:
                 why = request.answer("approve" if choice == "yes" else "deny")
             elif request.is_open():
-                self._view.begin_step(f"still waiting for approval: akshi-node approvals show {request.id}")
+                self._view.begin_step(
+                    f"still waiting for approval: akshi-node approvals show {request.id}"
+                )
         except ControlError as refusal:
             why = str(refusal)
         if why:

@@ -18,7 +18,13 @@ from sandbox.rules.defaults import NEW_DEFAULTS, Defaults
 
 TokenDefaultsOption = Annotated[
     Defaults | None,
-    Option(metavar="RELEASE", help="Use an older release's defaults. With 0.2, a stream sends nothing until its status is known."),
+    Option(
+        metavar="RELEASE",
+        help=(
+            "Use an older release's defaults. With 0.2, a stream sends nothing until its status "
+            "is known."
+        ),
+    ),
 ]
 
 
@@ -37,18 +43,23 @@ def add(
         list[str],
         Option(
             metavar="RIGHT",
-            help="a2a:AGENT, a2a:NODE/AGENT, inference:MODEL or journal:NAME (a name may be *); titles:MODEL, for a chat app's own requests; or metrics:read. Repeatable.",
+            help=(
+                "a2a:AGENT, a2a:NODE/AGENT, inference:MODEL or journal:NAME (a name may be *); "
+                "titles:MODEL, for a chat app's own requests; or metrics:read. Repeatable."
+            ),
         ),
     ],
     cap: CapOption = None,
     spend: Annotated[
-        str | None, Option(metavar="AMOUNT", help="The client's spending limit, such as 2.00EUR/day.")
+        str | None,
+        Option(metavar="AMOUNT", help="The client's spending limit, such as 2.00EUR/day."),
     ] = None,
     until: Annotated[
         str | None, Option(metavar="TIME", help="When the token expires: 7d or 2027-01-31.")
     ] = None,
     images: Annotated[
-        bool, Option(help="Keep Markdown images in responses, although their URLs can exfiltrate data.")
+        bool,
+        Option(help="Keep Markdown images in responses, although their URLs can exfiltrate data."),
     ] = False,
     defaults: TokenDefaultsOption = None,
 ) -> None:
@@ -84,14 +95,16 @@ def add(
     missing, options = needs.missing(cap or (), spend)
     if missing:
         output.note(
-            f"for this client's tasks, {needs.agents} may not use {', '.join(missing)}; to allow that, repeat this command with {' '.join(options)}"
+            f"for this client's tasks, {needs.agents} may not use {', '.join(missing)}; to "
+            f"allow that, repeat this command with {' '.join(options)}"
         )
 
 
 def _note_kept_defaults(client: ClientInfo) -> None:
     if client.defaults != NEW_DEFAULTS:
         output.note(
-            f"the token keeps the defaults of release {client.defaults}; for the current ones, repeat this command with --defaults {NEW_DEFAULTS}"
+            f"the token keeps the defaults of release {client.defaults}; for the current "
+            f"ones, repeat this command with --defaults {NEW_DEFAULTS}"
         )
 
 
@@ -103,7 +116,8 @@ def _note_addresses(client: ClientInfo, mcp_url: str) -> None:
         output.note(f"OpenAI: {mcp_url.removesuffix('mcp')}v1")
     if "a2a" in kinds and "titles" not in kinds:
         output.note(
-            "Open WebUI: add --allow titles:MODEL, or turn off its titles, tags and follow-ups; otherwise each of them runs as a task"
+            "Open WebUI: add --allow titles:MODEL, or turn off its titles, tags and "
+            "follow-ups; otherwise each of them runs as a task"
         )
     if "metrics" in kinds:
         output.note(f"metrics: {mcp_url.removesuffix('mcp')}metrics")

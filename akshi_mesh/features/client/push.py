@@ -87,7 +87,10 @@ class PushStore:
             "SELECT count(*) FROM client_pushes WHERE client = ?", (client,)
         )
         if push.id not in kept and (len(kept) >= OF_TASK_MAX or count >= OF_CLIENT_MAX):
-            raise Denied(f"too many push notification URLs: at most {OF_TASK_MAX} per task and {OF_CLIENT_MAX} per client")
+            raise Denied(
+                f"too many push notification URLs: at most {OF_TASK_MAX} per task and "
+                f"{OF_CLIENT_MAX} per client"
+            )
         with self._database.transaction():
             self._delete(client, push.task_id, push.id)
             self._database.execute(
@@ -132,7 +135,9 @@ class PushStore:
             try:
                 yield client, Push(**json.loads(self._box.decrypt(sealed)))
             except CryptoError:  # from another node's database
-                log.warning("client.refused", why=f"a push notification URL of {client} cannot be decrypted")
+                log.warning(
+                    "client.refused", why=f"a push notification URL of {client} cannot be decrypted"
+                )
 
     def drop(self, client: str, task_id: str, push_id: str) -> None:
         """Delete a webhook. Raises NotFound if it does not exist."""

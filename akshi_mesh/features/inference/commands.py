@@ -35,9 +35,12 @@ def add(
         ),
     ],
     *,
-    model: Annotated[Text, Option(metavar="MODEL", help="The provider's name for the model.")] = None,
+    model: Annotated[
+        Text, Option(metavar="MODEL", help="The provider's name for the model.")
+    ] = None,
     name: Annotated[
-        Text, Option(metavar="NAME", help="The name that agents use. Defaults to the provider's name.")
+        Text,
+        Option(metavar="NAME", help="The name that agents use. Defaults to the provider's name."),
     ] = None,
     url: Annotated[
         Text, Option("--url", "--base-url", metavar="URL", help="Override the provider's base URL.")
@@ -45,7 +48,9 @@ def add(
     price_in: Annotated[
         Text, Option(metavar="PRICE", help="Price per million input tokens, such as 3.00USD.")
     ] = None,
-    price_out: Annotated[Text, Option(metavar="PRICE", help="Price per million output tokens.")] = None,
+    price_out: Annotated[
+        Text, Option(metavar="PRICE", help="Price per million output tokens.")
+    ] = None,
     max_tokens: Annotated[int | None, Option(min=1, help="Maximum tokens per response.")] = None,
     effort: Annotated[
         Text, Option(metavar="EFFORT", help="Reasoning effort: none, low, medium, high, …")
@@ -53,15 +58,20 @@ def add(
     like: Annotated[
         Text, Option(metavar="MODEL", help="A known model with the same API behavior and prices.")
     ] = None,
-    num_ctx: Annotated[int | None, Option(min=1, help="Ollama's context window, in tokens.")] = None,
+    num_ctx: Annotated[
+        int | None, Option(min=1, help="Ollama's context window, in tokens.")
+    ] = None,
     key_env: Annotated[
         Text, Option(metavar="VARIABLE", help="Read the API key from this environment variable.")
     ] = None,
     no_key: Annotated[bool, Option(help="Do not ask for an API key.")] = False,
     vectors: Annotated[
-        bool, Option(help="Use it as the embedding model for semantic search. Usually detected by name.")
+        bool,
+        Option(help="Use it as the embedding model for semantic search. Usually detected by name."),
     ] = False,
-    default: Annotated[bool, Option(help="Use it for prompts that do not specify a model.")] = False,
+    default: Annotated[
+        bool, Option(help="Use it for prompts that do not specify a model.")
+    ] = False,
     replace: Annotated[bool, Option(help="Replace the model that has this name.")] = False,
     no_test: Annotated[bool, Option(help="Skip the test prompt.")] = False,
     yes: Annotated[bool, Option("-y", "--yes", help="Accept the suggested prices.")] = False,
@@ -91,7 +101,10 @@ def vectors(
         Text,
         Argument(
             "MODEL",
-            help="An ONNX sentence encoder: a directory or a Hugging Face name. Defaults to the configured model, or Xenova/all-MiniLM-L6-v2.",
+            help=(
+                "An ONNX sentence encoder: a directory or a Hugging Face name. Defaults to the "
+                "configured model, or Xenova/all-MiniLM-L6-v2."
+            ),
         ),
     ] = None,
 ) -> None:
@@ -113,7 +126,10 @@ def _show_routes(session: Session, routes: Sequence[RouteInfo], _: Given) -> Non
         if route.problem:
             output.note(f"the last prompt to {route.name} failed: {route.problem}")
         if route.stated_percent > 100:
-            output.note(f"{route.name} charged {route.stated_percent} % of its configured prices; raise them in runtime.toml")
+            output.note(
+                f"{route.name} charged {route.stated_percent} % of its configured prices; "
+                "raise them in runtime.toml"
+            )
 
 
 def _route_row(route: RouteInfo) -> Sequence[str]:

@@ -121,14 +121,18 @@ class RouteConfig:
             and self.dialect != "plain"
             and PROVIDERS[self.dialect].protocol != known.protocol
         ):
-            raise WrongValue("dialect", why=f"{self.provider!r} does not support the dialect {self.dialect!r}")
+            raise WrongValue(
+                "dialect", why=f"{self.provider!r} does not support the dialect {self.dialect!r}"
+            )
         for key in ("num_ctx", "omit_fields"):
             if getattr(self, key) and known.protocol != "ollama":
                 raise WrongValue(key, why=f'{key!r} is only for the provider "ollama"')
         if self.vectors and known.protocol == "anthropic":
             raise WrongValue("vectors", why=f"{self.provider!r} has no embedding model")
         if self.local and not is_loopback(self.url):
-            raise WrongValue("local", why=f"{self.url.host} is not this machine, so the route cannot be 'local'")
+            raise WrongValue(
+                "local", why=f"{self.url.host} is not this machine, so the route cannot be 'local'"
+            )
         self._check_prices()
         try:
             self.secret()
@@ -159,7 +163,8 @@ class RouteConfig:
     @property
     def why_prices(self) -> str:
         return (
-            f'route {self.name!r} is not on this machine, so it needs \'price_in\' and \'price_out\' per million tokens, such as "3.00USD", or "0.00USD" if it is free'
+            f"route {self.name!r} is not on this machine, so it needs 'price_in' and 'price_out' "
+            'per million tokens, such as "3.00USD", or "0.00USD" if it is free'
         )
 
     @property
@@ -226,7 +231,9 @@ class RouteConfig:
         header = PROVIDERS[self.provider].key_header
         if variable is None:
             why = (
-                "'api_key' expects \"${VARIABLE}\", because keys must not be stored in this file; " f"or omit it and run: akshi-node secrets set NAME --endpoint {spec.base_url} --agent {spec.user} --header {header[0]} --format '{header[1]}'"
+                "'api_key' expects \"${VARIABLE}\", because keys must not be stored in this file; "
+                f"or omit it and run: akshi-node secrets set NAME --endpoint {spec.base_url} "
+                f"--agent {spec.user} --header {header[0]} --format '{header[1]}'"
             )
             raise WrongValue("api_key", why=why)
         url = spec.url
@@ -288,7 +295,8 @@ def with_kept_defaults(
     """Return `config` with older releases' defaults applied to the routes that keep them."""
     router = config.section(RouterConfig)
     routes = tuple(
-        replace(route, defaults=kept("route", route.name, route.defaults)) for route in router.routes
+        replace(route, defaults=kept("route", route.name, route.defaults))
+        for route in router.routes
     )
     sections = {**config.sections, RouterConfig: replace(router, routes=routes)}
     return config if routes == router.routes else replace(config, sections=sections)

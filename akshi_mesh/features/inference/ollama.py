@@ -44,7 +44,10 @@ async def findings(routes: Sequence[RouteSpec]) -> "list[Finding]":
 
     async def check(route: RouteSpec) -> None:
         if host := await remote_host(route.provider, route.base_url, route.model):
-            why = f"the route counts as local, but Ollama sends the prompts for {route.model} to {host}"
+            why = (
+                f"the route counts as local, but Ollama sends the prompts for {route.model} to "
+                f"{host}"
+            )
             hint = "set local = false, price_in and price_out for the route in runtime.toml"
             found.append({"what": f"model {route.name}", "ok": False, "why": why, "remedy": hint})
 
