@@ -1,4 +1,4 @@
-"""Add, list, test and remove the models of `[router]`, and let programs with a token ask them."""
+"""Operations to add, list, test and remove the models in `[router]`, and to call them."""
 
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
@@ -11,22 +11,22 @@ from akshi_mesh.api.shapes import Done
 if TYPE_CHECKING:
     from akshi_mesh.features.inference.service import InferenceService
 
-TIMEOUT_S = 3_700.0  # the longest `timeout_secs` of a route, and time for an approval
+TIMEOUT_S = 3_700.0  # the maximum `timeout_secs` of a route, plus time for an approval
 
 
 @dataclass(frozen=True, slots=True)
 class ModelReply:
-    """The answer of a model, or the reason why there is none.
+    """A model's response, or the error that prevented one.
 
     Attributes:
-        answer: as an agent gets it from `inference.prompt` (docs/spec/agent-abi.md), or None.
-        code: the code of a fault, or `no-model`: this program may use no model of this name.
-        why: the reason, in words.
-        status: the HTTP status with which the provider has refused the prompt, if it has.
-        provider_code: its reason, such as `context_length_exceeded`, if that is a known one.
-        param: the parameter that it has refused, if that is a known one.
-        retry_after_s: the pause that it asks for.
-        words: the plain words with which it says that the prompt is too long.
+        answer: the result of `inference.prompt` (see docs/spec/agent-abi.md), or None.
+        code: a fault code, or `no-model` if the client may not use a model with this name.
+        why: a human-readable reason.
+        status: the HTTP status, if the provider rejected the prompt.
+        provider_code: the provider's error code, such as `context_length_exceeded`, if known.
+        param: the parameter that the provider rejected, if known.
+        retry_after_s: the retry delay that the provider requested.
+        words: the provider's sanitized message, if it says that the prompt is too long.
     """
 
     answer: dict[str, Any] | None
@@ -41,23 +41,24 @@ class ModelReply:
 
 @dataclass(frozen=True, slots=True)
 class ModelPart:
-    """A part of an answer while it arrives: more of its text, or at the end the whole reply."""
+    """One item of a streamed response: a text delta or, at the end, the complete reply."""
 
     text: str = ""
     reply: ModelReply | None = None
-    cursor: str = ""  # nothing goes on behind a part
-    waits: str = ""  # why no text comes; it is no part of the answer
+    cursor: str = ""  # always empty, because the stream cannot be resumed
+    waits: str = ""  # why no text is arriving; not part of the response
 
 
 @dataclass(frozen=True, slots=True)
 class RouteInfo:
-    """One route. Prices are for a million tokens, and None if it is free.
+    """One configured model. Prices are per million tokens, or None if it is free.
 
     Attributes:
-        mends: what the running node has changed in its requests, since the provider refused them.
-        problem: the reason why its last prompt has failed, in the provider's words.
-        tiers_above: the lengths of a prompt, in tokens, above which it has other prices.
-        stated_percent: of these prices, the most that its provider has stated; that is reserved.
+        mends: workarounds that the node applies because the provider rejected earlier requests.
+        problem: the provider's error message, if the last prompt failed.
+        tiers_above: the prompt lengths, in tokens, above which different prices apply.
+        stated_percent: the highest cost that the provider reported, relative to these prices.
+            Reservations are scaled by it.
     """
 
     name: str
@@ -78,7 +79,7 @@ class RouteInfo:
 
 @dataclass(frozen=True, slots=True)
 class RouteTest:
-    """The answer to a test prompt; or `why` there is none, with the provider's HTTP `status`."""
+    """The result of a test prompt. On failure, `why` and the HTTP `status` give the cause."""
 
     name: str
     ok: bool
@@ -93,13 +94,13 @@ class RouteTest:
 
 @dataclass(frozen=True, slots=True)
 class ProposedRoute:
-    """A route that is not saved yet.
+    """A suggested route that has not been saved yet.
 
     Attributes:
-        route: with the keys of runtime.toml. It lacks the prices if they are not known.
-        needs_key, takes_key: its provider must have an API key, or may have one.
-        has_price: its prompts cost money, so a person should see the prices.
-        is_taken: another route has its name.
+        route: the runtime.toml table, without prices if they are unknown.
+        needs_key, takes_key: whether the provider requires, or accepts, an API key.
+        has_price: whether prompts cost money, so that the user should review the prices.
+        is_taken: whether another route has the same name.
     """
 
     route: dict[str, Any]
@@ -111,12 +112,12 @@ class ProposedRoute:
 
 @dataclass(frozen=True, slots=True)
 class AddedRoute:
-    """A route that is saved in `file`.
+    """A route that was saved in `file`.
 
     Attributes:
-        budget: a daily amount to propose for its agents; empty if it is free.
-        askers: the agents that may ask models, each with True if it has a budget.
-        price_notes: where the list of prices has higher ones, or other ones from a later day.
+        budget: a daily budget to suggest for agents; empty if the model is free.
+        askers: the agents that may call models, mapped to whether each has a budget.
+        price_notes: warnings about higher list prices or upcoming price changes.
     """
 
     route: dict[str, Any]
@@ -128,7 +129,7 @@ class AddedRoute:
 
 
 def written_price(typed: str) -> str:
-    """Return a price as runtime.toml has it; without a currency, it is in dollars.
+    """Normalize a price to the format of runtime.toml. The default currency is USD.
 
     >>> written_price(" $3.00"), written_price("2.50EUR")
     ('3.00USD', '2.50EUR')
@@ -138,10 +139,10 @@ def written_price(typed: str) -> str:
 
 
 def with_prices(route: dict[str, Any], *, price_in: str, price_out: str) -> dict[str, Any]:
-    """Return a proposed route with the prices that a person has typed.
+    """Return a suggested route with the prices that the user entered.
 
-    Prices of their own hold for prompts of any length. In another currency, they also replace
-    those of the cache.
+    Custom prices drop the suggested price tiers. If they are not in USD, the suggested cache prices
+    are dropped as well.
     """
     typed = {"price_in": written_price(price_in), "price_out": written_price(price_out)}
     if typed.items() <= route.items():
@@ -159,7 +160,7 @@ operations = Operations("inference")
 async def prompt(
     inference: "InferenceService", caller: Caller, request: dict[str, Any]
 ) -> ModelReply:
-    """Ask a model with the request of `inference.prompt`, under the rules for agents."""
+    """Call a model with an `inference.prompt` request, under the same rules as an agent."""
     return await inference.clients.prompt(caller, request)
 
 
@@ -167,15 +168,15 @@ async def prompt(
 async def stream(
     inference: "InferenceService", caller: Caller, request: dict[str, Any], *, after: str = ""
 ) -> AsyncIterator[ModelPart]:
-    """Ask a model as `prompt` does, and return its answer while it arrives."""
+    """Call a model like `prompt`, and stream the response."""
     if after:
-        raise BadRequest("a prompt that was interrupted does not go on")
+        raise BadRequest("an interrupted model stream cannot be resumed")
     return inference.clients.stream(caller, request)
 
 
 @operations.reads(for_clients=True)
 async def models(inference: "InferenceService", caller: Caller) -> list[str]:
-    """List the models that this program may ask."""
+    """List the models that this client may use."""
     return inference.clients.models(caller)
 
 
@@ -190,9 +191,10 @@ async def routes(inference: "InferenceService") -> list[RouteInfo]:
 
 @operations.changes(offline=True, timeout_s=TIMEOUT_S)
 async def check(
-    inference: "InferenceService", name: Annotated[str | None, "By default all."] = None
+    inference: "InferenceService",
+    name: Annotated[str | None, "The model to test. Defaults to all."] = None,
 ) -> list[RouteTest]:
-    """Send a short prompt to a model, and show its answer or refusal.
+    """Send a short prompt to a model, and show the response or error.
 
     Example: akshi-node models test anthropic
     """
@@ -203,7 +205,7 @@ async def check(
 async def try_route(
     inference: "InferenceService", route: dict[str, Any], key: str | None
 ) -> RouteTest:
-    """Send a short prompt to a route that is not saved; `route` has the keys of runtime.toml."""
+    """Send a short prompt to an unsaved route, given as a runtime.toml table."""
     return await inference.trials.try_new(route, key)
 
 
@@ -211,7 +213,7 @@ async def try_route(
 async def offered(
     inference: "InferenceService", route: dict[str, Any], key: str | None
 ) -> list[str]:
-    """List the models that the provider of a route offers, if it tells."""
+    """List the models that a route's provider offers. Empty if it has no such list."""
     return await inference.trials.offered(route, key)
 
 
@@ -225,7 +227,7 @@ async def propose(
     model: str | None = None,
     settings: dict[str, Any] | None = None,
 ) -> ProposedRoute:
-    """Propose a route for the name of a provider, or a URL; with `model`, also its prices."""
+    """Suggest a route for a provider name or URL. With `model`, also suggest prices."""
     return await inference.propose(provider, url=url, name=name, model=model, settings=settings)
 
 

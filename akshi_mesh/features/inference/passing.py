@@ -1,4 +1,4 @@
-"""Decide whether a program's request passes to its route, or its prompt is sent."""
+"""Decide whether a caller's API request is passed through to its route or translated."""
 
 import json
 from collections.abc import Set
@@ -14,8 +14,9 @@ from sandbox.models.provider_cache import is_worth_marks
 from sandbox.models.provider_refusals import TOO_LONG, ErrorBody
 from sandbox.models.restrictions import GEO, PROVIDER
 
-PASSED: Final = "passed"  # a form of a request; the others are the dialects, and RESPONSES
-STOPS: Final = frozenset({"stop", "stop_sequences"})  # without them, the node must cut the text
+PASSED: Final = "passed"  # a request format, like the dialects and RESPONSES
+# If a provider rejects these, the node has to truncate the text itself.
+STOPS: Final = frozenset({"stop", "stop_sequences"})
 _NOT_UNDERSTOOD: Final = {400, 404, 405, 422}
 _TEMPLATE_FAILED: Final = 500
 _WHATEVER_THE_FORM: Final = {
@@ -26,22 +27,22 @@ _WHATEVER_THE_FORM: Final = {
 def passed_to(
     spec: RouteSpec, prompt: Prompt, workarounds: Set[str] = frozenset()
 ) -> PassedRequest | None:
-    """Return the request that the route gets in the place of `prompt`, or None."""
+    """Return the original request to pass through instead of `prompt`, or None to translate."""
     original = prompt.original
     if original is None or original.passed is None or not spec.pass_through:
         return None
     request = original.passed
     if spec.provider != ("anthropic" if request.api == "messages" else "openai"):
         return None
-    if original.problem:  # there is no other way
+    if original.problem:  # the request cannot be translated
         return request
-    if request.api == RESPONSES:  # few servers but OpenAI's have this path
+    if request.api == RESPONSES:  # few servers other than OpenAI's have this endpoint
         return request if spec.dialect == "openai" and PLAIN not in workarounds else None
     return None if prompt.stop and workarounds & STOPS else request
 
 
 def dialect_for(spec: RouteSpec, prompt: Prompt, workarounds: Set[str]) -> str:
-    """Return the dialect in which `prompt` is written."""
+    """Return the provider dialect to encode `prompt` in."""
     has_temperature = spec.keeps_temperature and prompt.temperature is not None
     if prompt.embed or PLAIN in workarounds or (has_temperature and spec.dialect == "anthropic"):
         return PLAIN
@@ -49,16 +50,16 @@ def dialect_for(spec: RouteSpec, prompt: Prompt, workarounds: Set[str]) -> str:
 
 
 def form_for(spec: RouteSpec, prompt: Prompt, workarounds: Set[str]) -> str:
-    """Return the form in which `prompt` is sent. A provider may count each in another way."""
+    """Return the request format for `prompt`. Token counts can differ between formats."""
     dialect = dialect_for(spec, prompt, workarounds)
     return RESPONSES if dialect != PLAIN and RESPONSES in workarounds else dialect
 
 
 def restrictions_for(spec: RouteSpec, prompt: Prompt) -> Table:
-    """Return the fields that tell the provider where a program lets its prompt go.
+    """Return the request fields with which the caller restricts where its prompt is processed.
 
     Raises:
-        ActFailed: the provider would not get them, or not know them.
+        ActFailed: the provider would not receive or understand the restrictions.
     """
     wanted = prompt.original.restrictions if prompt.original else {}
     if not wanted:
@@ -72,18 +73,19 @@ def restrictions_for(spec: RouteSpec, prompt: Prompt) -> Table:
         if has_field and host in {None, makers.get(key)} and spec.pass_through:
             found[key] = value
         elif not (spec.is_local and spec.price is None and spec.dialect == PLAIN):
-            why = f"{key}: the provider of model {spec.name} does not take this limit"
-            raise ActFailed(FaultCode.INVALID, f"{why}; leave it out, or ask another model")
+            why = f"{key}: the provider of model {spec.name} does not support this restriction"
+            raise ActFailed(FaultCode.INVALID, f"{why}; omit it, or use another model")
     for key, value in found.items():
         own = {key: extra.get(key, value)}
+        # If the merge order matters, the two values conflict.
         if merged(own, {key: value}) != merged({key: value}, own):
-            why = f"{key}: extra_body of model {spec.name} has another value"
-            raise ActFailed(FaultCode.INVALID, f"{why}; leave it out, or ask another model")
+            why = f"{key}: extra_body of model {spec.name} sets a different value"
+            raise ActFailed(FaultCode.INVALID, f"{why}; omit it, or use another model")
     return found
 
 
 def wants_marks(spec: RouteSpec, prompt: Prompt) -> bool:
-    """Return True if the node marks `prompt` for the cache. A program may set its own marks."""
+    """Return whether the node should add cache breakpoints. A caller may set its own instead."""
     passed = prompt.original.passed if prompt.original else None
     if spec.provider == "anthropic":
         is_claude = spec.dialect == "anthropic" or "claude" in spec.model
@@ -95,10 +97,10 @@ def wants_marks(spec: RouteSpec, prompt: Prompt) -> bool:
 
 
 def may_take_prompt(spec: RouteSpec, refusal: ErrorBody) -> bool:
-    """Return True if a provider that has refused a passed request may accept its prompt.
+    """Return whether a provider that rejected a pass-through request may accept it translated.
 
-    A local server answers 500 if the model's template refuses a message. A provider may charge for
-    a request with that status, so only a free route gets a second one.
+    A local server returns 500 if the model's chat template rejects a message. A provider may charge
+    for a request with that status, so it is only retried on free routes.
     """
     facts = refusal.facts
     is_of_template = facts.status == _TEMPLATE_FAILED and spec.price is None

@@ -1,4 +1,4 @@
-"""Look up the prices of a model in the list of genai-prices, which is never downloaded anew."""
+"""Look up model prices in the data bundled with genai-prices. Nothing is downloaded."""
 
 import math
 from collections.abc import Mapping, Sequence
@@ -23,10 +23,10 @@ _KEYS: Final = {
 def listed_prices(
     model: str, *, provider: str | None, url: str | None, today: date
 ) -> dict[date, dict[str, Any]]:
-    """Return the price keys of a route for `today`, and for each later day on which they change.
+    """Return a route's price settings for `today` and for each later date on which they change.
 
-    The provider is found by its name in the list, else by `url`, else by `model`. Where a price
-    depends on the hour, the highest counts.
+    The provider is looked up by name, then by `url`, then by `model`. If a price depends on the
+    time of day, the highest is used.
     """
     try:
         _, known = get_snapshot().find_provider_model(
@@ -34,14 +34,14 @@ def listed_prices(
         )
     except LookupError:
         return {}
-    rules = [one.constraint for one in known.prices] if isinstance(known.prices, list) else []
-    starts = {one.start_date for one in rules if isinstance(one, StartDateConstraint)}
+    rules = [price.constraint for price in known.prices] if isinstance(known.prices, list) else []
+    starts = {rule.start_date for rule in rules if isinstance(rule, StartDateConstraint)}
     days = sorted(day for day in {today, *starts} if day >= today)
     return {day: prices for day in days if (prices := _of_day(known, day))}
 
 
 def listed_context(model: str, *, url: str) -> int | None:
-    """Return the context window of `model` at `url`, else at its maker; None if it is not known."""
+    """Return the context window of `model` at `url` or at its vendor, or None if unknown."""
     for place in (url, None):
         with suppress(LookupError):
             _, known = get_snapshot().find_provider_model(model, None, None, place)
@@ -54,21 +54,21 @@ def _of_day(known: ModelInfo, day: date) -> dict[str, Any]:
     midnight = datetime.combine(day, time(), UTC)
     lists = [known.get_prices(midnight + timedelta(hours=hours)) for hours in range(24)]
     prices = {
-        key: [price for one in lists if (price := getattr(one, field))]
+        key: [price for hourly in lists if (price := getattr(hourly, field))]
         for key, field in _KEYS.items()
     }
     if not prices["price_in"]:
         return {}
-    tiered = (one for hours in prices.values() for one in hours if isinstance(one, TieredPrices))
-    starts = sorted({tier.start for one in tiered for tier in one.tiers} - {0})
+    tiered = (rate for hours in prices.values() for rate in hours if isinstance(rate, TieredPrices))
+    starts = sorted({tier.start for rate in tiered for tier in rate.tiers} - {0})
     tiers = [{"above_tokens": start, **_above(start, prices)} for start in starts]
     return _above(0, prices) | ({"price_tiers": tiers} if tiers else {})
 
 
 def _above(tokens: int, prices: Mapping[str, Sequence[Any]]) -> dict[str, Any]:
-    """Return the prices of a prompt that has just more than `tokens`."""
+    """Return the prices for a prompt that is just over `tokens` long."""
     found = {
-        key: str(Money(math.ceil(max(_tier(one, tokens) for one in hours) * MICRO), "USD"))
+        key: str(Money(math.ceil(max(_tier(price, tokens) for price in hours) * MICRO), "USD"))
         for key, hours in prices.items()
         if hours
     }

@@ -1,4 +1,4 @@
-"""Propose a route for the name of a provider, or a URL: its name, address, limits and prices."""
+"""Suggest a route's name, URL, limits and prices from a provider name or URL."""
 
 import re
 from collections.abc import Collection, Mapping
@@ -24,8 +24,8 @@ from sandbox.capabilities.inference import Price
 from sandbox.rules.budget import Money
 from sandbox.rules.endpoint import Url
 
-THINKING_TOKENS: Final = 16_384  # `max_tokens` of a model that thinks before it answers
-PATIENT_S: Final = 600  # thinking takes minutes, and so does loading a model from a slow disk
+THINKING_TOKENS: Final = 16_384  # `max_tokens` for reasoning models
+PATIENT_S: Final = 600  # reasoning can take minutes, as can loading a model from a slow disk
 _ALIASES: Final[Mapping[str, ProviderName]] = {
     "claude": "anthropic",
     "google": "gemini",
@@ -34,7 +34,7 @@ _ALIASES: Final[Mapping[str, ProviderName]] = {
     "llama-cpp": "llama.cpp",
 }
 _ENDPOINT: Final = re.compile(r"/(chat/completions|responses|messages|api/chat)/?$")
-# Nobody runs these models at home, so a server on this machine passes their prompts on.
+# These models cannot be self-hosted, so a local server that offers one must be a proxy.
 _CLOSED: Final = re.compile(r"(^|/)(gpt-[3-9]|o[1-9](-|$)|claude-|gemini-|grok-)|[-:]cloud$")
 NO_PRICES: Final = {"price_in": "0.00USD", "price_out": "0.00USD"}
 
@@ -48,10 +48,10 @@ async def propose(
     settings: Mapping[str, Any],
     names: Collection[str],
 ) -> ProposedRoute:
-    """Return the route for what a person has given; `names` are taken.
+    """Suggest a route from the user's input. `names` are the existing route names.
 
     Raises:
-        UsageError, MalformedInput: there is no such provider, or its address is not valid.
+        UsageError, MalformedInput: there is no such provider, or its URL is invalid.
     """
     provider, url, is_service = _place(given, given_url)
     is_unnamed = not name
@@ -60,7 +60,7 @@ async def propose(
     model = plain_name(provider, model or "")
     if is_for_vectors(model) and provider != "anthropic":
         settings = {"vectors": True, **settings}
-    if is_unnamed and name in names and settings.get("vectors"):  # beside the model that talks
+    if is_unnamed and name in names and settings.get("vectors"):  # avoid the chat model's name
         name = f"{name[:56]}-vectors"
     route = {"name": name, "provider": provider, "model": model, "base_url": str(url)}
     found: dict[str, Any] = {}
@@ -84,7 +84,7 @@ async def propose(
 
 
 def _place(given: str, given_url: str | None) -> tuple[ProviderName, Url, bool]:
-    """Return the provider, its address, and True if it is a service that wants a key."""
+    """Return the provider, its base URL, and whether it is a hosted service that needs a key."""
     word = given.lower()
     named = _ALIASES.get(word) or next((name for name in PROVIDERS if name == word), None)
     if named is None and not re.search("[.:]", word):
@@ -92,7 +92,7 @@ def _place(given: str, given_url: str | None) -> tuple[ProviderName, Url, bool]:
             f"no provider {word[:40]!r}; expected a URL, or one of {', '.join(PROVIDERS)}"
         )
     if named is None and given_url:
-        raise UsageError("a second address (--url) belongs to the name of a provider")
+        raise UsageError("--url can only be combined with a provider name, not with another URL")
     typed = given if named is None else given_url or PROVIDERS[named].base_url
     if typed is None:
         why = "azure needs the address of your resource, such as https://NAME.openai.azure.com"
@@ -106,7 +106,7 @@ def _place(given: str, given_url: str | None) -> tuple[ProviderName, Url, bool]:
     path = _ENDPOINT.sub("", url.path).rstrip("/")
     if provider == "ollama":
         path = path.removesuffix("/v1")
-    elif provider == "azure":  # its portal shows addresses of an older API
+    elif provider == "azure":  # the Azure portal shows URLs for an older API
         path = path.partition("/openai")[0] + "/openai/v1"
     elif not path:
         path = Url.parse(PROVIDERS[provider].base_url or "").path
@@ -117,7 +117,7 @@ def _place(given: str, given_url: str | None) -> tuple[ProviderName, Url, bool]:
 def _settings(
     provider: ProviderName, model: str, url: Url, *, is_service: bool, is_passed_on: bool
 ) -> tuple[dict[str, Any], bool]:
-    """Return the settings that follow from the provider and the model, and True if it costs."""
+    """Return the route settings implied by the provider and model, and whether it is paid."""
     known = PROVIDERS[provider]
     is_elsewhere = is_service or is_passed_on or _CLOSED.search(model)
     is_own = (is_loopback(url) or not known.prices) and not is_elsewhere
@@ -134,7 +134,7 @@ def _settings(
 
 
 def price_notes(route: RouteConfig, today: date | None = None) -> list[str]:
-    """Return where the list has higher prices than `route`, and which ones it has for later."""
+    """Return warnings about list prices that exceed the route's, and about upcoming changes."""
     own = route.price
     today = today or datetime.now(UTC).date()
     if own is None or own.million_in.currency != "USD":
@@ -146,17 +146,20 @@ def price_notes(route: RouteConfig, today: date | None = None) -> list[str]:
     notes = []
     for day, prices in listed.items():
         if day > today:
-            notes.append(f"from {day}, the list of prices has {_in_and_out(prices)}")
+            notes.append(f"from {day}, the list price is {_in_and_out(prices)}")
         elif above := _first_dearer(prices, own):
-            notes.append(f"budgets count too little: the list of prices has {_in_and_out(above)}")
+            notes.append(f"budgets undercount the cost: the list price is {_in_and_out(above)}")
     return notes
 
 
 def _first_dearer(listed: Mapping[str, Any], own: Price) -> Mapping[str, Any] | None:
     tiers: list[Mapping[str, Any]] = [listed, *listed.get("price_tiers", ())]
     for tier in tiers:
-        there = own.at(tier.get("above_tokens", 0) + 1)
-        pairs = ((tier["price_in"], there.million_in), (tier["price_out"], there.million_out))
+        configured = own.at(tier.get("above_tokens", 0) + 1)
+        pairs = (
+            (tier["price_in"], configured.million_in),
+            (tier["price_out"], configured.million_out),
+        )
         if any(Money.parse(price) > paid for price, paid in pairs):
             return tier
     return None
@@ -177,6 +180,6 @@ def _listed(model: str, provider: str | None, url: Url, today: date) -> dict[dat
 
     model = plain_name("gemini", model)  # a gateway may keep Gemini's names
     found = listed_prices(model, provider=provider or None, url=str(url), today=today)
-    if not found and _CLOSED.search(model):  # at a gateway, most likely its maker's prices
+    if not found and _CLOSED.search(model):  # a gateway most likely charges the vendor's prices
         found = listed_prices(model, provider=None, url=None, today=today)
     return found

@@ -11,21 +11,21 @@ from sandbox.rules.secrets import FORMAT_DEFAULT, HEADER_DEFAULT, PLAIN
 ProviderName = Literal[
     "ollama", "openai", "anthropic", "gemini", "xai", "openrouter", "deepseek", "azure", "llama.cpp"
 ]
-# The node speaks "plain" itself. The others are providers of pydantic-ai, in the side process.
+# The node implements "plain" itself. The others are pydantic-ai providers in the helper process.
 Dialect = Literal["plain", "openai", "anthropic", "openrouter", "deepseek"]
-CONCURRENCY_DEFAULT: Final = 1_024  # a service says by itself when it gets too much
+CONCURRENCY_DEFAULT: Final = 1_024  # hosted services apply their own rate limits
 
 
 @dataclass(frozen=True, slots=True)
 class KnownProvider:
-    """The defaults for the routes of one provider.
+    """Default route settings for one provider.
 
     Attributes:
-        base_url: its usual address; None if each customer has their own.
-        prices: its name in genai-prices; empty if it runs on the owner's machine.
-        protocol: the requests that it takes.
-        dialect: who writes these requests, and reads the answers.
-        concurrency: of prompts. A local server works on a few, and lets the others time out.
+        base_url: the default URL; None if each customer has their own.
+        prices: the provider's name in genai-prices; empty if it is self-hosted.
+        protocol: the API that it serves.
+        dialect: the implementation that encodes requests and decodes responses.
+        concurrency: the limit on concurrent prompts. A local server lets excess ones time out.
         key_header: the header for the API key, and its format.
     """
 
@@ -55,7 +55,7 @@ PROVIDERS: Final[Mapping[ProviderName, KnownProvider]] = {
     "llama.cpp": KnownProvider("http://127.0.0.1:8080/v1", concurrency=4),
 }
 _AZURE: Final = (".openai.azure.com", ".cognitiveservices.azure.com", ".services.ai.azure.com")
-# Models whose rules the plain requests break. A gateway passes these rules on.
+# Models that reject plain requests, even when they are served through a gateway.
 _MODELS: Final[Mapping[str, tuple[re.Pattern[str], Dialect]]] = {
     "openai": (re.compile(r"gpt-([5-9]|[12][0-9])|o[1-9](-|$)"), "openai"),
     "anthropic": (re.compile("claude-"), "anthropic"),
@@ -78,7 +78,7 @@ def provider_at(url: Url) -> ProviderName | None:
 
 
 def plain_name(provider: str, model: str) -> str:
-    """Return the name of a model as people and lists of prices know it.
+    """Return a model's common name, as used in price lists.
 
     >>> plain_name("gemini", "models/gemini-2.5-flash"), plain_name("llama.cpp", "models/a.gguf")
     ('gemini-2.5-flash', 'models/a.gguf')
@@ -87,24 +87,25 @@ def plain_name(provider: str, model: str) -> str:
 
 
 def is_for_vectors(model: str) -> bool:
-    """Return True if the name of a model says that it only embeds texts."""
+    """Guess from its name whether `model` is an embedding model."""
     return _EMBEDS.search(model.lower()) is not None
 
 
 def thinks(model: str) -> bool:
-    """Return True if the name of a model says that it thinks before it answers."""
+    """Guess from its name whether `model` is a reasoning model."""
     return _THINKS.search(model) is not None
 
 
 def sees_images(model: str) -> bool:
-    """Return True if the name of a model says that it takes pictures."""
+    """Guess from its name whether `model` accepts images."""
     return _SEES.search(model.lower()) is not None
 
 
 def usual_dialect(provider: ProviderName, url: Url, model: str) -> tuple[Dialect, bool]:
-    """Return the dialect of a route that names none, and True if it is only a guess.
+    """Return a route's default dialect, and whether it is only a guess.
 
-    Many servers speak like OpenAI or Anthropic. So there the host tells, and else the model.
+    Many servers are OpenAI- or Anthropic-compatible, so for those two providers the host decides,
+    and failing that the model name.
     """
     if is_for_vectors(model):
         return "plain", False

@@ -1,4 +1,4 @@
-"""`models add`: ask for what the options leave open, and let the node add the route."""
+"""`models add`: prompt for anything that the options leave open, then add the route."""
 
 import getpass
 import os
@@ -19,13 +19,13 @@ from akshi_mesh.features.inference import operations
 from akshi_mesh.features.inference.operations import AddedRoute, ProposedRoute
 
 CHOICES_SHOWN: Final = 20
-PIPE_WAIT_S: Final = 2.0  # for a key that a local server may not need at all
+PIPE_WAIT_S: Final = 2.0  # how long to wait for an optional key on stdin
 PRICES: Final = {"price_in": "input", "price_out": "output"}
 
 
 @dataclass(frozen=True, slots=True)
 class NewRoute:
-    """The words of `models add`. `settings` has the keys of the route that options have given."""
+    """The arguments of `models add`. `settings` contains the route keys set by options."""
 
     provider: str
     model: str | None
@@ -41,7 +41,7 @@ class NewRoute:
 
 
 def add(session: Session, new: NewRoute) -> None:
-    """Add the route, or change nothing."""
+    """Prompt for missing details and add the route. Nothing changes on failure."""
 
     def propose(model: str | None) -> ProposedRoute:
         given: dict[str, Any] = {"url": new.url, "name": new.name, "settings": dict(new.settings)}
@@ -50,7 +50,7 @@ def add(session: Session, new: NewRoute) -> None:
     proposed = propose(new.model)
     if proposed.is_taken and not new.replace:
         name = proposed.route["name"]
-        raise UsageError(f"there is a model {name} already; add --name OTHER, or --replace")
+        raise UsageError(f"model {name} already exists; add --name OTHER, or --replace")
     key = _key(new, proposed)
     if not new.model:
         proposed = propose(_chosen_model(session, proposed.route, key))
@@ -72,11 +72,11 @@ def _key(new: NewRoute, proposed: ProposedRoute) -> str | None:
     if new.key_env:
         key = os.environ.get(new.key_env, "")
         if not key and not new.no_test:
-            raise UsageError(f"the variable {new.key_env[:64]} is not set")
+            raise UsageError(f"the environment variable {new.key_env[:64]} is not set")
     elif not sys.stdin.isatty():
         key = ask_value(name) if is_needed or _has_input() else ""
     elif proposed.takes_key:
-        key = getpass.getpass(f"API key of {name}{'' if is_needed else ' (Enter for none)'}: ")
+        key = getpass.getpass(f"API key for {name}{'' if is_needed else ' (Enter for none)'}: ")
     else:
         key = ""
     if not (key := key.strip()):
@@ -88,36 +88,36 @@ def _key(new: NewRoute, proposed: ProposedRoute) -> str | None:
 
 
 def _has_input() -> bool:
-    """Return False for a pipe that stays open and silent, as in many scripts."""
+    """Return False if stdin stays open without delivering data, as it does in many scripts."""
     with suppress(OSError, ValueError):
         return bool(select.select([sys.stdin], [], [], PIPE_WAIT_S)[0])
     return True
 
 
 def _chosen_model(session: Session, table: dict[str, Any], key: str | None) -> str:
-    """Return the only model of the provider, or the one that a person chooses."""
+    """Return the provider's only model, or prompt the user to choose one."""
     offered = session.call(operations.offered, table, key)
     if len(offered) == 1:
         return offered[0]
     more = f", and {len(offered) - CHOICES_SHOWN} more" if len(offered) > CHOICES_SHOWN else ""
-    listed = f"it offers {', '.join(offered[:CHOICES_SHOWN])}{more}"
+    listed = f"the provider offers {', '.join(offered[:CHOICES_SHOWN])}{more}"
     if not offered:
         listed = (
-            f"{table['base_url']} does not answer, or lists no models;"
-            " check that its server runs at this address"
+            f"{table['base_url']} did not respond, or lists no models; check that the server is "
+            "running at this address"
         )
     if not sys.stdin.isatty():
-        wish = "name the model with --model"
-        raise UsageError(f"{wish}; {listed}" if offered else f"{listed}, or {wish}")
+        fix = "specify the model with --model"
+        raise UsageError(f"{fix}; {listed}" if offered else f"{listed}, or {fix}")
     output.note(listed)
     return str(click.prompt("model", err=True)).strip()
 
 
 def _priced(route: dict[str, Any], *, yes: bool) -> dict[str, Any]:
-    """Return the route with the proposed prices, or with those that a person types."""
+    """Return the route with the suggested prices, or with those that the user enters."""
     is_known = "price_in" in route
     if sys.stdin.isatty() and not (yes and is_known):
-        question = "price of a million tokens of {}".format
+        question = "price per million tokens of {}".format
         typed = {
             key: click.prompt(question(what), default=route.get(key), err=True)
             for key, what in PRICES.items()
@@ -128,7 +128,7 @@ def _priced(route: dict[str, Any], *, yes: bool) -> dict[str, Any]:
         is_passed_on = route["provider"] == "ollama" and route.get("local") is False
         raise UsageError(
             f"Ollama sends these prompts to another machine; {why}" if is_passed_on else why,
-            hint="add --price-in 3.00USD --price-out 15.00USD (of a million tokens; or 0.00USD)",
+            hint="add --price-in 3.00USD --price-out 15.00USD (per million tokens; or 0.00USD)",
         )
     return route
 
@@ -146,21 +146,23 @@ def _tell(session: Session, added: AddedRoute) -> None:
         )
     if test is not None:
         lines.append(
-            f"it answers in {test.seconds:g} s: {' '.join(test.text.split()) or 'a vector'}"
+            f"it responded in {test.seconds:g} s: {' '.join(test.text.split()) or 'a vector'}"
         )
     result = {**route, "file": added.file, "test": asdict(test) if test else None}
     session.answer(result, text=lines)
     for note in added.price_notes:
         output.note(f"{note}; the route keeps its prices until you change them")
     if route.get("vectors"):
-        output.note("agents for documents send it all their text, to search by meaning")
+        output.note(
+            "`documents` agents will send all of their text to this model for semantic search"
+        )
     if added.budget and not added.askers:
         output.note(
-            f"an agent needs a budget to ask it: `agents add` takes --budget {added.budget}"
+            f"an agent needs a budget to use this model: `agents add` takes --budget {added.budget}"
         )
     for agent, has_budget in added.askers.items():
         if added.budget and not has_budget:
-            output.note(f"{agent} needs a budget to ask it")
+            output.note(f"{agent} needs a budget to use this model")
             output.hint(f"akshi-node agents allow {agent} --budget {added.budget}")
     if "api_key" in route and session.home.is_held():
         output.note(f"the node reads {route['api_key']} from the environment in which it started")

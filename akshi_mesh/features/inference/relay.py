@@ -1,4 +1,4 @@
-"""Read the answer to a passed request, and hand on its events without secrets."""
+"""Read the response to a pass-through request, and forward its events with secrets redacted."""
 
 import json
 import re
@@ -25,19 +25,19 @@ from sandbox.pacing.rate import settle
 from sandbox.rules.secrets import Redactor
 
 USAGE_WAIT_S: Final = 5.0  # the time to wait for token counts after the end of the text
-RELAYED_CHARS_MAX: Final = 48 << 20  # wait for a program that does not read: 128,000 events
-CHANNELS_MAX: Final = 256  # texts that grow at the same time
+RELAYED_CHARS_MAX: Final = 48 << 20  # buffered for a caller that is not reading: 128,000 events
+CHANNELS_MAX: Final = 256  # concurrently streamed strings in one response
 _NAME: Final = re.compile(r"[\w.-]{1,128}")
 
 
 @dataclass(frozen=True, slots=True)
 class PassedExchange:
-    """A request that passes, and the way back to its program.
+    """A pass-through request, and the callbacks that return its response to the caller.
 
     Attributes:
-        on_events: gets the lines of the stream, if the program wants one.
-        redactors: returns new ones, for one text.
-        clean: returns a text without secrets.
+        on_events: receives the stream's lines, if the caller requested streaming.
+        redactors: returns fresh redactors for one streamed string.
+        clean: redacts secrets from a complete string.
     """
 
     request: PassedRequest
@@ -48,7 +48,7 @@ class PassedExchange:
 
 
 class AnswerRelay:
-    """Reads one answer into `received`, which gets its counts and its whole body."""
+    """Relays one response, and stores its token counts and assembled body in `received`."""
 
     def __init__(self, passage: PassedExchange, route: str, received: PartialAnswer) -> None:
         head = {"id": f"akshi-{secrets.token_hex(12)}", "created": wall_ms() // 1_000}
@@ -56,17 +56,17 @@ class AnswerRelay:
         self._received = received
         self._assembly = ASSEMBLIES[passage.request.api](route, head)
         self._texts: dict[tuple[object, ...], tuple[TextStream, Piece]] = {}
-        self._lines: list[str] = []  # not handed on yet
+        self._lines: list[str] = []  # not forwarded yet
         self._last: list[str] = []
         self._has_begun = False
         self._chars = 0
 
     async def read(self, pieces: AsyncIterable[bytes]) -> None:
-        """Read until the answer says that it is done, or ends.
+        """Read the response until its final event or EOF.
 
         Raises:
-            RequestFailed: it broke off before it was complete.
-            ProviderRefused: it says that the model will not begin.
+            RequestFailed: the stream failed before it was complete.
+            ProviderRefused: the provider reported an error before generating anything.
         """
         assembly = self._assembly
         events = Events()
@@ -86,7 +86,7 @@ class AnswerRelay:
                 if not assembly.is_complete:
                     if isinstance(failure, RequestFailed):
                         raise
-                    raise RequestFailed("an answer that cannot be read") from failure
+                    raise RequestFailed("the response could not be parsed") from failure
         if assembly.is_complete or (assembly.is_done and self._passage.request.api == "chat"):
             await self._finish()
 
@@ -98,8 +98,8 @@ class AnswerRelay:
                     self._assembly.is_done = True
                     break
                 api = self._passage.request.api
-                for one in events_of(api, event) if api != "chat" and is_whole(event) else [event]:
-                    await self._feed(one)
+                for part in events_of(api, event) if api != "chat" and is_whole(event) else [event]:
+                    await self._feed(part)
             if self._assembly.is_done:
                 break
         if self._has_begun:
@@ -110,7 +110,7 @@ class AnswerRelay:
         stage = self._assembly.feed(event)
         counts = self._received.counts
         if stage is Stage.TEXT and event.get("type") != "ping":
-            counts.tokens_out = None  # the count of before does not hold this part
+            counts.tokens_out = None  # any earlier count does not include this delta
         self._has_begun |= stage in {Stage.TEXT, Stage.TURN, Stage.END}
         counts.feed(event, has_text=self._has_begun)
         if self._passage.on_events is None or stage is Stage.NONE:
@@ -124,7 +124,7 @@ class AnswerRelay:
                 piece.holder[piece.key] += text.finish()
         if stage is Stage.END and not self._last:
             await self._end_texts()
-            self._lines += [await self._line(one) for one in self._assembly.before_the_end()]
+            self._lines += [await self._line(extra) for extra in self._assembly.before_the_end()]
         (self._last if stage is Stage.END else self._lines).append(await self._line(event))
 
     async def _check(self, event: Json) -> None:
@@ -134,17 +134,17 @@ class AnswerRelay:
             refusal = refused.refusal
             passage = self._passage
             if passage.request.api == "responses" and refusal.facts.code == TOO_LONG:
-                # Codex shortens its history only after this event.
+                # Codex only compacts its history after this event.
                 error = {"code": TOO_LONG, "message": plain_words(refusal.words)}
                 failed = {"type": "response.failed", "response": {"error": error}}
                 passage.original.last_events = [*self._lines, await self._line(failed)]
             raise
 
     def _text_of(self, piece: Piece) -> TextStream:
-        """Return the stream of a text. A secret may lie across two events."""
+        """Return the redacting stream for `piece`'s channel, as a secret can span two events."""
         if piece.channel not in self._texts:
             if len(self._texts) == CHANNELS_MAX:
-                raise RequestFailed("too many texts at once")
+                raise RequestFailed("too many concurrent text streams in the response")
             self._texts[piece.channel] = (TextStream(self._passage.redactors(), _ignore), piece)
         return self._texts[piece.channel][0]
 
@@ -176,23 +176,25 @@ class AnswerRelay:
         if passage.on_events is not None:
             await self._end_texts()
             self._hand_on()
-            if not self._last and passage.request.api == "chat":  # only `[DONE]` has ended it
+            # The stream ended with only `[DONE]`.
+            if not self._last and passage.request.api == "chat":
                 self._last.append(await self._line([*events_of("chat", whole)][-1]))
             passage.original.is_relayed = True
             passage.original.last_events = self._last
-            if passage.request.api == "responses":  # they repeat the request, and would be stored
+            # These fields echo the request; do not store them.
+            if passage.request.api == "responses":
                 whole |= {"instructions": None, "tools": []}
         text = await passage.clean(_written(whole))
         self._received.passed = await long_json.read(text.encode(), values_max=len(text))
         if not isinstance(self._received.passed, dict):
-            raise RequestFailed("an answer that cannot be read")
+            raise RequestFailed("the response could not be parsed")
         self._received.is_done = True
 
 
 def _written(value: Json) -> str:
-    """Return JSON that may hold halves of emoji, which `PassedExchange.clean` mends."""
+    """Serialize `value`. It may contain lone surrogates, which `PassedExchange.clean` repairs."""
     return json.dumps(value, ensure_ascii=False, separators=(",", ":"))
 
 
 def _ignore(_text: str) -> None:
-    """Take no text: `TextStream.feed` returns it."""
+    """Discard the text, because the caller uses the return value of `TextStream.feed`."""

@@ -1,14 +1,15 @@
-"""Send prompts to models: the `ModelPort` of the node.
+"""The node's `ModelPort`, which sends prompts to models.
 
-    route    select the model by the prompt, the agent's profile or the default; return the highest
-             possible price
-    prompt   search for secrets ─▶ circuit breaker ─▶ send ─▶ read the stream ─▶ remove secrets
+    route    select the model from the prompt, the agent's profile or the default, and return
+             the maximum cost
+    prompt   scan for secrets ─▶ circuit breaker ─▶ send ─▶ read the stream ─▶ redact secrets
 
-The router repeats a request only if the provider has certainly not processed it: after a failed
-connection, after the answers 429, 503 and 529, and in another form if the model refuses one. Any
-other failure after the first sent byte is `unknown`, since the provider may charge for the request.
-Agents get the words only of models on this machine: others might repeat an API key, also a part of
-one, which no search finds. The owner gets the words of all.
+A request is only retried if the provider has certainly not processed it: after a failed connection,
+after status 429, 503 or 529, or in another format if the first was rejected. Any other failure
+after the first byte is sent has the code `unknown`, since the provider may charge for it.
+
+Agents only see the error messages of local models. A remote provider might echo part of an API key,
+which redaction would miss. The owner sees the messages of both.
 """
 
 import math
@@ -81,27 +82,27 @@ log = structlog.get_logger()
 
 FAILURES_MAX: Final = 5
 PAUSE_S: Final = 30.0
-PAUSES_S: Final = (0.25, 1.0)  # before the second and the third attempt, which is the last one
-LOADING_PAUSE_S: Final = 1.0  # between two requests to a local model that is being loaded
-# Of work on a model's answers between two pauses: each pause costs time itself. A model cannot
-# multiply it, since only agents choose the number of prompts.
+PAUSES_S: Final = (0.25, 1.0)  # delays before the second and the third (final) attempt
+LOADING_PAUSE_S: Final = 1.0  # retry delay while a local model is loading
+# Time spent on a model's responses before yielding to the event loop, which has its own cost. A
+# model cannot multiply this, because only agents control the number of prompts.
 STRETCH_MS: Final = 2.0
 WORDS_CHARS_MAX: Final = 300
 NO_PROFILES: Final[Mapping[str, RouteProfile]] = {}
-HTTP_WRONG_KEY: Final = 401  # its words repeat a part of the key, so nobody gets them
+HTTP_WRONG_KEY: Final = 401  # the message echoes part of the key, so it is never shown
 HTTP_FORBIDDEN: Final = 403
-HTTP_LOADING: Final = 503  # what llama.cpp answers until it has read the model
+HTTP_LOADING: Final = 503  # llama.cpp returns this until the model is loaded
 HTTP_SERVER_ERROR: Final = 500
-# The prompt is wrong, most often too long for the model; any other one may work.
+# The prompt itself is invalid, usually because it is too long. Other prompts may still work.
 _WRONG_PROMPT: Final = {400, 413, 422}
 _TRY_AGAIN: Final = {429, 503, 529}  # 529: Anthropic is overloaded
 
 
 class Breaker:
-    """A circuit breaker: after repeated failures, it pauses an agent's requests to a provider.
+    """A circuit breaker that pauses an agent's requests to a provider after repeated failures.
 
-    closed ──5 failures in a row──▶ open ──30 s──▶ one try ──well──▶ closed
-                                     ▲                └──failed──┘
+    closed ──5 failures in a row──▶ open ──30 s──▶ one trial ──success──▶ closed
+                                     ▲─────failure─────┘
     """
 
     def __init__(self) -> None:
@@ -124,7 +125,7 @@ class Breaker:
 
     @property
     def wants_trial(self) -> bool:
-        """True if a request that `is_open` lets pass is the trial."""
+        """Whether the next request that `is_open` lets through is the trial request."""
         return self._failures >= FAILURES_MAX
 
     def end_trial(self) -> None:
@@ -142,16 +143,15 @@ class Breaker:
 
 @dataclass(slots=True)
 class RouteState:
-    """What the node knows about a route while it runs.
+    """The runtime state of a route.
 
     Attributes:
-        turns: limits the prompts that are under way.
-        workarounds: the changes with which the provider has accepted a request that it had refused.
-        problem: the reason for the last failure in the provider's words, for the owner; empty after
-            an answer.
-        share: of the event loop.
-        billing: what its provider has counted and charged.
-        traits: what its server has said of the model.
+        turns: limits the number of concurrent prompts.
+        workarounds: request changes that made the provider accept what it had rejected.
+        problem: the provider's last error message, for the owner; cleared on success.
+        share: the route's share of event loop time.
+        billing: the provider's token counts and charges.
+        traits: the model metadata that the server reported.
     """
 
     spec: RouteSpec
@@ -164,7 +164,7 @@ class RouteState:
 
 
 class Router:
-    """The `ModelPort` of this node. Somebody must run `side`, if a route has a dialect."""
+    """The node's `ModelPort`. If any route has a dialect, the caller must also run `side.run`."""
 
     def __init__(
         self, spec: RouterSpec, secrets: SecretsPort, side: SideProcess | None = None
@@ -173,21 +173,22 @@ class Router:
         self.states: dict[str, RouteState] = {}
         self.encoder: EncoderRoute | None = None
         self._secrets = secrets
-        # By agent and route, so that the refused prompts of one agent block no other agent.
+        # Keyed by agent and route, so that one agent's failures cannot block another agent.
         self._unavailable_until: dict[tuple[str, str], float] = {}
         self._breakers: defaultdict[tuple[str, str], Breaker] = defaultdict(Breaker)
-        self._latencies: dict[str, tuple[float, float]] = {}  # of each route, and when measured
+        # Each route's latency, and when it was measured.
+        self._latencies: dict[str, tuple[float, float]] = {}
         self.change(spec)
 
     def change(self, spec: RouterSpec, profiles: Mapping[str, RouteProfile] = NO_PROFILES) -> None:
-        """Use the routes, and the profiles of agents, of another configuration from now on."""
+        """Apply a new configuration's routes and agent profiles."""
         self._profiles = profiles
         self._default = spec.default_route
         self.states = {route.name: self._state_for(route) for route in spec.routes}
         self.side.need({route.dialect for route in spec.routes} - {PLAIN})
 
     def _state_for(self, spec: RouteSpec) -> RouteState:
-        """Return the state of a route. A changed one starts afresh, but keeps its queue."""
+        """Return a route's state. A changed route is reset, but keeps its queue."""
         known = self.states.get(spec.name)
         if known is None:
             return RouteState(spec, trio.CapacityLimiter(spec.concurrency))
@@ -205,7 +206,7 @@ class Router:
         return list(self.states)
 
     def routes_of(self, agent: str) -> list[RouteSpec]:
-        """Return the routes that an agent gets unasked, and those that it has used."""
+        """Return an agent's default routes, plus any that it has used."""
         profile = self._profiles.get(agent)
         usual = [profile.prefer, profile.fallback] if profile else [self._default]
         used = [name for name in self.states if (agent, name) in self._breakers]
@@ -213,13 +214,13 @@ class Router:
         return [self.states[name].spec for name in dict.fromkeys(names) if name]
 
     def is_away(self, agent: str, name: str) -> bool:
-        """Return True if the last prompt of an agent has lately found a model unavailable."""
+        """Return whether the agent's last prompt to a model recently failed as unavailable."""
         until_s = self._unavailable_until.get((agent, name), -math.inf)
         return until_s > trio.current_time() and self._breakers[agent, name].has_failed
 
     @property
     def vector_model(self) -> str:
-        """The model that a prompt for `vectors` gets, or an empty text."""
+        """The embedding model that the name `vectors` resolves to, or "" if there is none."""
         if (spec := self._for_vectors()) is not None:
             return spec.model
         return self.encoder.route.model if self.encoder else ""
@@ -227,12 +228,14 @@ class Router:
     def _for_vectors(self) -> RouteSpec | None:
         if VECTORS in self.states:
             return self.states[VECTORS].spec
-        return next((one.spec for one in self.states.values() if one.spec.gives_vectors), None)
+        return next(
+            (state.spec for state in self.states.values() if state.spec.gives_vectors), None
+        )
 
     def route(self, agent: str, prompt: Prompt) -> Route:
-        """Return the route for the prompt, or raise ActFailed if there is none.
+        """Return the route for `prompt`, or raise ActFailed if there is none.
 
-        The prompt decides, else the profile of the agent, else the default.
+        The prompt's model takes precedence, then the agent's profile, then the default route.
         """
         profile = self._profiles.get(agent)
         if prompt.model is None and profile is not None:
@@ -244,7 +247,7 @@ class Router:
             elif self.encoder is not None:
                 return self.encoder.route
         if name is None and self.states:
-            why = "the prompt names no model, and [router] has no default_route"
+            why = "the prompt does not specify a model, and [router] has no default_route"
             raise ActFailed(FaultCode.UNAVAILABLE, why)
         if name is None:
             why = "no [router] is configured on this node; akshi-node models add PROVIDER"
@@ -253,7 +256,7 @@ class Router:
             raise ActFailed(FaultCode.INVALID, f"no model {name} on this node")
         state = self.states[name]
         if prompt.embed and state.spec.embeddings_url is None:
-            raise ActFailed(FaultCode.INVALID, f"model {name} embeds no texts")
+            raise ActFailed(FaultCode.INVALID, f"model {name} does not support embeddings")
         counted = state.billing.counted.get(agent)
         percent = state.billing.percent
         return route_for(
@@ -261,7 +264,7 @@ class Router:
         )
 
     async def traits(self, agent: str, name: str) -> ModelTraits:
-        """Return what holds for each route that a program's prompt for `name` may get.
+        """Return the traits common to all routes that a prompt for `name` could be sent to.
 
         Raises:
             ActFailed: there is no such route.
@@ -271,13 +274,14 @@ class Router:
             prompt = Prompt((), name if name in self.states else None)
             states = [self.states[self.route(agent, prompt).name]]
         else:
-            states = [self.states[one] for one in (profile.prefer, profile.fallback) if one]
+            states = [self.states[route] for route in (profile.prefer, profile.fallback) if route]
         found = [await state.traits.get(state.spec, self._secrets) for state in states]
         return reduce(ModelTraits.shared_with, found)
 
     def _chosen(self, agent: str, profile: RouteProfile, prompt: Prompt) -> Route:
         preferred = self.route(agent, replace(prompt, model=profile.prefer))
-        if profile.max_cost is not None:  # a high limit, passing and marks alone change no route
+        # Try a cheaper request on the same route before falling back.
+        if profile.max_cost is not None:
             cheaper = preferred.within(Headroom(at_once=profile.max_cost.micro))
             if cheaper.max_tokens >= min(preferred.max_tokens, TOKENS_USUAL):
                 preferred = cheaper
@@ -301,18 +305,18 @@ class Router:
         latency_ms = 1_000 * latency_s if now_s - measured_s < PAUSE_S else 0.0
         if profile.max_latency_ms is not None and latency_ms > profile.max_latency_ms:
             return f"took {latency_s:.1f} s"
-        most = profile.max_cost
-        if most and cost and (cost.currency != most.currency or cost.micro > most.micro):
+        limit = profile.max_cost
+        if limit and cost and (cost.currency != limit.currency or cost.micro > limit.micro):
             return f"could cost {cost}"
         return None
 
     async def prompt(
         self, agent: str, route: Route, prompt: Prompt, *, still_allowed: StillAllowed
     ) -> ModelAnswer:
-        """Send the prompt, and return the answer. Never send a request twice that may be charged.
+        """Send the prompt and return the response. A billable request is never sent twice.
 
         Raises:
-            ActFailed: with `unknown` if the provider may charge for the request.
+            ActFailed: with the code `unknown` if the provider may charge for the request.
         """
         if self.encoder is not None and route == self.encoder.route:
             return await self.encoder.answer(prompt)
@@ -325,7 +329,7 @@ class Router:
         for user in (agent, state.spec.user):
             found = await self._secrets.leaks(user, *texts)
             if found is not None:
-                raise ActFailed(FaultCode.NOT_ALLOWED, f"the prompt holds the secret {found}")
+                raise ActFailed(FaultCode.NOT_ALLOWED, f"the prompt contains the secret {found}")
         breaker = self._breakers[agent, route.name]
         if breaker.is_open(trio.current_time()):
             self._unavailable_until[agent, route.name] = trio.current_time() + PAUSE_S
@@ -335,7 +339,7 @@ class Router:
         try:
             answer = await self.ask(agent, state, route, prompt, still_allowed)
         except ActFailed as failure:
-            # A prompt that this side cuts off, or that is wrong, says nothing about the model.
+            # A cancelled or invalid prompt says nothing about the model's health.
             if failure.code not in {FaultCode.CANCELLED, FaultCode.INVALID} and not still_allowed():
                 if failure.code is FaultCode.UNAVAILABLE:
                     self._unavailable_until[agent, route.name] = trio.current_time() + PAUSE_S
@@ -353,7 +357,7 @@ class Router:
     async def ask(
         self, agent: str, state: RouteState, route: Route, prompt: Prompt, allowed: StillAllowed
     ) -> ModelAnswer:
-        """Do as `prompt`, but without the search for secrets and the circuit breaker."""
+        """Like `prompt`, but without the secret scan and the circuit breaker."""
         share = state.share = state.share or LoopShare(stretch_ms=STRETCH_MS)
         clean = partial(self._without_secrets, agent, state.spec)
         sent = RequestContext(allowed)
@@ -380,8 +384,8 @@ class Router:
         spec = state.spec
         injected = self._secrets.injections(spec.user, spec.url, "POST")
         if spec.needs_key and not injected:
-            raise ActFailed(FaultCode.UNAVAILABLE, f"the key of model {route.name} is not here")
-        headers = spec.headers | {one.header: one.value for one in injected}
+            raise ActFailed(FaultCode.UNAVAILABLE, f"the API key for model {route.name} is missing")
+        headers = spec.headers | {key.header: key.value for key in injected}
 
         def redactors() -> list[Redactor]:
             return [self._secrets.redactor(user, spec.url) for user in (agent, spec.user)]
@@ -422,7 +426,7 @@ Clean = Callable[[str], Awaitable[str]]  # removes secrets
 
 
 class _Attempts:
-    """The requests for one prompt: all but the last were certainly not processed."""
+    """The retry loop for one prompt. It only retries requests that were certainly not processed."""
 
     def __init__(
         self,
@@ -446,11 +450,11 @@ class _Attempts:
 
     @property
     def route(self) -> Route:
-        """The route of the last request, whose limit may be lower than that of the first."""
+        """The last request's route, which may have a lower token limit than the first."""
         return self._inquiry.route
 
     async def run(self) -> PartialAnswer:
-        """Return the complete answer. Raises ActFailed."""
+        """Return the complete response, retrying where that is safe. Raises ActFailed."""
         workarounds = set(self._state.workarounds)
         name = self._spec.name
         sent = self._inquiry.sent
@@ -460,6 +464,7 @@ class _Attempts:
                 await exchange.run()
             except ProviderRefused as refused:
                 status = refused.refusal.facts.status
+                # A server error may come after billable work. Any other rejection is free.
                 sent.has_left = status >= HTTP_SERVER_ERROR and status not in _TRY_AGAIN
                 if not sent.has_left and (workaround := exchange.workaround_for(refused.refusal)):
                     workarounds.add(workaround)
@@ -473,7 +478,7 @@ class _Attempts:
                     raise await self._failure(refused.refusal) from None
             except RequestFailed as failure:
                 if isinstance(failure, AnswerFailed):
-                    await self._tell_owner("an error in the answer", failure.words)
+                    await self._tell_owner("an error in the response", failure.words)
                 if (stopped := sent.still_allowed()) or sent.has_left:
                     raise _lost(name, sent, stopped) from failure
                 if (pause_s := next(self._pauses, None)) is None:
@@ -486,7 +491,7 @@ class _Attempts:
             await trio.sleep(pause_s)
 
     def _in_another_way(self, refusal: ErrorBody) -> PromptContext | None:
-        """Return the inquiry with a lower limit, or with the prompt of a refused request."""
+        """Return a context for a retry with a lower limit or a translated request, or None."""
         inquiry = self._inquiry
         passage = self._inquiry.passage
         if lower := lower_limit(self.route, refusal):
@@ -510,7 +515,7 @@ class _Attempts:
         raise ActFailed(FaultCode.UNKNOWN if sent.has_left else FaultCode.UNAVAILABLE, why)
 
     def _pause_after(self, refusal: ErrorBody) -> float | None:
-        """Return the pause before the next attempt, or None if there is none."""
+        """Return the delay before the next attempt, or None to give up."""
         facts = refusal.facts
         left_s = self._patient_until - trio.current_time()
         if facts.status not in _TRY_AGAIN or facts.code == "insufficient_quota":
@@ -524,9 +529,9 @@ class _Attempts:
         spec = self._spec
         facts = refusal.facts
         known = ", ".join(filter(None, (facts.code, facts.param)))
-        said = f"answers {facts.status}"
+        outcome = f"returned {facts.status}"
         words = cleaned = await self._tell_owner(
-            f"{said} ({known})" if known else said,
+            f"{outcome} ({known})" if known else outcome,
             "" if facts.status == HTTP_WRONG_KEY else refusal.words,
         )
         if not spec.is_local or facts.status == HTTP_FORBIDDEN or not words:
@@ -536,11 +541,11 @@ class _Attempts:
         if facts.status == HTTP_LOADING and spec.is_local:
             why = f"model {spec.name}: it is still being loaded, or overloaded"
         else:
-            why = f"the provider of model {spec.name} {said}" + (f": {words}" if words else "")
+            why = f"the provider of model {spec.name} {outcome}" + (f": {words}" if words else "")
         if self._lacks_path(refusal) and self._original is not None:
-            why = f"{self._original.problem}, and model {spec.name} does not speak this API"
+            why = f"{self._original.problem}, and model {spec.name} does not support this API"
             return ActFailed(FaultCode.INVALID, why)
-        if self._inquiry.sent.has_left:  # it may have done some work
+        if self._inquiry.sent.has_left:  # the provider may have done billable work
             return ActFailed(FaultCode.UNKNOWN, why)
         code = FaultCode.INVALID if facts.status in _WRONG_PROMPT else FaultCode.UNAVAILABLE
         if says_too_long(cleaned):
@@ -548,17 +553,18 @@ class _Attempts:
         return ModelRefused(code, why, facts)
 
     def _lacks_path(self, refusal: ErrorBody) -> bool:
-        """Return True if a request that has no translation went to a server without its API."""
+        """Return whether a Responses API request was passed to a server without that endpoint."""
         passage = self._inquiry.passage
         facts = refusal.facts
         is_responses = passage is not None and passage.request.api == RESPONSES
         return is_responses and facts.status in NO_SUCH_PATH and not facts.code
 
     async def _tell_owner(self, what: str, words: str) -> str:
-        """Keep and log the reason for a failure, and return `words` without secrets."""
+        """Record and log a failure for the owner, and return `words` with secrets redacted."""
         try:
-            words = (await self._clean(words))[:WORDS_CHARS_MAX]  # cut last, so no part remains
-        except PortRefused:  # the words are withheld; the failure keeps its own code
+            # Truncate after redacting, so that no partial secret remains.
+            words = (await self._clean(words))[:WORDS_CHARS_MAX]
+        except PortRefused:  # withhold the message, but keep the original error code
             words = ""
         problem = f"{what}: {words}" if words else what
         if problem != self._state.problem:
@@ -570,7 +576,7 @@ class _Attempts:
 async def _answer(
     route: Route, prompt: Prompt, received: PartialAnswer, cost: Money | None, clean: Clean
 ) -> ModelAnswer:
-    """Return the answer for the agent, without secrets."""
+    """Build the response for the agent, with secrets redacted."""
     counts = received.counts
     if prompt.embed:
         vectors = [await clean(vector) for vector in received.vectors]
@@ -586,7 +592,7 @@ async def _answer(
             tokens_out=counts.tokens_out,
         )
         return ModelAnswer(await long_json.write(answer | {"passed": received.passed}), cost)
-    # Not every provider can be told to make only one call.
+    # Not every provider supports disabling parallel tool calls.
     asked = received.tool_calls[: 1 if prompt.parallel_tool_calls is False else None]
     answer = answer_of(
         text=before_stops(await clean(received.text), prompt.stop),
@@ -610,7 +616,7 @@ async def _clean_call(call: AskedCall, clean: Clean) -> AskedCall:
 
 
 async def _if_clean(extra: Table | None, clean: Clean) -> Table | None:
-    """Return `extra`; it is opaque, so it is dropped if it has a secret."""
+    """Return `extra`, or None if it contains a secret. It is opaque, so it cannot be redacted."""
     if extra is None:
         return None
     text = guest_json.write(extra)
@@ -647,8 +653,8 @@ def _tell_limit(original: Original | None, route: Route) -> None:
 
 
 def _paused(name: str, last: ActFailed | None) -> ActFailed:
-    """Return the failure of a prompt while the circuit breaker is open; it keeps the reason."""
-    why = f"model {name} did not answer of late"
+    """Return the error for a prompt that the circuit breaker blocked, including the last cause."""
+    why = f"model {name} is paused after repeated failures"
     if isinstance(last, ModelRefused):
         return ModelRefused(FaultCode.UNAVAILABLE, f"{why}: {last.why}", last.provider)
     if last is not None:
@@ -660,5 +666,5 @@ def _lost(name: str, sent: RequestContext, stopped: str | None) -> ActFailed:
     if not sent.has_left:
         code = FaultCode.CANCELLED if stopped else FaultCode.UNAVAILABLE
         return ActFailed(code, stopped or f"model {name} cannot be reached")
-    why = f"model {name} was asked, and its answer was lost"
+    why = f"the request to model {name} was sent, but the response was lost"
     return ActFailed(FaultCode.UNKNOWN, f"{stopped}: {why}" if stopped else why)

@@ -1,4 +1,4 @@
-"""The routes of a node as values: where a model is, how it is asked, and what it costs."""
+"""Immutable route values: where a model is, how to call it, and what it costs."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -11,7 +11,7 @@ from sandbox.models.provider_requests import Provider
 from sandbox.rules.endpoint import Url
 
 RESPONSES: Final = "responses"
-PLAIN: Final = "plain"  # a workaround, like RESPONSES: the guessed dialect was wrong
+PLAIN: Final = "plain"  # also a workaround, like RESPONSES, for a wrongly guessed dialect
 _PATHS: Final[Mapping[Provider, str]] = {
     "ollama": "/api/chat",
     "openai": "/chat/completions",
@@ -21,28 +21,29 @@ _EMBEDDING_PATHS: Final[Mapping[Provider, str]] = {"ollama": "/api/embed", "open
 _CLOUD: Final = ("-cloud", ":cloud")  # Ollama forwards prompts for such models to its service
 
 
-@lru_cache(maxsize=256)  # each prompt needs its address ten times
+@lru_cache(maxsize=256)  # each prompt needs its URL about ten times
 def _below(base: Url, path: str) -> Url:
     return Url.parse(str(base).rstrip("/") + path)
 
 
 @dataclass(frozen=True, slots=True)
 class RouteSpec:
-    """One `[[router.routes]]`: a model and its prices.
+    """One `[[router.routes]]` entry: a model and its prices.
 
     Attributes:
-        provider: the protocol of its server.
-        timeout_s: the limit for a whole answer; infinite if the owner has set none.
-        silence_s: the limit for silence within an answer, if the owner has set one.
-        is_guessed: `dialect` follows only from the name of the model, so the node may correct it.
-        like: a model whose rules hold for this one; or empty.
-        local: what the owner says about the place of the model, if anything.
-        is_elastic: the owner has set no `max_tokens`, so that is only the usual limit.
-        extra_body: fields for each request, as a JSON object.
-        keeps_temperature: a prompt with one goes plainly to Claude, whose dialect leaves it out.
-        cuts_embeddings: Ollama is not told to refuse a text that is too long to embed.
-        vectors: whether the owner wants it for the search by meaning, if they have said so.
-        context_tokens, images: the context window, and whether it takes pictures; likewise.
+        provider: the server's API protocol.
+        timeout_s: the timeout for a whole response; infinite if not configured.
+        silence_s: the idle timeout within a response, if configured.
+        is_guessed: `dialect` was inferred from the model name, so the node may correct it.
+        like: a known model that this one behaves like, or empty.
+        local: whether the model runs on this machine, if configured.
+        is_elastic: `max_tokens` was not configured, so it is a default rather than a cap.
+        extra_body: fields to add to each request, as a JSON object.
+        keeps_temperature: use plain requests for Claude prompts that set a temperature, which
+            the dialect would drop.
+        cuts_embeddings: let Ollama truncate overlong embedding input instead of rejecting it.
+        vectors: whether to use the model for semantic search, if configured.
+        context_tokens, images: the context window and image support, if configured.
     """
 
     name: str
@@ -78,7 +79,7 @@ class RouteSpec:
 
     @property
     def gives_vectors(self) -> bool:
-        """True if it may get whole documents. They leave this machine only if the owner says so."""
+        """Whether documents may be embedded with this route. A remote route must opt in."""
         return self.only_embeds and self.is_local if self.vectors is None else self.vectors
 
     @property
@@ -93,7 +94,7 @@ class RouteSpec:
 
     @property
     def embeddings_url(self) -> Url | None:
-        """Return the address that embeds texts, or None if the provider has none."""
+        """The embeddings endpoint, or None if the provider has none."""
         path = _EMBEDDING_PATHS.get(self.provider)
         return None if path is None else self.below(path)
 
@@ -102,13 +103,13 @@ class RouteSpec:
 
     @property
     def headers(self) -> dict[str, str]:
-        """Return the headers of a request besides the API key."""
+        """The request headers, except for the API key."""
         version = {"anthropic-version": "2023-06-01"} if self.provider == "anthropic" else {}
         return {"Content-Type": "application/json", **version}
 
     @property
     def user(self) -> str:
-        """Return the name for the secret with the API key: `--agent route.NAME`."""
+        """The agent name that the route's API key is bound to: `--agent route.NAME`."""
         return f"route.{self.name}"
 
 

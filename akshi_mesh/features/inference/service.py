@@ -1,4 +1,4 @@
-"""Construct the `ModelPort` of a node, and the services around it."""
+"""Construct the node's `ModelPort` and its supporting services."""
 
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -32,7 +32,7 @@ TABLES = ()
 
 @dataclass(frozen=True, slots=True)
 class InferenceService:
-    """The operations of the owner, and those of programs with a token while the node runs."""
+    """Implements the owner's model operations and, on a running node, those of API clients."""
 
     trials: Trials
     node: "NodeContext | StoppedNode"
@@ -40,7 +40,7 @@ class InferenceService:
 
     @property
     def clients(self) -> ModelClients:
-        assert self.running_clients is not None, "programs ask only a running node"
+        assert self.running_clients is not None, "clients only call a running node"
         return self.running_clients
 
     @property
@@ -59,7 +59,7 @@ class InferenceService:
         model: str | None,
         settings: dict[str, Any] | None,
     ) -> ProposedRoute:
-        """Return the route for what a person has given. Raises UsageError."""
+        """Suggest a route from the user's input. Raises UsageError."""
         names = [route.name for route in self.trials.section.routes]
         return await propose(
             provider, given_url=url, name=name, model=model, settings=settings or {}, names=names
@@ -88,7 +88,7 @@ def build(node: "NodeContext") -> InferenceService:
 
     def warnings() -> Iterator[str]:
         if router.side.pid is not None and router.side.no_jail:
-            yield f"the side process for models runs without a jail: {router.side.no_jail}"
+            yield f"the helper process for models is running without a jail: {router.side.no_jail}"
 
     trials = Trials(
         RouterConfig(),
@@ -116,10 +116,10 @@ def build(node: "NodeContext") -> InferenceService:
 
 
 def build_offline(node: "StoppedNode") -> InferenceService:
-    """Construct the service of a stopped node. Only a request opens its secrets."""
+    """Construct the service for a stopped node. Secrets are only unlocked for a request."""
 
     def connect() -> SecretsPort:
-        # A command prints the reason for a failure itself, and has no log.
+        # Silence logging, because the command prints errors itself.
         structlog.configure(logger_factory=structlog.ReturnLoggerFactory())
         secrets = home_hooks().secrets(node)
         home_hooks().use_proxy(node.config, secrets)

@@ -1,10 +1,11 @@
-"""Run the side process, and carry the frames of prompts to it and back.
+"""Run the helper process, and multiplex the frames of all prompts over its pipes.
 
-    not running ──a route needs it, or a prompt──▶ running ──ends, stalls, or is not needed──┐
-         ▲───────────────────────────────────────────────────────────────────────────────────┘
+The process starts when a route or prompt needs it, and is stopped if it stalls or is no longer
+needed.
 
-It runs in the jail of native programs. On a host without that jail it is an ordinary child with an
-empty environment: its code is a dependency of the node, and it is given no key in either case.
+It runs in the jail for native agents. Where that is unavailable, it is an ordinary child process
+with an empty environment. That is acceptable because its code is a dependency of the node and it
+never receives an API key.
 """
 
 import itertools
@@ -27,20 +28,20 @@ log = structlog.get_logger()
 
 MEMORY_BYTES: Final = 1 << 30  # it needs 180 MB, and gets no images
 START_S: Final = 120.0  # to import the libraries: 3 s, but much more on a small, busy machine
-STALL_S: Final = 30.0  # without a sign of life; the costliest known event takes one second
-PING_S: Final = 2.0  # between two signs of life, while prompts are open
-LINE_BYTES_MAX: Final = 4 * BYTES_MAX  # of all frames for one prompt
+STALL_S: Final = 30.0  # without a PONG; the slowest known event takes one second
+PING_S: Final = 2.0  # the ping interval while prompts are in flight
+LINE_BYTES_MAX: Final = 4 * BYTES_MAX  # the total size of all frames for one prompt
 
 
 def policy(hidden: Sequence[str]) -> JailPolicy:
-    """Return the jail of the side process."""
+    """Return the jail policy for the helper process."""
     jail = side_policy(f"{__package__}.side.main", library="pydantic_ai", hidden=hidden)
     env = (*jail.env, ("PYDANTIC_AI_NO_VERSION_CHECK", "1"))
     return jail._replace(env=env, memory_bytes=MEMORY_BYTES)
 
 
 class Line:
-    """The frames of one prompt."""
+    """One prompt's frame channel to and from the helper process."""
 
     def __init__(self, number: int, out: trio.MemorySendChannel[bytes]) -> None:
         self._number = number
@@ -49,7 +50,7 @@ class Line:
         self._bytes = 0
 
     def send(self, kind: SideFrame, data: bytes = b"") -> None:
-        """Queue a frame; an answer has a limit, so the queue needs none."""
+        """Queue a frame. The queue is only bounded by the response size limit."""
         with suppress(trio.BrokenResourceError):
             self._out.send_nowait(frame(kind, self._number, data))
 
@@ -58,7 +59,7 @@ class Line:
         try:
             return await self._frames.receive()
         except trio.EndOfChannel:
-            raise SideProcessLost("its side process has ended") from None
+            raise SideProcessLost("the helper process exited") from None
 
     def deliver(self, kind: int, data: bytes) -> None:
         self._bytes += HEADER.size + len(data)
@@ -72,18 +73,18 @@ class Line:
 
 
 class SideProcessLost(RequestFailed):
-    """The side process has ended, or has not written a request that the node may send."""
+    """The helper process exited, or produced a request that the node may not send."""
 
 
 class SideProcess:
-    """One process for all prompts. After it has ended, the next prompt starts it again.
+    """One helper process shared by all prompts. If it exits, the next prompt restarts it.
 
     Args:
-        hidden: paths of the node that its jail must not reveal.
+        hidden: node paths that must not be visible in the jail.
 
     Attributes:
-        pid: of the process, or of its launcher, while it runs.
-        no_jail: the reason why it runs without a jail; else empty.
+        pid: the PID of the process or its launcher, while it is running.
+        no_jail: why the process is running without a jail, or empty.
     """
 
     def __init__(self, hidden: Sequence[str] = ()) -> None:
@@ -101,7 +102,7 @@ class SideProcess:
         self._last_words = b""
 
     def need(self, dialects: Iterable[str]) -> None:
-        """Load `dialects` now, so that no prompt waits for that; without any, end the process."""
+        """Preload `dialects`, so that prompts need not wait. With none, stop the process."""
         self._dialects = set(dialects)
         self._changed.notify()
         if self._dialects:
@@ -109,7 +110,7 @@ class SideProcess:
 
     @contextmanager
     def line(self, dialect: str, question: bytes) -> Iterator[Line]:
-        """Ask a question, and give it up at the end of the block."""
+        """Send `question` to the helper process and yield its channel. Cancel it on exit."""
         number = next(self._numbers) % (1 << 32)
         line = self._lines[number] = Line(number, self._out)
         self.need({*self._dialects, dialect})
@@ -142,7 +143,7 @@ class SideProcess:
                 self.need(self._dialects)
 
     async def _serve(self) -> str:
-        """Run one process, and return why it has ended; nothing if it was not needed."""
+        """Run the process once. Return why it ended, or "" if it was no longer needed."""
         self._has_answered = False
         self._last_words = b""
         why = ""
@@ -171,7 +172,7 @@ class SideProcess:
             yield program
 
     async def _watch(self) -> str:
-        """Return when the process stalls, or is not needed. Without prompts, it is left alone."""
+        """Ping the process while prompts are open. Return once it stalls or is not needed."""
         loaded: set[str] = set()
         while self._dialects or self._lines:
             wanted = set(self._dialects)
@@ -182,7 +183,7 @@ class SideProcess:
             with trio.move_on_after(limit_s):
                 await self._pong.wait()
             if not self._pong.is_set():
-                return f"it did not answer for {limit_s:g} s"
+                return f"it did not respond for {limit_s:g} s"
             loaded |= wanted
             if self._lines:
                 await trio.sleep(PING_S)
@@ -196,7 +197,7 @@ class SideProcess:
                 await stdin.send_all(data)
 
     async def _drain(self, stderr: trio.abc.ReceiveStream) -> None:
-        """Keep only the reason for a failed start: later tracebacks may quote prompts."""
+        """Drain stderr, keeping only startup errors, because later tracebacks may quote prompts."""
         with LoopShare().charged():
             async for piece in stderr:
                 if not self._has_answered:
@@ -210,7 +211,7 @@ class SideProcess:
             while len(data) >= HEADER.size:
                 kind, number, length = HEADER.unpack_from(data)
                 if length > BYTES_MAX:
-                    return "it has sent a frame that is too long"
+                    return "it sent a frame that is too long"
                 if len(data) < (end := HEADER.size + length):
                     break
                 if kind == SideFrame.PONG:
@@ -221,4 +222,4 @@ class SideProcess:
                 del data[:end]
                 await settle()
         last_line = self._last_words.decode(errors="replace").strip().rpartition("\n")[2]
-        return "it has ended" if self._has_answered else f"it did not start: {last_line}"
+        return "it exited" if self._has_answered else f"it did not start: {last_line}"

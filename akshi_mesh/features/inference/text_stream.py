@@ -1,4 +1,4 @@
-"""Hand on the text of an answer while it arrives."""
+"""Forward response text as it arrives."""
 
 import codecs
 import json
@@ -9,15 +9,15 @@ from typing import Final
 from sandbox.pacing.rate import settle
 from sandbox.rules.secrets import Redactor
 
-PIECE_CHARS: Final = 4_096  # of a text; 0.4 ms if all are halves of emoji
+PIECE_CHARS: Final = 4_096  # takes 0.4 ms to encode if every character is a surrogate
 _HALF: Final = re.compile("[\ud800-\udfff]")
 
 
 class TextStream:
-    """Hands on the text of an answer while it arrives, without secrets.
+    """Forwards response text as it arrives, with secrets redacted.
 
-    It stays behind by one word, or by the longest secret: see `Redactor.flowing`. It ends before
-    the first of `stops`, which some providers do not take.
+    Output lags by one word or by the longest secret; see `Redactor.flowing`. It ends before the
+    first stop sequence in `stops`, because some providers do not support them.
     """
 
     def __init__(
@@ -27,22 +27,22 @@ class TextStream:
         stops: Sequence[str] = (),
     ) -> None:
         self._stops = stops
-        self._held: str | None = ""  # what may be the beginning of a stop; None after one
+        self._held: str | None = ""  # a possible prefix of a stop sequence; None after a match
         self._redactors = tuple(redactor.flowing() for redactor in redactors)
         self._on_text = on_text
         self._decoder = codecs.getincrementaldecoder("utf-8")()
-        self._parts = 0  # that were handed on
-        self._half = ""  # of an emoji
+        self._parts = 0  # the number of parts already forwarded
+        self._half = ""  # a high surrogate that is waiting for its pair
 
     async def advance(self, parts: Sequence[str]) -> None:
-        """Hand on the new ones of all `parts` that have arrived."""
+        """Given all `parts` received so far, forward the new ones."""
         text = "".join(parts[self._parts :])
         self._parts = len(parts)
         if ready := self._before_stops(await self.feed(text)):
             self._on_text(ready)
 
     async def feed(self, part: str) -> str:
-        """Return what is safe to show after one more part."""
+        """Add `part`, and return the text that is now safe to show."""
         text = self._half + part
         self._half = text[-1:] if "\ud800" <= text[-1:] <= "\udbff" else ""
         clean = []
@@ -54,7 +54,7 @@ class TextStream:
         return "".join(clean)
 
     def finish(self) -> str:
-        """Return the end of the text, which `feed` has held back."""
+        """Return the remaining text that `feed` held back."""
         data = b"".join(in_utf8(self._half))
         self._half = ""
         for redactor in self._redactors:
@@ -67,7 +67,7 @@ class TextStream:
         if self._held is None:
             return ""
         text = self._held + text
-        # A stop that is complete may lie within a longer one that began earlier.
+        # A complete stop sequence may be inside a longer one that started earlier.
         end = max(0, len(text) - max(map(len, self._stops)) + 1)
         cut = len(before_stops(text, self._stops))
         self._held = None if cut < end else text[end:]
@@ -80,10 +80,10 @@ def before_stops(text: str, stops: Iterable[str]) -> str:
 
 
 def in_utf8(text: str) -> Iterator[bytes]:
-    r"""Yield `text` in short pieces.
+    r"""Encode `text` as UTF-8, in short chunks.
 
-    Some gateways split an emoji into two escaped surrogates. These are joined again, and a half
-    without its other half is replaced.
+    Some gateways split an emoji into two escaped surrogates. Pairs are rejoined, and lone
+    surrogates are replaced.
 
     >>> b"".join(in_utf8("\ud83d" + "\ude00 \ud83d")).decode()
     '😀 �'
@@ -95,5 +95,5 @@ def in_utf8(text: str) -> Iterator[bytes]:
         at += len(piece)
         try:
             yield piece.encode()
-        except UnicodeEncodeError:  # JSON joins halves ten times as fast as UTF-16 does
+        except UnicodeEncodeError:  # JSON joins surrogates ten times faster than UTF-16 does
             yield _HALF.sub("\ufffd", json.loads(json.dumps(piece))).encode()

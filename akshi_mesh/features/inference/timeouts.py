@@ -1,9 +1,9 @@
-"""How long the node waits for the answer of a model.
+"""Timeouts for model responses.
 
-    request ──silence, and the time to read──▶ first word ──silence──▶ more data ── … ──▶ the end
+    request ──idle timeout + prefill time──▶ first token ──idle timeout──▶ more data ── … ──▶ end
 
-`timeout_secs` limits the whole answer. Without it, only silence counts: a model that writes is
-bounded by `max_tokens`, and by the size of its stream.
+`timeout_secs` limits the whole response. Without it, only the idle timeout applies, and a model
+that keeps generating is bounded by `max_tokens` and the stream size limit.
 """
 
 import math
@@ -18,18 +18,18 @@ from sandbox.capabilities.inference import Prompt
 
 SILENCE_S: Final = 120.0
 THINKING_S: Final = 600.0  # some providers send nothing, or only pings, while their model thinks
-READ_BYTES_A_MINUTE: Final = 1_024  # four tokens a second: a large model on a processor (a guess)
+READ_BYTES_A_MINUTE: Final = 1_024  # four tokens per second: an estimate for a large model on a CPU
 READING_MINUTES_MAX: Final = 60
-# A line that is no comment, no name of an event, and no ping. A proxy sends those for a dead model.
+# Matches any line but a comment, event name or ping. A proxy sends those even if the model is dead.
 _DATA: Final = re.compile(rb'^(?![:\r\n]|event:|data: ?\{"type": ?"(?:ping|keepalive)").', re.M)
-# Some servers begin their answer, without a word, before they have read the prompt.
+# Matches actual output. Some servers send an empty delta before they have processed the prompt.
 _WORD: Final = re.compile(rb'(?:content|text|thinking|reasoning|arguments)": ?"[^"]')
 
 
 class Timeouts:
-    """The time limits of one request; `scope` is cancelled when one has passed.
+    """The timeouts of one request. `scope` is cancelled when any of them expires.
 
-    Until `begin`, the limit is `start_s`.
+    Until `begin` is called, the timeout is `start_s`.
     """
 
     def __init__(self, spec: RouteSpec, prompt: Prompt, *, start_s: float) -> None:
@@ -37,25 +37,25 @@ class Timeouts:
         self._spec = spec
         self._silence_s = _silence_s(spec, prompt)
         self._allowed_s = start_s
-        self._reading_s = 0  # for the prompt, until the model writes
+        self._reading_s = 0  # extra time for prefill, until the first token
         self._end_s = self._quiet_until_s = self._pings_until_s = math.inf
 
     @property
     def why(self) -> str:
-        """The limit that has passed, in words that follow the name of the model."""
+        """Describes the expired timeout, as a phrase that follows the model's name."""
         if self._end_s <= self.scope.deadline:
-            return f"did not answer in {self._spec.timeout_s:g} s (timeout_secs)"
-        return f"did not answer for {self._allowed_s:g} s (silence_secs)"
+            return f"did not respond in {self._spec.timeout_s:g} s (timeout_secs)"
+        return f"did not respond for {self._allowed_s:g} s (silence_secs)"
 
     def begin(self, request_bytes: int) -> None:
-        """Start the clock, because the request is sent now."""
+        """Start the timeouts. Call this when the request is sent."""
         self._end_s = trio.current_time() + self._spec.timeout_s
-        if self._spec.is_local or self._spec.price is None:  # it runs on a machine of the owner
+        if self._spec.is_local or self._spec.price is None:  # self-hosted, so prefill may be slow
             self._reading_s = 60 * min(request_bytes // READ_BYTES_A_MINUTE, READING_MINUTES_MAX)
         self._allow(self._silence_s + self._reading_s)
 
     def heard(self, piece: bytes) -> None:
-        """Note that a piece of the answer has arrived."""
+        """Extend the idle timeout after a chunk. Pings alone only extend it for a limited time."""
         if _DATA.search(piece):
             if self._reading_s and _WORD.search(piece):
                 self._reading_s = 0

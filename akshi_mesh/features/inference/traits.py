@@ -1,8 +1,8 @@
-"""Find the context window of a route, the limit of its answers, and whether it takes pictures.
+"""Determine a route's context window, output limit and image support.
 
-    the keys of the route ─▶ what its server says ─▶ the list of prices, and the name ─▶ a guess
+    route settings ─▶ the server's metadata ─▶ the price list and model name ─▶ a guess
 
-The first source that knows a trait counts. The server is asked only when an agent wants to know.
+The first source that knows a trait wins. The server is only queried on demand.
 """
 
 import math
@@ -24,26 +24,26 @@ from sandbox.pacing.rate import LoopShare
 from sandbox.ports import SecretsPort
 from sandbox.rules.endpoint import Url
 
-ANSWER_S: Final = 10.0  # for all requests to one server; a task waits meanwhile
-FRESH_S: Final = 10.0  # a free server is one's own, which may start again with another context
+ANSWER_S: Final = 10.0  # for all requests to one server, while a task is waiting
+FRESH_S: Final = 10.0  # a self-hosted server may restart with a different context size
 PAID_FRESH_S: Final = 3_600.0
-# Guesses. Too small a context only makes an agent sum up early; too large a one ends its job.
+# Conservative guesses: too small a context makes an agent compact early, but too large a one fails.
 FREE_CONTEXT_TOKENS: Final = 32_768
 PAID_CONTEXT_TOKENS: Final = 128_000
-ANSWER_PARTS: Final = 4  # agents keep room for a whole answer, so that gets a quarter at most
+ANSWER_PARTS: Final = 4  # agents reserve context for a full response, so cap that at a quarter
 _NOTHING: Final = StatedTraits()
 
 
 @dataclass(slots=True)
 class RouteTraits:
-    """The traits of one route. What its server has said holds until it says something else."""
+    """The cached traits of one route. A reported value is kept until the server changes it."""
 
     _stated: StatedTraits = _NOTHING
     _fresh_until_s: float = -math.inf
     _asking: trio.Lock = field(default_factory=trio.Lock)
 
     async def get(self, spec: RouteSpec, secrets: SecretsPort) -> ModelTraits:
-        """Return the traits, also if the server does not answer."""
+        """Return the route's traits, falling back to guesses if the server does not respond."""
         written = StatedTraits(spec.context_tokens or spec.num_ctx, takes_images=spec.images)
         if written.context_tokens is None or written.takes_images is None:
             await self._refresh(spec, secrets)
@@ -78,7 +78,7 @@ async def _ask_server(spec: RouteSpec, secrets: SecretsPort) -> StatedTraits:
                 root = str(spec.base_url).rstrip("/").removesuffix("/v1")
                 return (await get_json(Url.parse(root + path), {}))[1]
             keys = {
-                one.header: one.value for one in secrets.injections(spec.user, spec.url, "POST")
+                key.header: key.value for key in secrets.injections(spec.user, spec.url, "POST")
             }
             return (await get_json(spec.below(path), spec.headers | keys, body))[1]
         return None
@@ -90,7 +90,7 @@ async def _ask_server(spec: RouteSpec, secrets: SecretsPort) -> StatedTraits:
     stated = traits.read_listing(listing, spec.model)
     if not traits.is_llama_cpp(listing):
         return stated
-    # A server with several models wants the name; it would load the model to answer.
+    # A multi-model server needs the name, and would load the model without `autoload=false`.
     props = await ask(f"/props?model={quote(spec.model, safe='')}&autoload=false", at_root=True)
     return traits.read_props(props).over(stated)
 

@@ -1,7 +1,7 @@
-"""List the routes for their owner, and send test prompts: also to a route that is not saved yet.
+"""List routes for the owner, and send test prompts to saved or unsaved routes.
 
-A test prompt takes the way of an agent's prompt, but not through the gate: the owner has asked for
-it, and no budget counts it.
+A test prompt goes through the router but not the gate, because the owner requested it. It does not
+count against any budget.
 """
 
 # ruff: noqa: ARG002 - `_OneKey` has the methods of its protocol
@@ -35,20 +35,20 @@ from sandbox.rules.secrets import Injection, Redactor, Search, Watch, check_valu
 QUESTION: Final = "Answer with the one word: ready"
 TEXT_CHARS_MAX: Final = 200
 LIST_S: Final = 15.0
-LOADING_S: Final = 120.0  # for some gigabytes from a slow disk
+LOADING_S: Final = 120.0  # time to load several gigabytes from a slow disk
 LIST_MAX: Final = 2_048
 OWNER: Final = "owner"
 
 
 @dataclass(eq=False)
 class Trials:
-    """The routes of `section`.
+    """Lists and tests the routes in `section`.
 
     Attributes:
-        connect: makes the node ready for requests, and returns its secrets.
-        hidden: paths that a side process must not see.
-        router: of a running node.
-        is_halted: returns True while payments are stopped.
+        connect: prepares the node for outbound requests, and returns its secrets.
+        hidden: paths that a helper process must not see.
+        router: the running node's router, if any.
+        is_halted: returns True while spending is halted.
     """
 
     section: RouterConfig
@@ -81,7 +81,7 @@ class Trials:
         ]
 
     async def test(self, name: str | None) -> list[RouteTest]:
-        """Ask the route `name`, or all routes at once. Raises NotFound."""
+        """Test the route `name`, or all routes concurrently. Raises NotFound."""
         routes = [route for route in self.section.spec.routes if name in {None, route.name}]
         if not self.section.routes:
             raise NotFound("this node has no models", hint="akshi-node models add PROVIDER")
@@ -90,21 +90,22 @@ class Trials:
         return await self._ask_all(routes, self.connect(), self.router)
 
     async def try_new(self, table: Mapping[str, Any], key: str | None) -> RouteTest:
-        """Ask the route that `table` describes; without `key`, with the stored one, if any."""
+        """Test the unsaved route `table`, using `key` or else the stored API key."""
         spec, secrets = self._draft(table, key)
         return (await self._ask_all([spec], secrets, None))[0]
 
     async def offered(self, table: Mapping[str, Any], key: str | None) -> list[str]:
-        """Return the models that the provider of a new route lists; none if it does not tell."""
+        """Return the models that an unsaved route's provider lists, or [] on any failure."""
         spec, secrets = self._draft({**table, **NO_PRICES, "model": "any"}, key)
         url = spec.below("/api/tags" if spec.provider == "ollama" else "/models")
         try:
             injected = secrets.injections(spec.user, spec.url, "POST")
-            headers = spec.headers | {one.header: one.value for one in injected}
+            headers = spec.headers | {secret.header: secret.value for secret in injected}
             with LoopShare().charged():
                 listing = await _get_when_loaded(url, headers, spec)
                 names = [
-                    one.get("id") or one["name"] for one in listing.get("data") or listing["models"]
+                    entry.get("id") or entry["name"]
+                    for entry in listing.get("data") or listing["models"]
                 ]
                 clean = secrets.redactor(spec.user, spec.url).text
                 return [
@@ -112,7 +113,7 @@ class Trials:
                 ]
         except (PortRefused, MalformedInput, trio.TooSlowError):
             return []
-        except (LookupError, TypeError, AttributeError):  # it has another form
+        except (LookupError, TypeError, AttributeError):  # an unexpected response format
             return []
 
     def _draft(self, table: Mapping[str, Any], key: str | None) -> tuple[RouteSpec, SecretsPort]:
@@ -144,8 +145,8 @@ class Trials:
         return [tests[spec.name] for spec in routes]
 
     async def _ask(self, router: Router, spec: RouteSpec) -> RouteTest:
-        wish = {"embed": [QUESTION]} if spec.only_embeds else {"prompt": QUESTION}
-        prompt = read_prompt({**wish, "model": spec.name})
+        request = {"embed": [QUESTION]} if spec.only_embeds else {"prompt": QUESTION}
+        prompt = read_prompt({**request, "model": spec.name})
         began_s = trio.current_time()
 
         def allowed() -> str | None:
@@ -165,21 +166,21 @@ class Trials:
                 why=state.problem if state and state.problem else failure.why,
                 status=failure.provider.status if isinstance(failure, ModelRefused) else None,
             )
-        is_mute = not answer.get("text", "vectors").strip()
+        is_empty = not answer.get("text", "vectors").strip()
         return RouteTest(
             spec.name,
-            ok=not is_mute,
+            ok=not is_empty,
             seconds=round(trio.current_time() - began_s, 2),
             text=answer.get("text", "")[:TEXT_CHARS_MAX],
             tokens_in=answer["usage"]["tokens_in"],
             tokens_out=answer["usage"]["tokens_out"],
             cost=answer["cost"],
-            why=f"its answer is empty, and ends with {answer['finish']!r}" if is_mute else "",
+            why=f"the response is empty (finish reason {answer['finish']!r})" if is_empty else "",
         )
 
 
 def read_route(table: Mapping[str, Any], key: str | None) -> RouteConfig:
-    """Return the route that `table` describes. Raises BadRequest, also for a malformed `key`."""
+    """Parse the route in `table`. Raises BadRequest if it or `key` is malformed."""
     report = ProblemReport("route", {}, DiskFiles(Path("/")))
     route = Section(report, ("router", "routes", 0), table).read(RouteConfig)
     if route is None:
@@ -188,12 +189,12 @@ def read_route(table: Mapping[str, Any], key: str | None) -> RouteConfig:
         if key is not None:
             check_value(route.name, key)
     except MalformedInput as malformed:
-        raise BadRequest(f"the API key: {malformed.why}") from None
+        raise BadRequest(f"invalid API key: {malformed.why}") from None
     return route
 
 
 async def _get_when_loaded(url: Url, headers: Mapping[str, str], spec: RouteSpec) -> Any:
-    """Return the JSON at `url`. A person adds a local model while its server still loads it."""
+    """Return the JSON at `url`, retrying while a local server is still loading its model."""
     end_s = trio.current_time() + (LOADING_S if spec.is_local else 0)
     while True:
         with trio.fail_after(LIST_S):
@@ -218,7 +219,7 @@ class _OneKey:
         return (Injection("key", self.header, self.format.format(self.key)),)
 
     async def leaks(self, agent: str, *texts: bytes, are_sent: bool = True) -> None:
-        """Find nothing: the node itself writes a test prompt."""
+        """Report no leak, because the node writes the test prompt itself."""
 
     def are_known_to(self, url: Url) -> bool:
         return True

@@ -1,4 +1,5 @@
-"""The side process, in which pydantic-ai writes requests and reads answers. Begin with `main.py`.
+"""The helper process in which pydantic-ai encodes requests and decodes responses.
 
-It has no key and no network, and imports nothing else of the node. `frames.py` is its only way out.
+Start with `main.py`. The process has no API keys or network access, and imports nothing else from
+the node. It communicates only through the messages in `frames.py`.
 """

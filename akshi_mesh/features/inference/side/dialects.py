@@ -1,11 +1,12 @@
-"""Ask a model in its provider's dialect, with pydantic-ai.
+"""Call a model in its provider's dialect, using pydantic-ai.
 
-A question is `{"dialect", "base_url", "model", "max_tokens", "needs_responses", "prompt"}`, with
-`Prompt` as JSON. `model` only chooses the rules: the node writes the real name into the request.
+A `question` is `{"dialect", "base_url", "model", "max_tokens", "needs_responses", "prompt"}`, with
+the `Prompt` as JSON. `model` only selects the library's profile; the node puts the real name in the
+request.
 
-What a model wants back with its tool calls (signed thinking, encrypted reasoning, ids) travels in
-`extra_content` of its message. It returns from an agent, so it is read field by field: the
-library's own message format could name files and URLs.
+State that must be sent back with tool calls (signed thinking, encrypted reasoning, IDs) travels in
+the message's `extra_content`. It comes back from an untrusted agent, so it is read field by field:
+the library's own message format could refer to files and URLs.
 """
 
 import base64
@@ -26,20 +27,20 @@ from pydantic_ai.tools import ToolDefinition
 Json = dict[str, Any]
 NO_KEY: Final = "the-node-adds-the-key"
 STATE: Final = "parts"
-# A later model than the library knows most likely has the rules of these.
+# A model that is too new for the library most likely behaves like these.
 LATEST_GPT: Final = "gpt-6.1-sol"
 LATEST_CLAUDE: Final = "claude-opus-5-5"
-THINKING_TOKENS_MIN: Final = 1_024  # of a Claude that takes a budget instead of an effort
+THINKING_TOKENS_MIN: Final = 1_024  # for Claude models that take a token budget, not an effort
 _LATE_GPT: Final = re.compile(r"gpt-(5\.[7-9]|[6-9]|[12][0-9])")
 _LATE_CLAUDE: Final = re.compile(r"claude-[a-z]+-([5-9]|[1-9][0-9])(-|$)")
 _ONLY_RESPONSES: Final = re.compile("-pro|-codex")
 _NO_TOOLS_IN_CHAT: Final = "openai_chat_function_tools_require_reasoning_off"  # since GPT-5.6
-_THOUGHT: Final = "reasoning_content"  # DeepSeek's field, which prompts and answers have, too
+_THOUGHT: Final = "reasoning_content"  # DeepSeek's field, which our own format also has
 _THINKING_SHARES: Final = {"minimal": 0.1, "low": 0.2, "medium": 0.5}  # of max_tokens; else 0.8
 
 
 class _Unsupported(Exception):
-    """The model cannot do what the parameter `args[0]` of the prompt asks for."""
+    """The model does not support the prompt parameter named in `args[0]`."""
 
 
 @cache
@@ -52,7 +53,7 @@ def load(dialect: str) -> None:
 
 
 async def ask(question: Json, client: httpx2.AsyncClient, on_text: Callable[[str], None]) -> Json:
-    """Return the answer; or `{"error"}`, with `"param"` or `"words"` if the prompt is the cause."""
+    """Return the response or `{"error"}`, plus `"param"` or `"words"` for an unsupported prompt."""
     try:
         model = _model(question, client)
         prompt = _with_possible_choice(model, question["prompt"])
@@ -80,7 +81,7 @@ def _model(question: Json, client: httpx2.AsyncClient) -> Model:
     dialect = question["dialect"]
     name = question["model"]
     prompt = question["prompt"]
-    # Else a stream that breaks off counts as a whole answer.
+    # Otherwise a truncated stream would count as a complete response.
     profile = {"openai_chat_streaming_requires_finish_reason": True}
     if prompt["json_object"] and dialect != "anthropic":
         profile["supports_json_object_output"] = True
@@ -107,7 +108,7 @@ def _model(question: Json, client: httpx2.AsyncClient) -> Model:
 def _chat_model(
     dialect: str, name: str, url: str, client: httpx2.AsyncClient, profile: Any
 ) -> Model:
-    """Return the model, with an SDK that neither repeats requests nor looks for keys."""
+    """Build the model on an SDK client that neither retries nor looks for API keys."""
     settings: Json = {"base_url": url, "api_key": NO_KEY, "http_client": client, "max_retries": 0}
     if dialect == "anthropic":
         from anthropic import AsyncAnthropic
@@ -130,7 +131,7 @@ def _chat_model(
 
 
 def _with_possible_choice(model: Model, prompt: Json) -> Json:
-    """Offer a model that cannot be forced only the wanted tool, and tell it to call one."""
+    """Emulate `tool_choice = "required"` with an instruction, if the model does not support it."""
     profile = model.profile
     effort = prompt["reasoning_effort"]
     thinks = effort != "none" and (effort or profile.get("thinking_enabled_by_default"))
@@ -139,18 +140,18 @@ def _with_possible_choice(model: Model, prompt: Json) -> Json:
     )
     if prompt["tool_choice"] != "required" or can_be_forced:
         return prompt
-    tools = [one for one in prompt["tools"] if prompt["tool"] in {"", one["name"]}]
-    order = {"role": "system", "content": "Answer with a call of a tool, not with text."}
+    tools = [tool for tool in prompt["tools"] if prompt["tool"] in {"", tool["name"]}]
+    instruction = {"role": "system", "content": "Answer with a call of a tool, not with text."}
     changes = {"tools": tools, "tool": "", "tool_choice": "auto"}
-    return prompt | changes | {"messages": [order, *prompt["messages"]]}
+    return prompt | changes | {"messages": [instruction, *prompt["messages"]]}
 
 
 def _settings(model: Model, prompt: Json, max_tokens: int) -> Any:
     settings: Json = {"max_tokens": max_tokens}
     if prompt["temperature"] is not None:
-        most = 1.0 if model.system == "anthropic" else 2.0
-        settings["temperature"] = min(prompt["temperature"], most)
-    # OpenAI's reasoning models refuse `stop`. The node cuts the answer in any case.
+        limit = 1.0 if model.system == "anthropic" else 2.0
+        settings["temperature"] = min(prompt["temperature"], limit)
+    # OpenAI's reasoning models reject `stop`. The node truncates the response either way.
     if prompt["stop"] and not model.profile.get("openai_supports_reasoning"):
         settings["stop_sequences"] = prompt["stop"]
     if prompt["tool_choice"] != "auto":
@@ -163,7 +164,7 @@ def _settings(model: Model, prompt: Json, max_tokens: int) -> Any:
 
 
 def _effort(model: Model, effort: str, max_tokens: int) -> Json:
-    """Return the settings for an effort. The library would drop one that it finds no use for."""
+    """Return the settings for a reasoning effort, in a form that the library will not drop."""
     profile = model.profile
     if effort == "none":
         return {"thinking": False}
@@ -186,16 +187,16 @@ def _parameters(model: Model, prompt: Json) -> ModelRequestParameters:
     )
     tools = [
         ToolDefinition(
-            name=one["name"],
-            description=one["description"],
-            parameters_json_schema=one["schema"],
-            strict=one["strict"],
+            name=tool["name"],
+            description=tool["description"],
+            parameters_json_schema=tool["schema"],
+            strict=tool["strict"],
         )
-        for one in prompt["tools"]
+        for tool in prompt["tools"]
     ]
-    # Claude closes every object, so a schema with free keys goes into the prompt instead.
+    # Claude forbids additional properties, so a schema that allows them goes in the prompt.
     is_native = has_schemas and not prompt["json_object"] and not (is_claude and _is_free(schema))
-    if (any(one.strict for one in tools) and not has_strict) or (
+    if (any(tool.strict for tool in tools) and not has_strict) or (
         schema is not None and prompt["strict"] and not is_native
     ):
         raise _Unsupported("strict")
@@ -210,7 +211,7 @@ def _parameters(model: Model, prompt: Json) -> ModelRequestParameters:
 
 
 def _is_free(schema: object) -> bool:
-    """Return True if an object in `schema` may have keys that it does not name."""
+    """Return whether any object in `schema` allows properties that it does not list."""
     if not isinstance(schema, dict):
         return isinstance(schema, list) and any(map(_is_free, schema))
     others = schema.get("additionalProperties")
@@ -234,22 +235,25 @@ def _history(model: Model, messages: list[Json]) -> Iterator[parts.ModelMessage]
             yield parts.ModelRequest([parts.ToolReturnPart(names[id], text, id)])
         else:
             images = [
-                parts.BinaryContent(base64.b64decode(one["base64"]), media_type=one["media_type"])
-                for one in message["images"]
+                parts.BinaryContent(
+                    base64.b64decode(image["base64"]), media_type=image["media_type"]
+                )
+                for image in message["images"]
             ]
             content = [*([text] if text.strip() else []), *images] if images else text
             yield parts.ModelRequest([parts.UserPromptPart(content)])
 
 
 def _said(system: str, message: Json) -> Iterator[parts.ModelResponsePart]:
-    """Yield the parts of an earlier answer, in the order and with the marks that they had."""
+    """Rebuild the parts of an earlier response, with their original order and provider metadata."""
     calls = list(message["tool_calls"])
     text = message["content"]
     if message["reasoning"] and system == "deepseek":
         yield parts.ThinkingPart(message["reasoning"], id=_THOUGHT, provider_name=system)
     state = (message["extra"] or {}).get(STATE)
     state = state if isinstance(state, list) else []
-    own = [one for one in state if isinstance(one, dict) and one.get("from") in (system, None)]
+    own = [item for item in state if isinstance(item, dict) and item.get("from") in (system, None)]
+    # The trailing entries emit any text and tool calls that the saved state does not cover.
     for kept in [*own, {"kind": "text"}, *[{"kind": "tool-call"}] * len(calls)]:
         marks: Json = {
             "provider_name": system,
@@ -286,7 +290,7 @@ def _answer(response: parts.ModelResponse) -> Json:
             if isinstance(part, parts.ThinkingPart):
                 kept |= {"text": part.content, "signature": part.signature}
             state.append({key: value for key, value in kept.items() if value is not None})
-    has_state = any(one.keys() - {"kind", "from"} for one in state)
+    has_state = any(item.keys() - {"kind", "from"} for item in state)
     calls = [
         {
             "id": call.tool_call_id,
@@ -296,12 +300,14 @@ def _answer(response: parts.ModelResponse) -> Json:
         for call in response.tool_calls
     ]
     finish: str = response.finish_reason
-    if response.provider_name == "anthropic":  # agents know its own words, such as `end_turn`
+    if response.provider_name == "anthropic":  # agents expect Anthropic's values, like `end_turn`
         finish = details.get("finish_reason") or finish
     elif calls and finish in {"stop", "tool_call"}:
         finish = "tool_calls"
     return {
-        "text": "".join(one.content for one in response.parts if isinstance(one, parts.TextPart)),
+        "text": "".join(
+            item.content for item in response.parts if isinstance(item, parts.TextPart)
+        ),
         "refusal": details.get("refusal"),
         "calls": calls,
         "reasoning": "".join(thoughts),

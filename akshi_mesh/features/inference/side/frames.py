@@ -1,4 +1,4 @@
-"""The messages between the node and its side process; the number names a prompt.
+"""Messages between the node and its helper process. A frame's number identifies the prompt.
 
 node ── ASK ──▶ side ── REQUEST ──▶ node ── HEAD, BODY …, END ──▶ side ── TEXT …, ANSWER ──▶ node
 node ── PING ──▶ side ── PONG ──▶ node
@@ -9,19 +9,19 @@ from enum import IntEnum
 from typing import Final
 
 HEADER: Final = struct.Struct("!BII")  # kind, number, length
-BYTES_MAX: Final = 32 << 20  # the texts of a prompt or an answer, with escapes
+BYTES_MAX: Final = 32 << 20  # fits the JSON-escaped text of a prompt or response
 
 
 class SideFrame(IntEnum):
-    ASK = 1  # a question of `dialects.py`
-    REQUEST = 2  # a line of JSON with the last word of the path and the headers, then the body
-    HEAD = 3  # the status
+    ASK = 1  # the input of `dialects.ask`
+    REQUEST = 2  # a JSON line with the last path segment and the headers, then the body
+    HEAD = 3  # the HTTP status
     BODY = 4
     END = 5
     TEXT = 6
     ANSWER = 7
     CANCEL = 8
-    PING = 9  # the dialects that must be loaded before the PONG, with spaces between them
+    PING = 9  # space-separated dialects to load before sending PONG
     PONG = 10
 
 

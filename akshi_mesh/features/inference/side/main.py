@@ -1,6 +1,6 @@
-"""Answer the frames of the node, until it closes the pipe.
+"""Handle frames from the node until it closes the pipe.
 
-This runs on asyncio, on which the libraries are tested.
+This process uses asyncio, because that is what the libraries are tested on.
 """
 
 import asyncio
@@ -20,7 +20,7 @@ _to_node = sys.stdout.buffer
 
 def main() -> None:
     sys.stdout = sys.stderr  # a library that prints must not break a frame
-    warnings.simplefilter("ignore")  # the library warns of each setting that it leaves out
+    warnings.simplefilter("ignore")  # the library warns about every setting that it drops
     with suppress(asyncio.IncompleteReadError, BrokenPipeError):
         asyncio.run(_serve())
 
@@ -51,7 +51,7 @@ def _send(kind: SideFrame, number: int, data: bytes) -> None:
 
 
 class _NodeTransport(httpx2.AsyncBaseTransport, httpx2.AsyncByteStream):
-    """One prompt, whose requests the node makes."""
+    """An HTTP transport for one prompt, which has the node make the actual requests."""
 
     def __init__(self, number: int, question: bytes) -> None:
         self._number = number
@@ -63,7 +63,7 @@ class _NodeTransport(httpx2.AsyncBaseTransport, httpx2.AsyncByteStream):
         client = httpx2.AsyncClient(transport=self, trust_env=False)
         try:
             answer = await dialects.ask(json.loads(question), client, self._texts.append)
-        except Exception as failure:  # one odd answer must not end the prompts of others
+        except Exception as failure:  # one malformed response must not abort other prompts
             answer = {"error": type(failure).__name__}
         self._send_text()
         _send(SideFrame.ANSWER, self._number, json.dumps(answer).encode())
@@ -85,4 +85,4 @@ class _NodeTransport(httpx2.AsyncBaseTransport, httpx2.AsyncByteStream):
         while (received := await self.frames.get())[0] == SideFrame.BODY:
             yield received[1]
             self._send_text()
-            await asyncio.sleep(0)  # other prompts
+            await asyncio.sleep(0)  # let other prompts run
