@@ -1,9 +1,9 @@
-"""Give agents MCP servers, and approve their tools.
+"""Connect agents to MCP servers, and approve the servers' tools. Start with `service.py`.
 
-session.py      one session with a server, in both revisions of the protocol
-transports.py   pipes of a jailed program; http.py and endpoint.py: a server on the web
-local.py        what a jailed program needs to start
-pins.py         what a server says of its tools, and which of it was approved
-adding/         gives an agent a server; setup.py says what that work needs around it
-login/          signs in to a remote server, and renews its tokens
+session.py      one session with a server, in any supported protocol revision
+transports.py   the stdio transport; http.py and endpoint.py are the HTTP transport
+local.py        the jail policy for a local server
+pins.py         tool definitions, and which of them are approved
+adding/         adds a server to an agent, in the environment that setup.py provides
+login/          signs in to a remote server with OAuth, and refreshes its tokens
 """

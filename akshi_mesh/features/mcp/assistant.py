@@ -1,8 +1,7 @@
-"""Connect assistants and editors to this node as their MCP server.
+"""Let assistants and editors use this node as an MCP server.
 
-They start a program and speak through its pipes. `serve` is that program: it passes each line on to
-the node, and each answer back. Most of them could ask the node over HTTP, but would give their
-token to anybody who listens at its port.
+They start `serve`, which bridges stdio to the node's HTTP endpoint. Most of them could use HTTP
+directly, but would then send their token to whoever is listening on that port.
 """
 
 import http.client
@@ -28,19 +27,18 @@ from sandbox.formats.mcp import INTERNAL_ERROR, META, request_headers
 
 TOKEN_VARIABLE: Final = "AKSHI_CLIENT_TOKEN"  # noqa: S105 - its name, not the token
 NAME: Final = "akshi"
-AT_ONCE: Final = 16  # requests that wait for their answers
+AT_ONCE: Final = 16  # concurrent requests
 TIMEOUT_S: Final = 660.0  # the node itself waits 600 s for an agent
 EVENTS: Final = "text/event-stream"
 
 
 @dataclass(frozen=True, slots=True)
 class Assistant:
-    """An assistant or editor, and where it reads its MCP servers.
+    """Where an assistant or editor configures its MCP servers.
 
     Attributes:
-        path: its file in the home directory, or in the current one if it begins with a dot and is
-            kept with a project.
-        key: the table of servers in it.
+        path: its configuration file, relative to the user's home directory.
+        key: the key of the server table in that file.
     """
 
     path: str
@@ -57,17 +55,17 @@ PROGRAMS: Final[Mapping[str, Assistant]] = {
 
 
 def entry(url: str, token: str) -> dict[str, Any]:
-    """Return what a program has to know about the node."""
+    """Return the MCP server entry that connects an assistant to this node."""
     command = str(Path(sys.executable).with_name("akshi-node"))
     return {"command": command, "args": ["mcp", "serve", url], "env": {TOKEN_VARIABLE: token}}
 
 
 @contextmanager
 def installing(path: Path, program: Assistant) -> Iterator[Callable[[str, str], None]]:
-    """Yield a function that writes the node's URL and a token into the file of a program.
+    """Yield a function that writes the node's URL and a token into an assistant's config file.
 
-    Everything else in the file stays, also comments. All that can be refused is tried before the
-    block, in which a new token ends the old one.
+    The rest of the file, including comments, is preserved. The write is rehearsed before the block
+    runs, because issuing a new token in the block revokes the old one.
 
     Raises:
         Refused: the file is not a JSON object, or cannot be written.
@@ -81,7 +79,7 @@ def installing(path: Path, program: Assistant) -> Iterator[Callable[[str, str], 
         return text.encode(encoding)
 
     def write(url: str, token: str) -> None:
-        with _unchanged(path, "; its token has ended, so run this command again"):
+        with _unchanged(path, "; the old token was revoked, so run this command again"):
             replace_file(real, changed(url, token))  # only its owner may read the token
 
     with _unchanged(path):
@@ -89,7 +87,7 @@ def installing(path: Path, program: Assistant) -> Iterator[Callable[[str, str], 
         with tempfile.TemporaryFile(dir=real.parent) as trial:
             trial.write(changed("", ""))
         if real.exists():
-            real.open("r+b").close()  # a file that is read-only, or immutable
+            real.open("r+b").close()  # fails if the file is read-only or immutable
     yield write
 
 
@@ -98,14 +96,14 @@ def _unchanged(path: Path, more: str = "") -> Iterator[None]:
     try:
         yield
     except (OSError, ValueError, RecursionError) as failure:
-        raise Refused(f"{path} is not changed: {failure}{more}") from failure
+        raise Refused(f"could not update {path}: {failure}{more}") from failure
 
 
 def serve(url: str, token: str, lines: TextIO, answers: TextIO) -> None:
-    """Pass messages on until `lines` end. Several requests may wait at once.
+    """Forward each message in `lines` to the node, concurrently, and write the responses.
 
     Raises:
-        UsageError: `url` is malformed, or would show the token to others.
+        UsageError: `url` is malformed, or would expose the token.
     """
     writing = threading.Lock()
 
@@ -127,7 +125,7 @@ def serve(url: str, token: str, lines: TextIO, answers: TextIO) -> None:
 
 
 def _post(ask: Callable[[dict[str, str], str], tuple[int, bytes]], token: str, line: str) -> str:
-    """Return the answer to one message as one line; empty if it needs none."""
+    """Forward one message, and return the response as one line, or "" if none is needed."""
     request_id = None
     try:
         message = json.loads(line)
@@ -137,17 +135,17 @@ def _post(ask: Callable[[dict[str, str], str], tuple[int, bytes]], token: str, l
             return json.dumps(json.loads(answer), ensure_ascii=False)
         if status < http.client.BAD_REQUEST or request_id is None:
             return ""
-        why = "the node knows no such token" if status == 401 else f"the node says http {status}"
+        why = "the node rejected the token" if status == 401 else f"the node returned HTTP {status}"
     except (OSError, http.client.HTTPException) as failure:
-        why = f"the node does not answer: {failure}"
+        why = f"the node did not respond: {failure}"
     except (ValueError, AttributeError, LookupError, TypeError):
-        why = "this is no message"
+        why = "invalid JSON-RPC message"
     error = {"code": INTERNAL_ERROR, "message": why}
     return json.dumps({"jsonrpc": "2.0", "id": request_id, "error": error})
 
 
 def _headers(message: Mapping[str, Any], token: str) -> dict[str, str]:
-    """Return the headers that HTTP has besides the message."""
+    """Return the HTTP headers to send with an MCP message."""
     headers = {"authorization": f"Bearer {token}", "content-type": "application/json"}
     headers["accept"] = f"application/json, {EVENTS}"
     params = message.get("params") or {}
@@ -164,10 +162,10 @@ def _ask(
     headers: dict[str, str],
     line: str,
 ) -> tuple[int, bytes]:
-    """Return the status and the answer; `on_progress` gets the notifications before it."""
+    """POST a message and return the status and response. Notifications go to `on_progress`."""
     connection = http.client.HTTPConnection(node.host)
     try:
-        connection.sock = node.connect()  # with TLS, or to a user whom we expect
+        connection.sock = node.connect()  # verifies the TLS certificate or the listening user
         connection.sock.settimeout(TIMEOUT_S)
         connection.request("POST", path, line.encode(), headers)
         response = connection.getresponse()
@@ -179,6 +177,6 @@ def _ask(
                 if "method" not in json.loads(data):
                     return response.status, data
                 on_progress(data.decode())
-        raise http.client.HTTPException("its answer broke off")
+        raise http.client.HTTPException("the response was truncated")
     finally:
         connection.close()

@@ -1,4 +1,4 @@
-"""Commands for the servers of agents, and `mcp install|serve`: be a server for people."""
+"""Commands for agents' MCP servers, plus `mcp install|serve`, which make the node a server."""
 
 import json
 import os
@@ -24,7 +24,7 @@ from identity.trust import Capability
 from sandbox.errors import MalformedInput
 from sandbox.formats.guest_json import check_depth
 
-GROWTH_MAX = 4  # of a definition by indentation; that of an ordinary schema doubles it
+GROWTH_MAX = 4  # how much indentation may enlarge a definition; a typical schema doubles
 Many = list[str] | None
 ServerName = Annotated[
     str, Argument("AGENT/SERVER", help="Agent and server, as `mcp list` prints them.")
@@ -58,48 +58,64 @@ def _row(info: McpServerInfo) -> Sequence[str]:
 
 def add(
     session: Session,
-    name: Annotated[str, Argument("NAME", help="Name of the server for the agent.")],
+    name: Annotated[str, Argument("NAME", help="The name by which the agent knows the server.")],
     words: Annotated[
         list[str] | None,
-        Argument(
-            "SERVER", help="After --: a command, a URL, JSON, a file with it, or - for stdin."
-        ),
+        Argument("SERVER", help="After --: a command, a URL, JSON, a JSON file, or - for stdin."),
     ] = None,
     *,
     agent: Annotated[
-        str | None, Option(metavar="AGENT", help="The agent that gets it, if there are several.")
+        str | None, Option(metavar="AGENT", help="The agent to add it to, if there are several.")
     ] = None,
-    read: Annotated[Many, Option(metavar="PATH", help="It may read this; repeatable.")] = None,
-    write: Annotated[Many, Option(metavar="PATH", help="It may change this; repeatable.")] = None,
-    network: Annotated[bool, Option(help="It may use the network.")] = False,
+    read: Annotated[Many, Option(metavar="PATH", help="Allow reading PATH. Repeatable.")] = None,
+    write: Annotated[Many, Option(metavar="PATH", help="Allow writing PATH. Repeatable.")] = None,
+    network: Annotated[bool, Option(help="Allow network access.")] = False,
     env: Annotated[
-        Many, Option(metavar="NAME[=VALUE]", help="A variable; by default with its value here.")
+        Many,
+        Option(
+            metavar="NAME[=VALUE]",
+            help="Set an environment variable. VALUE defaults to its current value.",
+        ),
     ] = None,
     header: Annotated[
-        Many, Option(metavar="NAME", help="A header for the URL; its value is asked for, or piped.")
+        Many,
+        Option(
+            metavar="NAME",
+            help="An HTTP header to send. Its value is prompted for, or read from stdin.",
+        ),
     ] = None,
     tool: Annotated[
-        Many, Option(metavar="TOOL", help="Only this tool, or pattern with *; repeatable.")
+        Many, Option(metavar="TOOL", help="Allow only this tool or * pattern. Repeatable.")
     ] = None,
     reads: Annotated[
-        Many, Option(metavar="TOOL", help="Confirm that this tool only reads; repeatable.")
+        Many, Option(metavar="TOOL", help="Confirm that this tool is read-only. Repeatable.")
     ] = None,
     ask: Annotated[
-        Literal["writes", "always", "risk"], Option(help="Which calls wait for your approval.")
+        Literal["writes", "always", "risk"], Option(help="Which calls need your approval.")
     ] = "writes",
     world: Annotated[
         Literal["own", "web", "both"] | None,
-        Option(help="For labels: it reaches your own data, the public web, or both."),
+        Option(
+            help="For labels: whether the server accesses your own data, the public web, or both."
+        ),
     ] = None,
-    memory_mb: Annotated[int | None, Option(help="Memory of each of its processes.")] = None,
-    replace: Annotated[bool, Option(help="Replace or update the server of this name.")] = False,
+    memory_mb: Annotated[
+        int | None, Option(help="Memory limit per server process, in MiB.")
+    ] = None,
+    replace: Annotated[bool, Option(help="Replace or update the server with this name.")] = False,
     yes: Annotated[
-        bool, Option(help="Ask nothing: it may read the paths that it names; believe its hints.")
+        bool,
+        Option(
+            help=(
+                "Skip prompts. Let the server read the paths in its arguments and environment, "
+                "and trust its read-only tool hints."
+            )
+        ),
     ] = False,
 ) -> None:
-    """Install a server, try it in its jail, and give it to an agent.
+    """Install a server, test it in its jail, and add it to an agent.
 
-    Variables that look like secrets, and headers, go into the vault.
+    Headers, and environment variables that look like secrets, are stored in the vault.
 
     Example: akshi-node mcp add git --agent coder --write ~/project -- uvx mcp-server-git
     """
@@ -116,11 +132,11 @@ def add(
 def give(
     session: Session,
     server: ServerName,
-    agent: Annotated[str, Argument("AGENT", help="The agent that gets it, too.")],
+    agent: Annotated[str, Argument("AGENT", help="The agent to copy the server to.")],
 ) -> None:
-    """Give a server to another agent, too.
+    """Copy a server to another agent.
 
-    It has the same rights and approved tools there.
+    The copy has the same permissions and approved tools.
 
     Example: akshi-node mcp give coder/git reviewer
     """
@@ -130,7 +146,7 @@ def give(
 
 
 def remove(session: Session, server: ServerName) -> None:
-    """Take a server from its agent; delete its package and secrets.
+    """Remove a server, and delete its package and secrets.
 
     Example: akshi-node mcp remove coder/git
     """
@@ -142,14 +158,16 @@ def remove(session: Session, server: ServerName) -> None:
 def reads(
     session: Session,
     server: ServerName,
-    tools: Annotated[Many, Argument("TOOL", help="By default, those whose hints say so.")] = None,
+    tools: Annotated[
+        Many, Argument("TOOL", help="Defaults to the tools annotated as read-only.")
+    ] = None,
     *,
-    none: Annotated[bool, Option(help="Take all confirmations back.")] = False,
+    none: Annotated[bool, Option(help="Revoke all confirmations.")] = False,
     yes: Annotated[bool, Option(help="Do not ask for confirmation.")] = False,
 ) -> None:
-    """Confirm which tools of a server only read.
+    """Confirm which of a server's tools are read-only.
 
-    With ask = "writes", all others ask.
+    With ask = "writes", all other tools need approval.
 
     Example: akshi-node mcp reads coder/git git_status git_log
     """
@@ -193,7 +211,7 @@ def approve(
         str | None,
         Option(metavar="HASH", help="Approve without asking, if the definition has this hash."),
     ] = None,
-    yes: Annotated[bool, Option(is_hidden=True)] = False,  # of the first release
+    yes: Annotated[bool, Option(is_hidden=True)] = False,  # kept for scripts from release 0.1
 ) -> None:
     """Show the definition of a new or changed tool, and approve it.
 
@@ -203,31 +221,32 @@ def approve(
     info = session.call(operations.show, agent, name, tool)
     if not session.as_json:
         _print(info)
-    elif yes:  # nobody has read the definition, so the output must say what was approved
+    elif yes:  # the user has not seen the definition, so print what is being approved
         with redirect_stdout(sys.stderr):
             _print(info)
     _note_always(session, info)
     if pin is None and not yes:
         if not sys.stdin.isatty():
-            raise UsageError("there is no terminal to ask", hint=_approval(info))
+            raise UsageError("cannot ask for confirmation without a terminal", hint=_approval(info))
         if not click.confirm("Approve this definition?"):
             raise Refused("not approved")
     elif pin not in (None, info.pin.hex()):
-        raise Refused("not approved: the definition has another hash now; read it again")
+        raise Refused("not approved: the definition's hash has changed; review it again")
     approved = session.call(operations.approve, agent, name, tool, info.pin)
     session.answer(approved, text=f"{agent}/{name} {tool} is approved as shown")
 
 
 def _note_always(session: Session, info: McpToolInfo) -> None:
-    """Say if a rule of `approvals always` would let the new definition run unasked, too."""
+    """Warn if an `approvals always` rule would also apply to the new definition."""
     scope = f"call-tool {info.server}/{info.tool}"
-    with suppress(UsageError):  # the node runs with an earlier file
+    with suppress(UsageError):  # the file on disk may be invalid while the node runs
         for spec in session.last_config().agents:
             rule = spec.approval.get(Capability.MCP)
             if spec.name == info.agent and rule and scope in rule.allow:
                 output.note(
-                    "you have allowed this tool always, so it runs unasked with this definition,"
-                    f" too; to be asked, take {scope!r} out of [agents.approval] in runtime.toml"
+                    'an "always" rule covers this tool, so the new definition will also run '
+                    f"without approval; to be asked, remove {scope!r} from [agents.approval] "
+                    "in runtime.toml"
                 )
 
 
@@ -241,17 +260,19 @@ def install(
         list[str] | None,
         Option(
             metavar="RIGHT",
-            help="What it may ask: a2a:AGENT, a2a:NODE/AGENT, journal:NAME, approvals:read;"
-            " repeatable. By default every agent of this node.",
+            help=(
+                "What it may use: a2a:AGENT, a2a:NODE/AGENT, journal:NAME or approvals:read. "
+                "Repeatable. Defaults to every agent on this node."
+            ),
         ),
     ] = None,
     cap: CapOption = None,
 ) -> None:
-    """Let an assistant or editor ask agents.
+    """Let an assistant or editor use this node's agents.
 
-    This writes the node into that program's list of MCP servers.
+    This adds the node to the program's list of MCP servers.
 
-    It becomes a client with a token of its own; `client remove` takes that back.
+    The program becomes an API client with its own token. Revoke it with `client remove`.
 
     Example: akshi-node mcp install cursor --allow a2a:reader
     """
@@ -274,17 +295,17 @@ def install(
         made = new_token()
         write(made.mcp_url, made.token)
     session.answer(
-        {"client": name, "file": str(path)}, text=f"{path} names this node; start {program} again"
+        {"client": name, "file": str(path)}, text=f"added this node to {path}; restart {program}"
     )
 
 
 def serve(
     session: Session,  # noqa: ARG001 - as every command
-    url: Annotated[str, Argument("URL", help="Where the node answers MCP.")],
+    url: Annotated[str, Argument("URL", help="The node's MCP endpoint.")],
 ) -> None:
-    """Pass MCP messages between standard streams and a node.
+    """Bridge MCP between standard input and output and a node.
 
-    For programs that start their MCP servers; `mcp install` writes this command for them.
+    This is for programs that launch their own MCP servers. `mcp install` configures it for them.
 
     Example: akshi-node mcp serve http://127.0.0.1:3211/mcp
     """
@@ -302,12 +323,12 @@ def _split(text: str) -> tuple[str, str]:
 
 
 def _approval(info: McpToolInfo) -> str:
-    """Return the command that approves this definition, and none that the server offers later."""
+    """Return the command that approves exactly this definition, by its hash."""
     return f"akshi-node mcp approve {info.agent}/{info.server} {info.tool} --pin {info.pin.hex()}"
 
 
 def _print(info: McpToolInfo) -> None:
-    """Print both definitions whole: what a person approves is what they could read."""
+    """Print the approved and offered definitions in full, so that nothing is approved unseen."""
     output.print_wrapped(f"{info.agent}/{info.server} {info.tool}: {info.state}")
     for title, text in (("approved", info.approved), ("offered now", info.offered)):
         if text is not None:
@@ -316,7 +337,7 @@ def _print(info: McpToolInfo) -> None:
 
 
 def _indented(text: str) -> str:
-    """Return JSON with indentation, unless that would push its words out of the terminal."""
+    """Indent JSON, unless that would inflate it enough to scroll its content off the screen."""
     try:
         check_depth(text)
     except MalformedInput:

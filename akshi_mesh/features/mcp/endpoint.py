@@ -1,8 +1,7 @@
-"""Send HTTP requests to one remote MCP server, with its credentials, and read what it answers.
+"""Send authenticated HTTP requests to one remote MCP server, and read its responses.
 
-What may be reached, how names are resolved and how long an answer may be is decided by
-`akshi_mesh.http.client`. A credential bound to the server's address is put in here, and never into
-anything else.
+`akshi_mesh.http.client` handles address checks, name resolution and size limits. Credentials bound
+to the server's URL are added here and nowhere else.
 """
 
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping
@@ -23,17 +22,17 @@ from sandbox.rules.endpoint import EndpointRule, Url
 
 RESPONSE_BYTES_MAX: Final = 64 << 20  # a response may be a stream of events for hours
 EVENT_ID_CHARS_MAX: Final = 1_000
-AGAIN_S: Final = (0.5, 30.0)  # shortest and longest pause before a stream is taken up again
+AGAIN_S: Final = (0.5, 30.0)  # minimum and maximum delay before resuming a stream
 AGAIN_S_DEFAULT: Final = 1.0
 
 
 class Endpoint:
-    """The address of a server and the addresses below it. Close it at the end."""
+    """An HTTP client for a server's URL and the paths under it. Call `close` when done."""
 
     def __init__(
         self, secrets: SecretsPort | None, agent: str, spec: McpServerSpec, login: Login | None
     ) -> None:
-        assert spec.url is not None, "a server with an argv is spoken to over pipes"
+        assert spec.url is not None, "a local server uses stdio"
         self._url = Url.parse(spec.url)
         path = self._url.path.rstrip("/") or "/"
         self._place = EndpointRule.parse(f"private {self._url.origin}{path}")
@@ -54,18 +53,18 @@ class Endpoint:
         context: RequestContext | None = None,
         is_endless: bool = False,
     ) -> AsyncIterator[HttpResponse]:
-        """Send a request. Follow one redirection, and renew a token that is refused, once.
+        """Send a request, following at most one redirect and refreshing the token at most once.
 
         Args:
-            method: of the request.
-            headers: of the request; credentials are added here.
-            body: of the request.
-            to: the result of `beside`; by default the address of the server.
+            method: the HTTP method.
+            headers: the request headers; credentials are added here.
+            body: the request body.
+            to: a URL returned by `beside`; defaults to the server's URL.
             context: records whether the request may have been sent.
-            is_endless: the answer may be silent for any time.
+            is_endless: disables the idle timeout for the response.
 
         Raises:
-            PortRefused: no answer came, or a credential must not be used.
+            PortRefused: there was no response, or a credential may not be used.
         """
         login = self._login
         may_follow = to is None
@@ -97,14 +96,14 @@ class Endpoint:
                     return
 
     def beside(self, reference: str) -> Url:
-        """Return the address for messages that a server with the older transport names.
+        """Resolve the message URL that a server announces in the legacy HTTP+SSE transport.
 
         Raises:
-            RequestFailed: the address is at another origin, which must not get the credentials.
+            RequestFailed: the URL has a different origin, which must not get the credentials.
         """
         url = self._joined(reference)
         if url is None or url.origin != self._url.origin:
-            raise RequestFailed("it wants its messages at another host or port")
+            raise RequestFailed("its message endpoint is on another host or port")
         return url
 
     def close(self) -> None:
@@ -120,7 +119,7 @@ class Endpoint:
     def _below(self, location: str) -> Url:
         url = self._joined(location)
         if url is None or not self._place.covers(url, "POST"):
-            raise RequestFailed("it redirects to a place that is not configured")
+            raise RequestFailed("it redirects outside the configured URL")
         return url
 
     def _joined(self, reference: str) -> Url | None:
@@ -131,7 +130,7 @@ class Endpoint:
 
 
 class ServerEvents:
-    """Reads server-sent events, and remembers where and when to continue after a break."""
+    """Parses server-sent events, and tracks the last event ID and retry delay for resuming."""
 
     def __init__(self) -> None:
         self.last_event = ""
@@ -181,11 +180,11 @@ async def messages_of(text: bytes) -> list[Message]:
     try:
         return await messages_in(text)
     except MalformedInput as excess:
-        raise RequestFailed(f"a message of {excess.why}") from excess
+        raise RequestFailed(f"a message exceeds the limits: {excess.why}") from excess
 
 
 async def whole_body(response: HttpResponse) -> bytes:
-    """Return the body. Raises LineTooLong."""
+    """Read a whole response body. Raises LineTooLong if it is too large."""
     pieces = []
     size = 0
     async for piece in response:

@@ -1,14 +1,14 @@
-"""Speak to a remote MCP server: each message is a request of its own.
+"""The Streamable HTTP transport for remote MCP servers. Each message is a separate request.
 
-    POST ──▶ 202                            a note, or an answer of ours
-         ──▶ JSON                           the answer
-         ──▶ events … the answer            with notes and questions before it
-             └── broke off ── GET, from the last event on ──┐
+    POST ──▶ 202                            for our notifications and responses
+         ──▶ JSON                           the response
+         ──▶ events … the response          preceded by server notifications and requests
+             └── interrupted ── GET, from the last event ───┐
                         ▲───────────────────────────────────┘
-    GET  ──▶ events                         the questions and notes of a server with a session
+    GET  ──▶ events                         requests and notifications from a stateful server
 
-A server with the older transport, HTTP with SSE, refuses the first POST. Its GET stream names the
-address for messages, and carries all answers.
+A server that uses the legacy HTTP+SSE transport rejects the first POST. Its GET stream then
+announces the URL for messages and carries all responses.
 """
 
 import json
@@ -47,10 +47,10 @@ from sandbox.pacing.signal import Signal
 from sandbox.ports import SecretsPort
 from sandbox.rules.endpoint import Url
 
-CONNECTIONS_MAX: Final = 16  # a server may ask back in each of its answers
-GOODBYE_S: Final = 1.0  # a server that takes longer forgets the session by itself
-STREAM_S: Final = 0.5  # a call waits so long for the GET stream; some servers send its head late
-OLDER_S: Final = 5.0  # for the first event of the older transport
+CONNECTIONS_MAX: Final = 16  # a server may send its own requests within each response
+GOODBYE_S: Final = 1.0  # for ending the session; a slower server will expire it anyway
+STREAM_S: Final = 0.5  # how long a call waits for the GET stream, whose headers may be late
+OLDER_S: Final = 5.0  # for the first event of the legacy transport
 _OLDER_STATUSES: Final = {400, 404, 405}  # MCP 2025-11-25, Transports, Backwards Compatibility
 _EVENTS: Final = {"Accept": "text/event-stream"}
 _FORMS: Final = {
@@ -68,7 +68,7 @@ async def over_http(
     *,
     login: Login | None = None,
 ) -> AsyncIterator[ServerLink]:
-    """Speak to the server of `agent` at `spec.url`, with the credentials for this address."""
+    """Open a link to the agent's server at `spec.url`, using the credentials for that URL."""
     link = RemoteServer(secrets, agent, spec, session, login)
     try:
         async with trio.open_nursery() as nursery:
@@ -81,19 +81,19 @@ async def over_http(
 
 
 class _GetStream:
-    """One GET request for what a server says outside of its answers."""
+    """The state of the GET stream that carries server-initiated messages."""
 
     def __init__(self, headers: Mapping[str, str], *, is_older: bool) -> None:
         self.headers = headers
         self.is_older = is_older
         self.scope = trio.CancelScope()
-        self.has_begun = trio.Event()  # or has failed
+        self.has_begun = trio.Event()  # also set on failure
         self.is_offered = True
         self.error = ""
 
 
 class RemoteServer:
-    """The link to one server. `listen` runs beside it."""
+    """The HTTP link to one server. `listen` must run concurrently."""
 
     is_remote = True
 
@@ -110,17 +110,17 @@ class RemoteServer:
         self._session = session
         self._login = login
         self._session_id = ""
-        self._post_to: Url | None = None  # with the older transport
+        self._post_to: Url | None = None  # only set for the legacy transport
         self._free = trio.Semaphore(CONNECTIONS_MAX)
         self._stream: _GetStream | None = None
         self._stream_wanted = Signal()
 
     async def send(self, message: Message, headers: Mapping[str, str]) -> None:
-        """Send a message; if it is a request, pass its answer to the session.
+        """Send a message. If it is a request, pass the response to the session.
 
         Raises:
-            ToolRefused: the request was not sent, or the status of the response refuses it.
-            AkshiError: nobody knows how it ended.
+            ToolRefused: the request was not sent, or was rejected with an HTTP error.
+            AkshiError: the outcome is unknown.
         """
         body = json.dumps(message).encode()
         if self._session_id:
@@ -135,12 +135,12 @@ class RemoteServer:
                 ):
                     pass
         except LineTooLong:
-            raise self._failed(f"a message over {LINE_BYTES_MAX} bytes") from None
+            raise self._failed(f"it sent a message over {LINE_BYTES_MAX} bytes") from None
         except RequestFailed as failure:
             raise self._failed(failure.why) from failure
 
     def forget_session(self) -> None:
-        """Forget a session that the server does not know any more."""
+        """Discard the state of a session that has expired on the server."""
         if self._stream is not None:
             self._stream.scope.cancel()
         self._session_id = ""
@@ -148,7 +148,7 @@ class RemoteServer:
         self._stream = None
 
     async def end_session(self) -> None:
-        """Let the server forget the session, and close the connections."""
+        """Ask the server to delete the session, and close the connections."""
         try:
             if self._session_id:
                 with suppress(PortRefused):
@@ -173,7 +173,7 @@ class RemoteServer:
                 raise
             stream = await self._wait_stream({}, is_older=True, wait_s=OLDER_S)
             if self._post_to is None:
-                why = stream.error or f"{refused}; its url is not that of an MCP server"
+                why = stream.error or f"{refused}; the url does not point to an MCP server"
                 raise NotServed(why) from refused
             await self._post(body, headers, answer)
 
@@ -188,9 +188,9 @@ class RemoteServer:
                     had_session = SESSION_HEADER in headers or post_to is not None
                     await self._refuse(response, had_session=had_session)
                 if post_to is not None and response.status < 300:
-                    return  # the answer comes over the GET stream
+                    return  # the response arrives on the GET stream
                 if response.status != 200:
-                    raise self._failed(f"it answers with HTTP status {response.status}")
+                    raise self._failed(f"it returned HTTP status {response.status}")
                 self._session_id = self._session_id or header(response, SESSION_HEADER)
                 await answer.read(response)
         except RequestFailed as failure:
@@ -199,25 +199,29 @@ class RemoteServer:
             raise NotServed(f"it cannot be reached: {failure.why}") from failure
         while not answer.has_come:
             if not answer.stream.last_event:
-                raise self._failed("it ended without an answer")
+                raise self._failed("the stream ended without a response")
             await trio.sleep(answer.stream.again_s)
             again = {**_EVENTS, **headers, "Last-Event-ID": answer.stream.last_event}
             again |= {SESSION_HEADER: self._session_id} if self._session_id else {}
             async with self._endpoint.response("GET", again) as response:
                 if response.status != 200:
-                    raise self._failed(f"its answer broke off: HTTP status {response.status}")
+                    raise self._failed(
+                        f"could not resume the interrupted response: HTTP status {response.status}"
+                    )
                 await answer.read(response)
 
     async def _refuse(self, response: HttpResponse, *, had_session: bool) -> NoReturn:
-        """Raise the reason why the server refuses a request."""
+        """Raise the exception that corresponds to an HTTP error response."""
         status = response.status
         challenge = header(response, "www-authenticate")
         if self._login and (status == 401 or (status == 403 and "insufficient_scope" in challenge)):
             raise NotServed(self._login.refused(status, challenge), status=status)
-        errors = [one for one in await messages_of(await whole_body(response)) if "error" in one]
+        errors = [
+            reply for reply in await messages_of(await whole_body(response)) if "error" in reply
+        ]
         if errors and status not in {401, 403, 429}:
             raise ToolRefused.of(errors[0], status=status, had_session=had_session)
-        why = f"it answers with HTTP status {status}"
+        why = f"it returned HTTP status {status}"
         if status >= 500:
             raise self._failed(why)
         why += f": {ToolRefused.of(errors[0])}" if errors else ""
@@ -231,7 +235,7 @@ class RemoteServer:
     async def _wait_stream(
         self, headers: Mapping[str, str], *, is_older: bool, wait_s: float
     ) -> _GetStream:
-        """Have the GET stream opened: a server drops the questions that it cannot send."""
+        """Wait for the GET stream to open, because a server drops requests that it cannot send."""
         if self._stream is None:
             self._stream = _GetStream(headers, is_older=is_older)
             self._stream_wanted.notify()
@@ -242,7 +246,7 @@ class RemoteServer:
         return stream
 
     async def listen(self) -> NoReturn:
-        """Read each GET stream that a request wants."""
+        """Open and read a GET stream whenever a request needs one."""
         while True:
             await self._stream_wanted.wait()
             if (stream := self._stream) is not None:
@@ -250,7 +254,7 @@ class RemoteServer:
                     await self._keep(stream)
 
     async def _keep(self, stream: _GetStream) -> None:
-        """Read `stream`; open it again while calls are open."""
+        """Read `stream`, reopening it for as long as calls are pending."""
         events = ServerEvents()
         while True:
             try:
@@ -258,10 +262,10 @@ class RemoteServer:
             except RequestFailed as failure:
                 stream.error = failure.why
             except (AkshiError, LineTooLong):
-                pass  # a request meets the same error, and reports it
+                pass  # a request will hit the same error and report it
             stream.has_begun.set()
             if stream.is_older and self._post_to is not None:
-                self._session.expire("its stream of answers has ended")
+                self._session.expire("its response stream was closed")
             if stream.is_older or not stream.is_offered:
                 return
             if not self._session.is_waiting:
@@ -273,7 +277,8 @@ class RemoteServer:
         headers = {**_EVENTS, **stream.headers}
         async with self._endpoint.response("GET", headers, is_endless=True) as response:
             if response.status != 200 or not has_events(response):
-                stream.is_offered = response.status == 409  # it has not seen the last one end
+                # A 409 means that the server still considers the previous stream open.
+                stream.is_offered = response.status == 409
                 return
             if not stream.is_older:
                 stream.has_begun.set()
@@ -287,7 +292,7 @@ class RemoteServer:
 
 
 class _AnswerReader:
-    """Receives the answer to one request, and the notes and questions that come before it."""
+    """Reads the response to one request, and any server messages that precede it."""
 
     def __init__(self, session: Listener, number: object) -> None:
         self._session = session
@@ -296,7 +301,7 @@ class _AnswerReader:
         self.stream = ServerEvents()
 
     async def handle_message(self, message: Message) -> None:
-        """Pass a message on. An answer is that to this request, whatever its number says."""
+        """Forward a message to the session. Any response counts as ours, whatever its ID."""
         if "method" not in message:
             message["id"] = self._number
             self.has_come = True
@@ -307,7 +312,7 @@ class _AnswerReader:
         self._session.pass_over()
 
     async def read(self, response: HttpResponse) -> None:
-        """Read a response, which is JSON or a stream of events, up to the answer."""
+        """Read a JSON body or event stream until the JSON-RPC response arrives."""
         if not has_events(response):
             await _pass_on(await whole_body(response), self)
             return

@@ -1,11 +1,11 @@
-"""JSON with comments and trailing commas, as editors keep it: read it, or set one value in it."""
+"""Parse and edit JSON with comments and trailing commas, as used in editor settings."""
 
 import json
 import re
 from collections.abc import Sequence
 from typing import Any, Final
 
-# A string or comment without its end matches, too, so that no character is read twice.
+# Unterminated strings and comments also match, which keeps scanning linear.
 _COMMENT: Final = re.compile(r'("(?:[^"\\\n]|\\.)*"?)|//[^\r\n]*|/\*(?:[^*]|\*+[^*/])*(?:\*+/?)?')
 _LAST_COMMA: Final = re.compile(r'("(?:[^"\\\n]|\\.)*"?)|,\s*(?=[}\]])')
 _MEMBER: Final = re.compile(r'[\s,]*("(?:[^"\\\n]|\\.)*")\s*:\s*')
@@ -13,12 +13,12 @@ _DECODER: Final = json.JSONDecoder()
 
 
 def read(text: str) -> Any:
-    """Return the value of `text`. Raises ValueError or RecursionError."""
+    """Parse JSON with comments and trailing commas. Raises ValueError or RecursionError."""
     return json.loads(_blanked(_LAST_COMMA, _blanked(_COMMENT, text)))
 
 
 def with_value(text: str, keys: Sequence[str], value: object) -> str:
-    """Return `text` with `value` under `keys`; all other characters stay.
+    """Set the value at the path `keys`, preserving the rest of `text` exactly.
 
     >>> print(with_value('{"a": 1 /* mine */}', ["a"], 2))
     {"a": 2 /* mine */}
@@ -42,7 +42,7 @@ def with_value(text: str, keys: Sequence[str], value: object) -> str:
     end = len(plain.rstrip())
     for depth, key in enumerate(keys, 1):
         if plain[start] != "{":
-            raise ValueError("it holds no object")
+            raise ValueError("expected a JSON object")
         members = _members(plain, start)
         if key not in members:
             for inner in reversed(keys[depth:]):
@@ -55,7 +55,7 @@ def with_value(text: str, keys: Sequence[str], value: object) -> str:
 
 
 def _members(plain: str, start: int) -> dict[str, tuple[int, int]]:
-    """Return where the value of each key begins and ends, for the object at `start`."""
+    """Return the start and end offsets of each value in the object at `start`."""
     found = {}
     at = start + 1
     while member := _MEMBER.match(plain, at):
@@ -65,5 +65,5 @@ def _members(plain: str, start: int) -> dict[str, tuple[int, int]]:
 
 
 def _blanked(pattern: re.Pattern[str], text: str) -> str:
-    """Replace the matches that are not strings by blanks, so that all else keeps its place."""
+    """Replace matches outside strings with spaces, so that all offsets stay the same."""
     return pattern.sub(lambda found: found[1] or re.sub(r"[^\n]", " ", found[0]), text)

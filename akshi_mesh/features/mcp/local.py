@@ -1,4 +1,4 @@
-"""What a local server needs to start: its program, the files of that, and its variables."""
+"""Work out the executable, files and environment that a local MCP server needs in its jail."""
 
 import os
 import re
@@ -20,7 +20,7 @@ from sandbox.rules.endpoint import Url
 from sandbox.runtimes.native.program import files_of
 
 _BY_NAME: Final = re.compile(rb"#!\s*/usr/bin/env\s+(?:-S\s+)?([A-Za-z0-9_][\w.+-]*)")
-# The line that names an exception, in Node and in Python; else any line about a failure.
+# In order of preference: a Node or Python exception, then any line that mentions a failure.
 _CAUSES: Final = (
     re.compile(r"^[\s|]*[\w.]*(Error|Exception)\b"),
     re.compile(r"error|fail|cannot|denied|not found|no such|must|required", re.IGNORECASE),
@@ -33,7 +33,7 @@ def hidden_paths(home: Home) -> list[str]:
 
 
 def trusted_paths(config: str) -> list[str]:
-    """Return the paths from which the node takes rights or code; no server may replace them."""
+    """Return the paths of the node's configuration and code, which no server may replace."""
     return [config, sys.executable, *sys.path]
 
 
@@ -45,10 +45,10 @@ def policy_of(
     environ: Mapping[str, str],
     from_vault: Sequence[tuple[str, str]] = (),
 ) -> JailPolicy:
-    """Return the jail policy for the program of `spec`.
+    """Return the jail policy for the local server `spec`.
 
     Raises:
-        AkshiError: as `why_not_startable` says.
+        AkshiError: the server cannot start; see `why_not_startable`.
     """
     if why := why_not_startable(spec, environ):
         raise server_failed(spec.name, why=why)
@@ -77,7 +77,7 @@ def policy_of(
 
 
 def why_not_startable(spec: McpServerSpec, environ: Mapping[str, str]) -> str | None:
-    """Return what is known to keep the program of `spec` from starting, or None."""
+    """Return a known reason why the local server `spec` cannot start, or None."""
     if not spec.argv:
         return None
     if why := why_downloads(spec):
@@ -85,18 +85,18 @@ def why_not_startable(spec: McpServerSpec, environ: Mapping[str, str]) -> str | 
     if missing := [name for name in spec.env if name not in environ]:
         return f"{missing[0]} is not set in the node's environment"
     if "/" not in spec.argv[0] and find_program(spec.argv[0], environ) is None:
-        return f"no program {spec.argv[0]} in the node's PATH; install it, or write its path"
+        return f"no program {spec.argv[0]} in the node's PATH; install it, or use its absolute path"
     paths = (*(word for word in spec.argv[:1] if "/" in word), *spec.read, *spec.write)
-    return next((f"nothing at {path}" for path in paths if not os.path.exists(path)), None)  # noqa: PTH110 - never raises
+    return next((f"{path} does not exist" for path in paths if not os.path.exists(path)), None)  # noqa: PTH110 - never raises
 
 
 def variables_from_vault(
     agent: str, spec: McpServerSpec, secrets: SecretsPort | None
 ) -> list[tuple[str, str]]:
-    """Return the variables of `spec` that are secrets, and record their use.
+    """Return a server's secret environment variables from the vault, and record their use.
 
     Raises:
-        AkshiError: one has no value, or is revoked.
+        AkshiError: a secret is unset or revoked.
     """
     found = []
     for variable, name in spec.env_secrets:
@@ -113,7 +113,7 @@ def variables_from_vault(
 
 
 def cause_in(lines: Sequence[str]) -> str:
-    """Return the line of a program's last words that most likely says why it ended."""
+    """Return the line of a program's final output that most likely explains why it exited."""
     for pattern in _CAUSES:
         for line in reversed(lines):
             if pattern.search(line):
@@ -122,23 +122,25 @@ def cause_in(lines: Sequence[str]) -> str:
 
 
 def _modules_of(script: str) -> list[str]:
-    """Return the `node_modules` in which a script lies, or that of its project.
+    """Return the `node_modules` directory that contains a script, or its project's.
 
-    The outermost also has what pnpm keeps in `.pnpm`. One that is a link is left out: its author
-    could point it anywhere.
+    The outermost one is used, because it includes pnpm's `.pnpm`. A symlink is ignored, because its
+    author could point it anywhere.
     """
     found = []
     for path in {Path(script), Path(os.path.realpath(script))}:
         above = [folder for folder in path.parents if folder.name == MODULES]
         if not above and path.suffix in {".js", ".mjs", ".cjs", ".ts"}:
-            projects = [one for one in path.parents if (one / "package.json").is_file()]
+            projects = [parent for parent in path.parents if (parent / "package.json").is_file()]
             above = [project / MODULES for project in projects[:1]]
-        found += [str(one) for one in above[-1:] if one.is_dir() and not one.is_symlink()]
+        found += [
+            str(modules) for modules in above[-1:] if modules.is_dir() and not modules.is_symlink()
+        ]
     return found
 
 
 def _interpreter_of(program: str, environ: Mapping[str, str]) -> str | None:
-    """Return the interpreter that a script will look for by its name."""
+    """Resolve the interpreter that a script looks up by name, as in `#!/usr/bin/env node`."""
     start = b""
     with suppress(OSError):
         if Path(program).is_file():
@@ -146,13 +148,15 @@ def _interpreter_of(program: str, environ: Mapping[str, str]) -> str | None:
                 start = file.read(256)
     if named := _BY_NAME.match(start):
         name = named[1].decode()
-    elif start.startswith(b"#!") and MODULES in Path(program).parts:  # a shell script of pnpm
+    elif start.startswith(b"#!") and MODULES in Path(program).parts:  # a pnpm shell wrapper
         name = "node"
     else:
         return None
-    for found in (str(Path(program).with_name(name)), find_program(name, environ)):  # nvm: beside
+    # Nvm puts the interpreter next to the script.
+    for found in (str(Path(program).with_name(name)), find_program(name, environ)):
         with suppress(OSError):
-            # Only a binary: the author chose the name, and the user's scripts may hold passwords.
+            # Accept only a binary. The server's author chose the name, and one of the user's own
+            # scripts could contain passwords.
             if found and Path(found).is_file():
                 with Path(found).open("rb") as file:
                     if file.read(4) == b"\x7fELF":

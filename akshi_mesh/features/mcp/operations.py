@@ -1,6 +1,6 @@
-"""Add and remove MCP servers, ask how they are, and approve the definitions of their tools.
+"""Operations to add, remove and inspect MCP servers, and to approve their tool definitions.
 
-What servers say is a stranger's words.
+All text that comes from a server is untrusted.
 """
 
 import json
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from akshi_mesh.features.mcp.service import McpService
 
 PATIENT_S = 90.0  # a server may take a while to start and to answer
-INSTALL_S = 2_000.0  # two steps of an installer, and a trial
+INSTALL_S = 2_000.0  # two installer steps and a test run
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,13 +38,13 @@ class McpServerInfo:
 
 @dataclass(frozen=True, slots=True)
 class McpToolInfo:
-    """One tool that was seen, with its definition as JSON text.
+    """A tool that a server has listed, with its definitions as JSON strings.
 
     Attributes:
-        approved: what an agent may call.
-        offered: what the server says now, where that is something else.
-        pin: the hash of the definition that a person would approve.
-        reads: the owner has confirmed that the approved definition only reads.
+        approved: the definition that the agent may call.
+        offered: the server's current definition, if it differs from the approved one.
+        pin: the hash of the definition that an approval would apply to.
+        reads: whether the owner confirmed that the approved definition is read-only.
     """
 
     agent: str
@@ -60,12 +60,12 @@ class McpToolInfo:
 
 @dataclass(frozen=True, slots=True)
 class OAuthClient:
-    """The part of a login that is no secret: who the node is at which issuer.
+    """The non-secret part of an OAuth login: the client's registration with an issuer.
 
     Attributes:
-        auth_method: how the client proves itself at `token_endpoint`, as in RFC 7591.
-        scope: the granted scopes, with blanks between them.
-        renews: True if the issuer gave a refresh token.
+        auth_method: how the client authenticates at `token_endpoint` (RFC 7591).
+        scope: the granted scopes, separated by spaces.
+        renews: whether the issuer provided a refresh token.
     """
 
     server_url: str
@@ -80,7 +80,7 @@ class OAuthClient:
 
 @dataclass(frozen=True, slots=True)
 class OAuthTokens:
-    """The secrets of a login. Those that the issuer did not give are empty."""
+    """The secrets of an OAuth login. Any that the issuer did not provide are empty."""
 
     access_token: str = field(repr=False)
     refresh_token: str = field(default="", repr=False)
@@ -90,7 +90,7 @@ class OAuthTokens:
 
 @dataclass(frozen=True, slots=True)
 class TrialHeader:
-    """A header for the trial of a server: `format` with `value` in it, kept later as `secret`."""
+    """An HTTP header for a test run. `value` fills in `format`, and is later stored as `secret`."""
 
     secret: str
     header: str
@@ -100,7 +100,9 @@ class TrialHeader:
 
 @dataclass(frozen=True, slots=True)
 class ServerTrial:
-    """The definition of each tool, the reason against each refused one, or the failure in `why`."""
+    """The result of test-running a server: its tool definitions, refused tools, or `why` it
+    failed.
+    """
 
     tools: dict[str, str]
     refused: dict[str, str]
@@ -109,7 +111,7 @@ class ServerTrial:
 
 @dataclass(frozen=True, slots=True)
 class IssuerAnswer:
-    """The answer to one request of a login."""
+    """The HTTP response to one OAuth request."""
 
     status: int
     headers: list[tuple[str, str]]
@@ -118,13 +120,13 @@ class IssuerAnswer:
 
 @dataclass(frozen=True, slots=True)
 class LoginTarget:
-    """The server at which a person signs in.
+    """The server to sign in to.
 
     Attributes:
         issuer: the configured `oauth_issuer`, or empty.
-        challenge_status: 401 or 403 if the server has refused the node since the last login, or 0.
-        challenge: the header WWW-Authenticate of that refusal.
-        client: of the last login.
+        challenge_status: 401 or 403 if the server rejected a request since the last login, or 0.
+        challenge: the WWW-Authenticate header of that response.
+        client: the client of the last login, if any.
     """
 
     url: str
@@ -136,7 +138,7 @@ class LoginTarget:
 
 @dataclass(frozen=True, slots=True)
 class AddedServer:
-    """A server that is saved in `file`. It is not tried yet if it wants a login first."""
+    """A server that was saved in `file`. `is_tried` is False if it requires a login first."""
 
     agent: str
     server: str
@@ -147,10 +149,10 @@ class AddedServer:
 
 
 def hints_reading(definition: str) -> bool:
-    """Return True if the server says in the definition of a tool that it only reads."""
+    """Return whether a tool definition is annotated as read-only and not destructive."""
     hints = json.loads(definition).get("annotations")
-    is_said = isinstance(hints, dict) and hints.get("readOnlyHint") is True
-    return is_said and hints.get("destructiveHint") is not True
+    is_read_only = isinstance(hints, dict) and hints.get("readOnlyHint") is True
+    return is_read_only and hints.get("destructiveHint") is not True
 
 
 operations = Operations("mcp")
@@ -196,11 +198,11 @@ async def add(
     replace: bool = False,
     world: Literal["own", "web", "both"] | None = None,
 ) -> AddedServer:
-    """Install a server, try it in its jail, and give its tools to an agent; each call asks.
+    """Install a server, test it in its jail, and add it to an agent. Every call needs approval.
 
-    `recipe` is a command, a URL, or the JSON of a README. `env` has ``NAME=VALUE``, `headers` has
-    ``NAME: VALUE``. Values that look like secrets go into the vault. `world` says for labels what
-    a server with a network reaches.
+    `recipe` is a command, a URL, or the JSON from a README. `env` contains ``NAME=VALUE`` items and
+    `headers` contains ``NAME: VALUE`` items. Values that look like secrets are stored in the vault.
+    `world` tells labels what a networked server accesses.
     """
     from pathlib import Path
 
@@ -211,7 +213,7 @@ async def add(
         raise BadRequest("a command or a path has a NUL character")
     for path in (*read, *write):
         if not path.startswith(("/", "~")):
-            raise BadRequest(f"{path[:200]}: write the whole path, from / or ~")
+            raise BadRequest(f"{path[:200]}: expected an absolute path, starting with / or ~")
     new = steps.NewServer(
         name=server, agent=agent, read=read, write=write, env=env, headers=headers, tools=(),
         reads=(), ask="writes", network=network, memory_mb=None, replace=replace, yes=False,
@@ -225,23 +227,23 @@ async def add(
 
 @operations.changes(timeout_s=PATIENT_S)
 async def give(mcp: "McpService", agent: str, server: str, other: str) -> Done:
-    """Give a server to another agent, too.
+    """Copy a server to another agent.
 
-    It has the same rights and approved tools there.
+    The copy has the same permissions and approved tools.
     """
     from akshi_mesh.features.mcp.adding import steps
 
     await mcp.changing(lambda setup: steps.give(setup, agent, server, other))
-    return {"note": f"{other} has the tools of {server}, too"}
+    return {"note": f"{other} now has the tools of {server}"}
 
 
 @operations.changes(timeout_s=PATIENT_S, urgent=True)
 async def remove(mcp: "McpService", agent: str, server: str) -> Done:
-    """Take a server from its agent; delete its package and secrets."""
+    """Remove a server, and delete its package and secrets."""
     from akshi_mesh.features.mcp.adding import steps
 
     data = await mcp.changing(lambda setup: steps.remove(setup, agent, server))
-    return {"note": f"{server} is removed" + (f"; its data stays in {data}" if data else "")}
+    return {"note": f"{server} was removed" + (f"; its data stays in {data}" if data else "")}
 
 
 @operations.changes(timeout_s=PATIENT_S)
@@ -284,11 +286,11 @@ async def show(mcp: "McpService", agent: str, server: str, tool: str) -> McpTool
 async def pin(
     mcp: "McpService", agent: str, server: str, definitions: list[str], *, reads: list[str]
 ) -> list[McpToolInfo]:
-    """Replace all approved tools of a server by these definitions; those in `reads` only read."""
+    """Replace a server's approved tools with `definitions`. `reads` lists the read-only ones."""
     mcp.pins.replace_all(agent, server, definitions, reads=reads)
     for running in mcp.all():
         if (running.agent, running.spec.name) == (agent, server):
-            running.close()  # its next start is judged by the new pins
+            running.close()  # the next start is checked against the new pins
             running.refused = {}
     return [row.info for row in mcp.pins.rows(agent, server)]
 
@@ -304,10 +306,10 @@ async def tools(mcp: "McpService", agent: str, server: str) -> list[McpToolInfo]
 async def confirm_reads(
     mcp: "McpService", agent: str, server: str, tools: list[str], *, pins: list[bytes]
 ) -> list[McpToolInfo]:
-    """Confirm that these tools only read, and no others; `pins` has the hash of each."""
+    """Mark exactly these tools as read-only. `pins` contains each definition's hash."""
     mcp.find(agent, server)
     if len(tools) != len(pins):
-        raise BadRequest("expected the hash of each tool")
+        raise BadRequest("expected one hash in `pins` for each tool")
     mcp.pins.confirm_reads(agent, server, dict(zip(tools, pins, strict=True)))
     return [row.info for row in mcp.pins.rows(agent, server)]
 
@@ -338,7 +340,7 @@ async def ask_issuer(
     headers: list[tuple[str, str]],
     body: bytes,
 ) -> IssuerAnswer:
-    """Send one request of a login from the node, through its proxy and with its address checks."""
+    """Send one OAuth request from the node, using its proxy and address checks."""
     from akshi_mesh.features.mcp.login import issuer
     from sandbox.rules.endpoint import Url
 
@@ -356,7 +358,7 @@ async def ask_issuer(
 async def finish_login(
     mcp: "McpService", agent: str, server: str, client: OAuthClient, tokens: OAuthTokens
 ) -> None:
-    """Store the tokens of a login in the vault; the node renews them."""
+    """Store a login's tokens in the vault. The node refreshes them from then on."""
     found = mcp.find(agent, server)
     await mcp.login_of(found).keep(client, tokens)
     found.begin_anew()

@@ -1,10 +1,10 @@
-"""Store the approved definition of each tool.
+"""Store the approved (*pinned*) definition of each MCP tool.
 
-A tool may be called while its server defines it as it is pinned here. The first sight of a
-tool that the configuration names pins it; so does the first sight of a server, for the
-tools that a pattern covers. Whatever is new or different later waits for a person.
+A tool can only be called while its server's definition matches the pin. Pins are created on first
+use: for all allowed tools when a server is first seen, and later for any tool that the
+configuration names explicitly. Any other new or changed tool needs the owner's approval.
 
-The owner's word that a tool only reads holds for one definition, too.
+A confirmation that a tool is read-only also applies to just one definition.
 """
 
 import hashlib
@@ -21,12 +21,12 @@ from sandbox.audit import AuditEvent, AuditRecord
 from sandbox.ports import AuditPort
 from sync.storage.database import Database
 
-TOOLS_MAX = 512  # of one server; what comes after is not looked at
+TOOLS_MAX = 512  # per server; additional tools are ignored
 DEFINITION_BYTES_MAX = 64 * 1024
 # The fields that are shown to guests, so the ones that are pinned. Icons and `_meta` are not.
 _FIELDS = ("name", "title", "description", "inputSchema", "outputSchema", "annotations")
 _SEPARATORS = str.maketrans("-./", "___")
-# Characters that many typefaces show alike; case is folded after this.
+# Characters that look alike in many fonts. Case is folded afterward.
 _LOOK_ALIKES = str.maketrans("I1O0-./", "llOO___")
 TABLES = (
     """
@@ -54,11 +54,10 @@ CREATE TABLE IF NOT EXISTS mcp_reads (
 
 @dataclass(frozen=True, slots=True)
 class Definition:
-    """One tool as its server describes it: words of a stranger.
+    """A tool's untrusted definition, as canonical JSON.
 
-    A definition is a text in one form, and its hash is what a person approves: the name, the
-    description and the schemas are what a model reads before it decides, so a change in any of
-    them is a change of the tool.
+    The owner approves the hash of `text`. It covers the name, description and schemas, because a
+    model reads all of them and any could carry a prompt injection.
     """
 
     name: str
@@ -75,7 +74,7 @@ class Definition:
 
 @dataclass(frozen=True, slots=True)
 class Listing:
-    """The tools of one server: those with a good name of their own, and why the others are not."""
+    """A server's valid tools, and the reason why each of the others was refused."""
 
     tools: Mapping[str, Definition]
     refused: Mapping[str, str]
@@ -87,7 +86,7 @@ def pin_of(text: str) -> bytes:
 
 
 def property_names(schema: object) -> frozenset[str]:
-    """Return the properties of a JSON schema, and of those that it combines.
+    """Return a JSON schema's property names, including those under allOf, anyOf and oneOf.
 
     >>> sorted(property_names({"properties": {"to": {}}, "oneOf": [{"properties": {"cc": {}}}]}))
     ['cc', 'to']
@@ -106,12 +105,12 @@ def read_listing(
     *,
     cleaned: Callable[[str], str] = str,
 ) -> Listing:
-    """Read a server's list of tools; `broken` has those with invalid definitions, and why.
+    """Validate a server's tool list. `broken` maps already rejected tools to the reason.
 
-    A tool is refused if its name is not one the specification allows, or is one of several
-    that are the same, or the same to a careless eye: then all of them are.
+    A tool is refused if its name violates the specification. If several names are identical or look
+    alike, all of those tools are refused.
 
-    `cleaned` blots secrets out: what is read here is kept, shown to people and pinned.
+    `cleaned` redacts secrets, because the result is stored, displayed and pinned.
     """
     found: dict[str, Definition] = {}
     refused = {cleaned(name): why for name, why in broken.items()}
@@ -124,16 +123,20 @@ def read_listing(
         if not isinstance(name, str):
             continue
         if number == TOOLS_MAX:
-            refused[name[:128]] = f"more than {TOOLS_MAX} tools: this one and all after it"
+            refused[name[:128]] = (
+                f"more than {TOOLS_MAX} tools: this one and all later ones are ignored"
+            )
             break
         if not TOOL_NAME.fullmatch(name):
-            refused[cleaned(name)[:128]] = "a name that no tool may have"
+            refused[cleaned(name)[:128]] = "invalid tool name"
             continue
         for key in _keys(name):
             seen.setdefault(key, []).append(name)
         definition = _definition(name, tool, cleaned)
         if definition is None:
-            refused[name] = f"a definition over {DEFINITION_BYTES_MAX} bytes, or no text"
+            refused[name] = (
+                f"its definition is over {DEFINITION_BYTES_MAX} bytes, or is not valid JSON"
+            )
         else:
             found[name] = definition
     for names in seen.values():
@@ -153,13 +156,13 @@ def _definition(
             kept, ensure_ascii=False, sort_keys=True, separators=(",", ":"), allow_nan=False
         )
         too_long = len(text.encode()) > DEFINITION_BYTES_MAX
-    except ValueError:  # half a surrogate pair, or a number that is none
+    except ValueError:  # a lone surrogate, NaN or infinity
         return None
     return None if too_long else Definition(name, cleaned(text))
 
 
 def _keys(name: str) -> set[str]:
-    """Return the forms of `name` under which a person could confuse it with another name."""
+    """Return normalized forms of `name`, for detecting names that could be confused."""
     return {
         "letters " + name.casefold().translate(_SEPARATORS),
         "shapes " + name.translate(_LOOK_ALIKES).casefold(),
@@ -168,7 +171,7 @@ def _keys(name: str) -> set[str]:
 
 @dataclass(frozen=True, slots=True)
 class Pinned:
-    """A tool as it was approved, and as it is offered where that is something else."""
+    """A tool's approved definition, and the server's current one if that differs."""
 
     agent: str
     server: str
@@ -176,11 +179,11 @@ class Pinned:
     pinned: str | None
     offered: str | None
     at_ms: int
-    reads: bool = False  # the owner has confirmed it of the pinned definition
+    reads: bool = False  # the owner confirmed that the pinned definition is read-only
 
     @property
     def info(self) -> McpToolInfo:
-        """Return the tool as people see it."""
+        """The tool in the form that operations return."""
         shown = self.offered if self.offered is not None else self.pinned
         return McpToolInfo(
             self.agent,
@@ -208,7 +211,7 @@ class Pinned:
 
 @dataclass(eq=False, repr=False)
 class Pins:
-    """The table, and the audit records that go with each change of it."""
+    """The table of pinned tool definitions. Changes to it are audited."""
 
     database: Database
     audit: AuditPort
@@ -256,17 +259,11 @@ class Pins:
         return usable, refused
 
     def approve(self, agent: str, server: str, tool: str, pin: bytes) -> Pinned:
-        """Pin the offered definition, if it is still the one that the person saw.
-
-        Args:
-            agent: whose server it is.
-            server: its name.
-            tool: of the server.
-            pin: the hash of the definition that was shown.
+        """Pin the offered definition if its hash is still `pin`, the one that the user reviewed.
 
         Raises:
-            NotFound: never seen.
-            Denied: the tool is approved already, or has changed again.
+            NotFound: the server has never listed this tool.
+            Denied: the tool is already approved, or has changed again.
         """
         with self.database.transaction(fsync=True):
             row = self.row(agent, server, tool)
@@ -285,31 +282,31 @@ class Pins:
     def replace_all(
         self, agent: str, server: str, definitions: Iterable[str], *, reads: Iterable[str]
     ) -> None:
-        """Forget all about a server, pin these definitions, and confirm some as reading.
+        """Replace all of a server's pins with `definitions`, and mark `reads` as read-only.
 
         Raises:
-            BadRequest: a text is not the definition of a tool, or `reads` names another tool.
+            BadRequest: a definition is invalid, or `reads` lists an unknown tool.
         """
         try:
             tools = read_listing(map(json.loads, definitions)).tools
             pins = {tool: tools[tool].pin for tool in reads}
         except (ValueError, AttributeError, KeyError, RecursionError) as failure:
             raise BadRequest(
-                "expected definitions of tools in JSON, and names of them"
+                "expected tool definitions in JSON, and only their names in `reads`"
             ) from failure
         with self.database.transaction(fsync=True):
-            place = (agent, server)
-            self.database.execute("DELETE FROM mcp_pins WHERE agent = ? AND server = ?", place)
-            self.database.execute("DELETE FROM mcp_reads WHERE agent = ? AND server = ?", place)
+            key = (agent, server)
+            self.database.execute("DELETE FROM mcp_pins WHERE agent = ? AND server = ?", key)
+            self.database.execute("DELETE FROM mcp_reads WHERE agent = ? AND server = ?", key)
             for definition in tools.values():
                 self._settle(agent, server, definition, is_new=True)
             self.confirm_reads(agent, server, pins)
 
     def confirm_reads(self, agent: str, server: str, pins: Mapping[str, bytes]) -> None:
-        """Record that these tools only read, and no others of the server.
+        """Mark exactly the tools in `pins` as read-only.
 
         Raises:
-            NotFound, Denied: a tool is not pinned with the hash that the person saw.
+            NotFound, Denied: a tool is not pinned with the hash that the user reviewed.
         """
         with self.database.transaction(fsync=True):
             known = {row.tool: row for row in self.rows(agent, server)}
@@ -322,14 +319,16 @@ class Pins:
             for tool, pin in pins.items():
                 row = known.get(tool) or self.row(agent, server, tool)
                 if row.pinned is None or pin_of(row.pinned) != pin:
-                    raise Denied(row.problem or f"tool {tool} of {server} has changed; look again")
+                    raise Denied(
+                        row.problem or f"tool {tool} of {server} has changed; review it again"
+                    )
                 self._write(replace(row, at_ms=self.wall_ms()), "reads", pin)
                 self.database.execute(
                     "INSERT INTO mcp_reads VALUES (?, ?, ?, ?)", (agent, server, tool, row.pinned)
                 )
 
     def is_reading(self, agent: str, server: str, tool: str) -> bool:
-        """Return whether the owner has confirmed that the tool, as it is pinned, only reads."""
+        """Return whether the owner confirmed that the tool's pinned definition is read-only."""
         return bool(
             self.database.value(
                 "SELECT pinned = definition FROM mcp_pins JOIN mcp_reads"
@@ -339,7 +338,7 @@ class Pins:
         )
 
     def argument_names(self, agent: str, server: str, tool: str) -> frozenset[str] | None:
-        """Return the argument names in the pinned schema, or None if the tool is not pinned."""
+        """Return the argument names in a tool's pinned schema; empty if it is not pinned."""
         sql = "SELECT pinned FROM mcp_pins WHERE agent = ? AND server = ? AND tool = ?"
         pinned = self.database.value(sql, (agent, server, tool))
         return property_names(json.loads(pinned).get("inputSchema")) if pinned else None
@@ -350,7 +349,7 @@ class Pins:
             if row.tool == tool:
                 return row
         raise NotFound(
-            f"no tool {tool[:128]!r} of {server[:80]} was seen", hint="akshi-node mcp list"
+            f"{server[:80]} has not listed a tool {tool[:128]!r}", hint="akshi-node mcp list"
         )
 
     def rows(self, agent: str | None = None, server: str | None = None) -> list[Pinned]:
@@ -365,7 +364,7 @@ class Pins:
         return [replace(Pinned(*row[:-1]), reads=bool(row[-1])) for row in found]
 
     def _settle(self, agent: str, server: str, definition: Definition, *, is_new: bool) -> None:
-        """Record that the server offers the pinned definition; pin a first definition."""
+        """Pin a new tool, or clear the pending change of a tool that matches its pin again."""
         if is_new:
             row = Pinned(agent, server, definition.name, definition.text, None, self.wall_ms())
             self._write(row, "pinned", definition.pin)
@@ -377,7 +376,7 @@ class Pins:
         )
 
     def _forget(self, gone: Iterable[Pinned]) -> None:
-        """Delete tools that were never approved and that the server does not offer any more."""
+        """Delete tools that were never approved and that the server no longer offers."""
         for row in gone:
             if row.pinned is None:
                 self.database.execute(

@@ -1,12 +1,11 @@
-"""The MCP servers of all agents: started on first use, watched, and stopped with their agent.
+"""Manage agents' MCP servers, which start on first use and stop with their agent.
 
-    down ── first use ──▶ starting ─ session, tools, pins ─▶ up ── ended, stopped, timeout ──▶ down
-     ▲                        └── failed ──▶ down, and not tried again for a while      │
-     └──────────────────────────────────────────────────────────────────────────────────┘
+    down ── first use ──▶ starting ─ session, tools, pins ─▶ up ── exit, stop, timeout ──▶ down
+                              └── failure ──▶ down, with exponential backoff
 
-A call that is cancelled, takes too long or is no longer allowed closes the server it was
-made to: nothing that nobody waits for goes on. A call that a remote server has refused for its
-session is sent once more, in a new session.
+If a call is cancelled, times out or loses its permission, its server is closed, so that abandoned
+work cannot continue. A call that a remote server rejects because the session expired is retried
+once, in a new session.
 """
 
 import json
@@ -80,17 +79,17 @@ from sync.errors import StoreError
 log = structlog.get_logger()
 
 TABLES: Final = (*pins.TABLES, *tokens.TABLES)
-START_S_MAX: Final = 30.0  # to begin a session and list the tools; interpreters take seconds
-BACKOFF_S: Final = (0.5, 60.0)  # first and longest pause after a failure; it doubles
-REFUSED_MAX: Final = 20  # tools of a listing that the log names
-STABLE_S: Final = 60.0  # a server that lasted so long has not crashed in a loop
-LACKS_S: Final = 30.0  # after the pause of a failed server; then a pool's task may try it again
+START_S_MAX: Final = 30.0  # to open a session and list tools; interpreters take seconds
+BACKOFF_S: Final = (0.5, 60.0)  # initial and maximum delay after a failure
+REFUSED_MAX: Final = 20  # refused tools logged per listing
+STABLE_S: Final = 60.0  # a server that ran this long is not in a crash loop
+LACKS_S: Final = 30.0  # how long after its backoff a failed server still counts as missing
 AnswerT = TypeVar("AnswerT")
 
 
 @dataclass(slots=True)
 class Server:
-    """One server of one agent, whether it runs or not."""
+    """The state of one agent's MCP server, whether or not it is running."""
 
     agent: str
     spec: McpServerSpec
@@ -103,15 +102,15 @@ class Server:
     not_before_s: float = -math.inf
     began_s: float = 0.0
     scope: trio.CancelScope | None = None
-    over: trio.Event | None = None  # the end of its last life, until that has come
+    over: trio.Event | None = None  # set once the current run has fully shut down
     starting: trio.Lock = field(default_factory=trio.Lock)
     listing: trio.Lock = field(default_factory=trio.Lock)
-    named: frozenset[str] = frozenset()  # refused tools that the log has
-    share: LoopShare | None = None  # of the loop, for all that it makes the node do
+    named: frozenset[str] = frozenset()  # refused tools that were already logged
+    share: LoopShare | None = None  # limits the event loop time that this server can use
 
     @property
     def state(self) -> Literal["up", "down", "failed"]:
-        """Return the state of the server for people."""
+        """The state that `mcp list` reports."""
         if self.error:
             return "failed"
         return "down" if self.session is None else "up"
@@ -125,13 +124,13 @@ class Server:
             return ()
 
     def forget(self, tool: str) -> None:
-        """Forget the definition of `tool`, so that the next call asks the server again."""
+        """Drop the cached verdict on `tool`, so that the next call lists the tools again."""
         self.refused = {name: why for name, why in self.refused.items() if name != tool}
         if self.session is not None:
             self.session.forget_listing()
 
     def begin_anew(self) -> None:
-        """Forget the error of the old credentials, and end the session that they have begun."""
+        """After a new login, clear the error and backoff, and expire the current session."""
         self.error = None
         self.failures = 0
         self.not_before_s = -math.inf
@@ -139,28 +138,28 @@ class Server:
             self.session.is_expired = True
 
     def close(self) -> None:
-        """End the session and the program behind it, now."""
+        """Close the session and stop the server process immediately."""
         self.session = None
         if self.scope is not None:
             self.scope.cancel()
 
 
 class McpService:
-    """A service, and the `ToolPort` of the acts. Construct, then start `run`.
+    """The node's `ToolPort`, which runs MCP servers and calls their tools. Start it with `run`.
 
     Args:
-        agents: their configuration says which servers there are.
-        pins: which definitions were approved.
-        hidden: paths of the node, in no program's reach.
-        trusted: paths that no program may replace; see `JailPolicy`.
-        environ: variables, of which a server gets those it may have.
-        secrets: none of them is passed on, neither to a server nor from one.
+        agents: the agents whose configured servers to manage.
+        pins: the approved tool definitions.
+        hidden: node paths that no server may see.
+        trusted: paths that no server may replace; see `JailPolicy`.
+        environ: the node's environment; a server only gets its configured variables.
+        secrets: keeps secrets out of tool arguments and results.
         logins: the OAuth logins of remote servers.
-        find_jail: looks whether this host can jail programs; blocks.
-        command: the launcher of programs.
+        find_jail: probes this machine's jail support; blocking.
+        command: the jail launcher's command line.
     """
 
-    changing: NodeSetup  # only a running node has it
+    changing: NodeSetup  # only set on a running node
 
     def __init__(
         self,
@@ -178,7 +177,7 @@ class McpService:
         self._servers: dict[tuple[str, str], Server] = {}
         self.change(agents)
         self.pins = pins
-        # Prepares requests to the web. A running node has its proxy and its log already.
+        # Sets up the proxy and logging for outbound requests. A running node already has both.
         self.connected: Callable[[], AbstractContextManager[None]] = nullcontext
         self._secrets = secrets
         self._hidden = tuple(hidden)
@@ -192,20 +191,20 @@ class McpService:
         self.run = self._background.run
 
     def change(self, agents: Iterable[AgentSpec]) -> None:
-        """Use the servers of another configuration. End those that it has not, or has otherwise."""
+        """Apply a new configuration, closing any server that was removed or changed."""
         before = self._servers
         self._servers = {}
         for agent in agents:
             for spec in agent.mcp_servers:
-                place = agent.name, spec.name
-                known = before.get(place)
+                key = agent.name, spec.name
+                known = before.get(key)
                 is_same = known is not None and known.spec == spec
-                self._servers[place] = before.pop(place) if is_same else Server(agent.name, spec)
+                self._servers[key] = before.pop(key) if is_same else Server(agent.name, spec)
         for server in before.values():
             server.close()
 
     def stop_agent(self, agent: str) -> None:
-        """End the servers of `agent`; a later call starts them again."""
+        """Stop an agent's servers. A later call starts them again."""
         for server in self._servers.values():
             if server.agent == agent:
                 server.close()
@@ -228,14 +227,14 @@ class McpService:
         """Return the login of a remote server, or raise BadRequest."""
         if server.spec.url is None or self._logins is None:
             raise BadRequest(
-                f"{server.agent}/{server.spec.name} is a program; only a server with a url"
-                " has a login",
-                hint="give the program its token with env",
+                f"{server.agent}/{server.spec.name} is a local server; only a server with a "
+                "url has a login",
+                hint="pass the token to the server in its `env` setting",
             )
         return self._logins.of(server.agent, server.spec)
 
     def why_down(self, server: Server) -> str:
-        """Return why `server` is not up, for the owner; empty if nothing is known against it."""
+        """Return a server's error for the owner, or "" if there is no known problem."""
         if server.session is not None:
             return server.error or ""
         cause = cause_in(server.said) if server.error else ""
@@ -245,7 +244,7 @@ class McpService:
         return f"{error}: {self._failure_line(server, ToolRefused(cause))}"
 
     def lacks(self, agent: AgentSpec) -> Iterator[Lack]:
-        """Yield the servers of an agent that cannot start, or have lately failed to."""
+        """Yield a `Lack` for each of an agent's servers that cannot start or recently failed."""
         for spec in agent.mcp_servers if agent.needs("server") else ():
             server = self._servers.get((agent.name, spec.name))
             if server is None or server.session is not None:
@@ -261,7 +260,7 @@ class McpService:
                 why = f"its MCP server {spec.name} is down: {self.why_down(server)}"
                 yield Lack(state="no-server", why=why, hint="akshi-node mcp list")
 
-    # --- what guests ask ----------------------------------------------------------------------
+    # --- host calls ---------------------------------------------------------------------------
 
     def pin_problem(self, agent: str, request: CallTool) -> str | None:
         """Return the known reason why a tool may not be called, or None."""
@@ -271,11 +270,11 @@ class McpService:
         return server.refused.get(request.tool)
 
     def is_reading(self, agent: str, request: CallTool) -> bool:
-        """Return whether the owner has confirmed that the tool, as it is pinned, only reads."""
+        """Return whether the owner confirmed that the tool's pinned definition is read-only."""
         return self.pins.is_reading(agent, request.server, request.tool)
 
     def argument_names(self, agent: str, request: CallTool) -> frozenset[str] | None:
-        """Return the argument names in the pinned schema, or None if the tool is not pinned."""
+        """Return the argument names in the tool's pinned schema; empty if it is not pinned."""
         return self.pins.argument_names(agent, request.server, request.tool)
 
     async def pin_tools(self, agent: str, server: str, *, still_allowed: StillAllowed) -> None:
@@ -285,10 +284,10 @@ class McpService:
     async def list_tools(
         self, agent: str, request: ListTools, *, still_allowed: StillAllowed
     ) -> str:
-        """Return, as JSON, the tools that `agent` may call and the reasons against others.
+        """Return, as JSON, the tools that `agent` may call and why any others are refused.
 
         Raises:
-            ActFailed: the server cannot be asked.
+            ActFailed: the server is unavailable.
         """
         if request.server == ALL_SERVERS:
             names = [name for owner, name in self._servers if owner == agent]
@@ -301,7 +300,7 @@ class McpService:
         return await self._without_secrets(server, listed, FaultCode.UNAVAILABLE, TEXT_BYTES_MAX)
 
     def _failure_line(self, server: Server, failure: Exception) -> str:
-        """One line of a failure: a server that was shown a credential may have put it there."""
+        """Format an error as one line, redacting any credential that the server echoed."""
         if isinstance(failure, NotServed):
             failure = server_failed(server.spec.name, why=str(failure))
         return shown(failure, partial(self._redacted, server))
@@ -322,16 +321,16 @@ class McpService:
         return self._secrets.redactor(server.agent, *server.urls).text(answer)
 
     async def call_tool(self, agent: str, request: CallTool, *, still_allowed: StillAllowed) -> str:
-        """Call a tool, and return its answer as JSON.
+        """Call a tool and return its result as JSON.
 
         Raises:
-            ActFailed: it was not called; with `unknown`, how it ended is lost.
+            ActFailed: the tool was not called or, with the code `unknown`, its result was lost.
         """
         server = self._named(agent, request.server)
         if self._secrets:
             leak = await self._secrets.leaks(agent, request.arguments_json.encode())
             if leak is not None:
-                raise ActFailed(FaultCode.NOT_ALLOWED, f"the arguments hold the secret {leak}")
+                raise ActFailed(FaultCode.NOT_ALLOWED, f"the arguments contain the secret {leak}")
         try:
             answer = await self._call(server, request, still_allowed)
         except _Expired:
@@ -346,7 +345,8 @@ class McpService:
             why_not = f"{request.server} has no tool {request.tool}"
         if why_not is not None:
             raise ActFailed(FaultCode.NOT_ALLOWED, why_not)
-        arguments = json.loads(request.arguments_json)  # ours, and longer than what the guest wrote
+        # The node serialized this, so it is trusted, and may exceed the guest's size limit.
+        arguments = json.loads(request.arguments_json)
         timer = trio.CancelScope()
 
         def on_progress() -> None:
@@ -359,7 +359,10 @@ class McpService:
     async def _refresh(
         self, server: Server, still_allowed: StillAllowed, *, lists: bool
     ) -> McpSession:
-        """Return an open session whose tools are judged; with `lists`, judge them in any case."""
+        """Return an open session whose tools were checked against the pins.
+
+        With `lists`, the tools are fetched again even if the cached list is fresh.
+        """
         session = await self._up(server)
 
         async def refresh() -> None:
@@ -389,12 +392,12 @@ class McpService:
         lost: FaultCode,
         timer: trio.CancelScope | None = None,
     ) -> AnswerT:
-        """Wait for `call` while it is allowed and in time; `lost` is the fault if it is neither."""
+        """Await `call`. If it times out or loses its permission, fail with the code `lost`."""
         why = still_allowed()
         if why is not None:
             raise ActFailed(FaultCode.CANCELLED, why)
         if not self._background.is_running:
-            raise ActFailed(FaultCode.CANCELLED, "the node stops")
+            raise ActFailed(FaultCode.CANCELLED, "the node is stopping")
         watch = _Watch(timer or trio.CancelScope(), still_allowed)
         watch.scope.deadline = trio.current_time() + server.spec.timeout_s
         self._background.start_soon(watch.run)
@@ -423,17 +426,17 @@ class McpService:
             watch.over.cancel()
             if not is_answered:
                 server.close()
-        late = f"{server.spec.name} did not answer within {server.spec.timeout_s:g} s"
+        late = f"{server.spec.name} did not respond within {server.spec.timeout_s:g} s"
         server.error = server.error if watch.why else late
         raise ActFailed(lost, watch.why or late)
 
-    # --- the life of a server -----------------------------------------------------------------
+    # --- server lifecycle ---------------------------------------------------------------------
 
     async def look(self, server: Server) -> None:
-        """Ask `server` for its tools now, and start it for that; for people.
+        """Refresh a server's tool list for the owner, starting the server if necessary.
 
         Raises:
-            ActFailed: it cannot be asked.
+            ActFailed: the server is unavailable.
         """
         await self._refresh(server, lambda: None, lists=True)
 
@@ -461,13 +464,13 @@ class McpService:
                 await server.over.wait()
             wait_s = server.not_before_s - trio.current_time()
             if wait_s > 0:
-                why = f"{server.error}; it is tried again in {math.ceil(wait_s)} s"
+                why = f"{server.error}; it can be retried in {math.ceil(wait_s)} s"
                 raise ActFailed(FaultCode.UNAVAILABLE, why)
             if not self._background.is_running:
-                raise ActFailed(FaultCode.CANCELLED, "the node stops")
+                raise ActFailed(FaultCode.CANCELLED, "the node is stopping")
             session: McpSession | None = await self._background.start(self._keep, server)
             if session is None:
-                raise ActFailed(FaultCode.UNAVAILABLE, server.error or "it was stopped")
+                raise ActFailed(FaultCode.UNAVAILABLE, server.error or "the server was stopped")
             return session
 
     async def _keep(
@@ -476,7 +479,7 @@ class McpService:
         *,
         task_status: trio.TaskStatus[McpSession | None] = trio.TASK_STATUS_IGNORED,
     ) -> None:
-        """One life of a server; what goes wrong is written down in it."""
+        """Run a server once, from start to shutdown. Failures are recorded in `server.error`."""
         server.over = over = trio.Event()
         server.share = server.share or LoopShare()
         try:
@@ -513,8 +516,7 @@ class McpService:
                     await end.has_come.wait()
                     server.session = None
                     error = f"{server.spec.name} {end.why}"
-            # A server that is broken or hostile in a way that nobody thought of is closed; it must
-            # not close the node.
+            # Catch everything: a broken or hostile server must never bring down the node.
             except* Exception as failures:
                 error = self._failure_line(server, first_of(failures))
             finally:
@@ -524,7 +526,7 @@ class McpService:
             error = f"{server.spec.name} did not start within {START_S_MAX:g} s"
         self._note_end(server, error)
         if session is None and not error:
-            server.error = f"{server.spec.name} was stopped before it had answered"
+            server.error = f"{server.spec.name} was stopped before it responded"
         log.info("mcp.down", why=error, **who)
         return session
 
@@ -562,11 +564,11 @@ class McpService:
 
 
 class _Expired(ActFailed):
-    """A call has not run, because the server has forgotten the session."""
+    """A call did not run because its session had expired on the server."""
 
 
 class _End:
-    """The end of a server, and what is told of it: the first reason is the true one."""
+    """Signals that a server has ended. The first reason given is kept."""
 
     def __init__(self) -> None:
         self.has_come = trio.Event()
@@ -578,7 +580,7 @@ class _End:
 
 
 class _Watch:
-    """Cancels a call when it is not allowed any more."""
+    """Cancels a call as soon as it is no longer allowed."""
 
     def __init__(self, scope: trio.CancelScope, still_allowed: StillAllowed) -> None:
         self.scope = scope
@@ -588,7 +590,8 @@ class _Watch:
 
     async def run(self) -> None:
         with self.over:
-            # The call may end between a ring and this task's turn. Then its task has forgotten it.
+            # The call may finish between the alarm and this task waking up. `still_allowed` must
+            # not be called after that, because the agent's task no longer tracks the call.
             while not self.over.cancel_called:
                 if (why := self._still_allowed()) is not None:
                     self.why = why
@@ -604,7 +607,7 @@ def build(node: NodeContext) -> McpService:
         Pins(node.database, node.audit, me=str(node.did), wall_ms=wall_ms),
         hidden=hidden_paths(node.home),
         trusted=trusted_paths(node.config.source or str(node.home.config_path)),
-        environ=os.environ,  # of which a server gets what its configuration names
+        environ=os.environ,  # a server only gets its configured variables
         secrets=node.secrets,
         logins=Logins(
             node.database,
@@ -624,7 +627,7 @@ def build(node: NodeContext) -> McpService:
 
 
 def build_offline(node: StoppedNode) -> McpService:
-    """Construct the service of a stopped node, which has pins and starts no server."""
+    """Construct the service for a stopped node. It manages pins but starts no servers."""
     pins = Pins(node.database, node.audit, me=str(Did(node.me)), wall_ms=wall_ms)
     service = McpService(node.config.agents, pins, hidden=(), trusted=(), environ={})
 

@@ -1,10 +1,11 @@
-"""One conversation with one server: agree on a revision, list its tools, call one.
+"""One JSON-RPC session with an MCP server: negotiate a revision, list tools and call them.
 
-    server/discover ── the newest revision ──────────────▶ open ── the server forgot it ──▶ expired
-          └── refused, or no answer ──▶ initialize ──────▶   ▲────────── `reopen` ────────────┘
+    server/discover ── the newest revision ──────────────▶ open ── lost by the server ────▶ expired
+          └── error or no response ───▶ initialize ──────▶   ▲────────── `reopen` ────────────┘
 
-Messages are JSON-RPC. Nothing is offered to a server, so each of its questions is refused at once.
-Its answers are not run through its own schemas: a pattern in one could hold the loop for minutes.
+The node offers no client capabilities, so it rejects every server request except ping. Results are
+not validated against the server's schemas, because a malicious regex in one could block the event
+loop for minutes.
 """
 
 import itertools
@@ -44,20 +45,21 @@ from sandbox.formats.mcp import (
 from sandbox.pacing.rate import TokenBucket, settle
 from sandbox.pacing.spans import current_traceparent
 
-# The size of all tool definitions of a server, checked in one turn; large servers have 200,000.
+# The total size of a server's tool definitions, which are checked in one event loop step. Large
+# servers have about 200,000 characters.
 LISTING_CHARS_MAX: Final = 2 << 20
-PAGES_MAX: Final = 64  # of one listing; a server that goes on for ever is cut off
-# The limit of unsolicited messages; a server that exceeds it is stopped. During a call they cost
-# the server its share of the loop, and are not counted: many a tool reports each step.
+PAGES_MAX: Final = 64  # per listing, so that endless pagination is cut off
+# A server that exceeds this rate of unsolicited messages is stopped. Messages during a call only
+# count against its event loop share, because many tools report every step.
 UNASKED_AT_ONCE: Final = 1_000
 UNASKED_PER_S: Final = 10.0
 FRESH_S_MAX: Final = 60.0  # the life of a cached listing, unless the server announces changes
-# Some older programs ignore `server/discover`. After this time `initialize` follows it; a program
-# that was only slow to start refuses that, and is asked again. A guess.
+# Some older local servers ignore `server/discover`, so `initialize` is sent after this estimated
+# delay. A server that was merely slow to start rejects that, and discovery is retried.
 DISCOVER_S: Final = 1.0
 DISCOVER_AGAIN_S: Final = 5.0
 _NO_SESSION: Final = {400, 404, 410}  # the specification says 404; servers use all three
-# The fields of a tool: its name and schema must be there, of the others none has another type.
+# The expected types of a tool's fields. Only `name` and `inputSchema` are required.
 _FIELDS: Final[Mapping[str, type]] = {
     "name": str,
     "inputSchema": dict,
@@ -69,7 +71,7 @@ _FIELDS: Final[Mapping[str, type]] = {
 
 
 class McpSession:
-    """An open session; its transport calls the methods of `Listener`."""
+    """A client session with one MCP server. It is the `Listener` of its transport."""
 
     def __init__(self, name: str, ended: Ended) -> None:
         self._name = name
@@ -80,10 +82,10 @@ class McpSession:
         self.is_expired = False
         self.why_closed = ""
         self._openings = 0
-        self._error_of_all: object = None  # the opening, and the error that its listing has got
+        self._error_of_all: object = None  # the last session-wide error, and its `_openings` count
         self._numbers = itertools.count(1)
         self._waiting: dict[str, _Question] = {}
-        self._on_progress: dict[str, Callable[[], None]] = {}  # of open calls, by their token
+        self._on_progress: dict[str, Callable[[], None]] = {}  # for pending calls, by token
         self._unasked = TokenBucket(
             burst=UNASKED_AT_ONCE, per_s=UNASKED_PER_S, now_s=trio.current_time()
         )
@@ -91,15 +93,15 @@ class McpSession:
         self._fresh_until_s = math.inf
         self._mirrored: dict[str, dict[str, tuple[str, ...]]] = {}  # per tool: header, argument
 
-    # --- what the server says ------------------------------------------------------------------
+    # --- incoming messages ---------------------------------------------------------------------
 
     async def handle_message(self, message: Message) -> None:
-        """Take one message of the server: an answer, a question or a note."""
+        """Handle a response, request or notification from the server."""
         number = message.get("id")
         if "method" not in message:
-            question = self._waiting.pop(str(number), None)
-            if question is not None:
-                question.answer(message)
+            pending = self._waiting.pop(str(number), None)
+            if pending is not None:
+                pending.answer(message)
                 return
         self.pass_over()
         if message.get("method") == "notifications/tools/list_changed":
@@ -107,10 +109,10 @@ class McpSession:
         elif message.get("method") == "notifications/progress":
             params = message.get("params")
             token = params.get("progressToken") if isinstance(params, dict) else None
-            if isinstance(token, int | str) and (tell := self._on_progress.get(str(token))):
-                tell()
+            if isinstance(token, int | str) and (callback := self._on_progress.get(str(token))):
+                callback()
         elif "method" in message and type(number) in (int, str):
-            # A model, a person, directories: the node offers none of them.
+            # The node supports none of sampling, elicitation and roots.
             reply: Message = {"error": {"code": NO_METHOD, "message": "not offered"}}
             reply = {"result": {}} if message["method"] == "ping" else reply
             assert self._link is not None, "messages arrive only over a link"
@@ -119,40 +121,40 @@ class McpSession:
 
     @property
     def is_waiting(self) -> bool:
-        """True while a request has no answer."""
+        """Whether any request is waiting for its response."""
         return bool(self._waiting)
 
     def pass_over(self) -> None:
-        """Count output that nobody asked for, and end a server that sends too much of it."""
+        """Count an unsolicited message, and stop a server that sends too many."""
         if not self._waiting and not self._unasked.take(trio.current_time()):
             self.lose("was stopped: it sent too many messages without a request")
 
     def lose(self, why: str) -> None:
-        """End the session: the server says no more, or too much."""
+        """Close the session because the server disconnected or misbehaved."""
         if self._is_open:
             self._ended(why)
         self.close(why)
 
     def expire(self, why: str) -> None:
-        """End all waits for an answer; the session has to be opened again."""
+        """Fail all pending requests, and mark the session as needing `reopen`."""
         self.is_expired = True
-        for question in self._waiting.values():
-            question.fail(server_failed(self._name, why=why))
+        for pending in self._waiting.values():
+            pending.fail(server_failed(self._name, why=why))
         self._waiting = {}
 
     def close(self, why: str) -> None:
-        """End all waits for an answer, and all later requests."""
+        """Fail all pending and future requests."""
         self.why_closed = self.why_closed or why
         self.expire(why)
 
-    # --- what we say ---------------------------------------------------------------------------
+    # --- outgoing requests ---------------------------------------------------------------------
 
     async def open(self, link: ServerLink, *, discovers: bool = True) -> None:
-        """Begin the session over `link`; without `discovers`, begin with `initialize`.
+        """Open the session over `link`. If `discovers` is false, go straight to `initialize`.
 
         Raises:
-            AkshiError: the server does not answer, or speaks no revision that we know.
-            NotServed: the server cannot be reached, or wants a login.
+            AkshiError: the server did not respond, or supports no known revision.
+            NotServed: the server is unreachable, or requires a login.
         """
         self._link = link
         self._openings += 1
@@ -164,12 +166,12 @@ class McpSession:
                 raise
             except ToolRefused as refused:
                 if link.is_remote or not await self._discover(DISCOVER_AGAIN_S):
-                    why = f"it refuses to begin a session: {refused}"
+                    why = f"it refused to start a session: {refused}"
                     raise server_failed(self._name, why=why) from refused
         self._is_open, self.is_expired = True, bool(self.why_closed)
 
     async def reopen(self) -> None:
-        """Begin anew after the server has forgotten the session. Raises as `open`."""
+        """Start a new session after the old one expired. Raises the same errors as `open`."""
         assert self._link is not None, "the session was open"
         self._link.forget_session()
         self._mirrored = {}
@@ -177,7 +179,7 @@ class McpSession:
         await self.open(self._link)
 
     async def _discover(self, wait_s: float) -> bool:
-        """Return True if the server says within `wait_s` that it speaks the newest revision."""
+        """Return whether the server confirms within `wait_s` that it has the newest revision."""
         self._version = NEWEST
         with trio.move_on_after(wait_s):
             for _ in range(2):
@@ -186,11 +188,11 @@ class McpSession:
                 except ToolRefused as refused:
                     if isinstance(refused, NotServed) and refused.status in {0, 401}:
                         raise
-                    # A server may refuse a revision and still name it; then it is asked again.
+                    # A server may reject a revision yet list it as supported, so try once more.
                     if refused.code == WRONG_VERSION and _names_newest(refused.data, "supported"):
                         continue
                     return False
-                except AkshiError:  # older servers on the web answer with any status
+                except AkshiError:  # older remote servers respond with arbitrary statuses
                     if self.why_closed:
                         raise
                     return False
@@ -203,8 +205,8 @@ class McpSession:
         about = {"protocolVersion": OLDER[0], "capabilities": {}, "clientInfo": program_info()}
         version = (await self._ask("initialize", about)).get("protocolVersion")
         if version not in (NEWEST, *OLDER):
-            named = repr(version[:40]) if isinstance(version, str) else "which it does not name"
-            raise server_failed(self._name, why=f"it speaks another version of MCP, {named}")
+            named = repr(version[:40]) if isinstance(version, str) else "which it did not specify"
+            raise server_failed(self._name, why=f"it uses an unsupported version of MCP, {named}")
         self._version = version
         if version != NEWEST:
             note = {"jsonrpc": "2.0", "method": "notifications/initialized"}
@@ -216,29 +218,29 @@ class McpSession:
         return self._listing_is_old or trio.current_time() >= self._fresh_until_s
 
     def forget_listing(self) -> None:
-        """Have the tools listed again before the next call."""
+        """Invalidate the cached tool list, so that it is fetched before the next call."""
         self._listing_is_old = True
 
     async def list_tools(self) -> tuple[list[Message], dict[str, str]]:
-        """Return every tool of all pages, and why those are refused that are none.
+        """Fetch all pages of tools. Return the valid ones, and why each other one is refused.
 
         Raises:
-            AkshiError: no answer, or none that an MCP server gives.
-            ToolRefused: the server says that it does not list them.
-            SessionExpired: the server may have forgotten the session.
+            AkshiError: there was no valid response.
+            ToolRefused: the server returned an error.
+            SessionExpired: the session may have expired on the server.
         """
         self._listing_is_old = False
-        is_whole = False
+        is_complete = False
         opening = self._openings
         try:
             found, refused = await self._listed()
-            is_whole = True
+            is_complete = True
         except ToolRefused as refusal:
             if self._is_remote and self._may_be_forgotten(refusal):
                 raise self._expired(opening, refusal) from refusal
             raise
         finally:
-            self._listing_is_old = self._listing_is_old or not is_whole
+            self._listing_is_old = self._listing_is_old or not is_complete
         return found, refused
 
     async def _listed(self) -> tuple[list[Message], dict[str, str]]:
@@ -250,16 +252,16 @@ class McpSession:
             page = await self._ask("tools/list", params)
             tools = page.get("tools")
             if not isinstance(tools, list):
-                raise server_failed(self._name, why="its listing has no tools")
+                raise server_failed(self._name, why="its tools/list response has no list of tools")
             for number, tool in enumerate(tools[: TOOLS_MAX + 1], 1):
                 named = isinstance(tool, dict) and isinstance(tool.get("name"), str)
                 name = tool["name"][:128] if named else f"(number {number})"
                 length = len(json.dumps(tool, ensure_ascii=False))
                 size += length if length <= DEFINITION_BYTES_MAX else 0
                 if length > DEFINITION_BYTES_MAX:
-                    why: str | None = f"a definition over {DEFINITION_BYTES_MAX} bytes"
+                    why: str | None = f"its definition is over {DEFINITION_BYTES_MAX} bytes"
                 elif size > LISTING_CHARS_MAX:
-                    why = f"all tools before it take {LISTING_CHARS_MAX} characters"
+                    why = f"the server's tool definitions exceed {LISTING_CHARS_MAX} characters"
                 else:
                     why = self._problem(tool)
                 if why is None:
@@ -275,7 +277,7 @@ class McpSession:
         return found, refused
 
     def _problem(self, tool: Any) -> str | None:
-        """Return why `tool` is none, or None. Remember which arguments its headers repeat."""
+        """Return why `tool` is invalid, or None. Also note the arguments mirrored in headers."""
         if not isinstance(tool, dict):
             return "its definition is invalid"
         for field, kind in _FIELDS.items():
@@ -292,27 +294,27 @@ class McpSession:
         return None
 
     def _set_listing_lifetime(self, page: Message) -> None:
-        """Decide how long the listing that has `page` counts."""
+        """Set how long the tool list may be cached, based on one of its pages."""
         assert self._link is not None, "it has listed its tools"
         fresh_s = FRESH_S_MAX
         if self._version == NEWEST:
             ttl_ms = page.get("ttlMs")
             fresh_s = min(ttl_ms / 1_000, FRESH_S_MAX) if isinstance(ttl_ms, int | float) else 0.0
-        elif not self._link.is_remote:  # a program announces each change
+        elif not self._link.is_remote:  # a local server announces each change
             fresh_s = math.inf
         self._fresh_until_s = trio.current_time() + max(0.0, fresh_s)
 
     async def call_tool(
         self, tool: str, arguments: Message, on_progress: Callable[[], None] = lambda: None
     ) -> Message:
-        """The answer: content, structuredContent where there is one, isError.
+        """Call a tool. Return its `content`, `isError` and, if present, `structuredContent`.
 
-        `on_progress` is called whenever the server reports the progress of this call.
+        `on_progress` is called for each progress notification about this call.
 
         Raises:
-            ToolRefused: the server says that it did not do it.
-            SessionExpired: the tool has not run, and may be called again after `reopen`.
-            AkshiError: the connection ended, or what came is no answer.
+            ToolRefused: the server rejected the call.
+            SessionExpired: the tool did not run, and may be called again after `reopen`.
+            AkshiError: the connection closed, or the response is invalid.
         """
         # Many servers send nothing during a long call without this token, and proxies hang up.
         token = next(self._numbers)
@@ -332,14 +334,14 @@ class McpSession:
         finally:
             del self._on_progress[str(token)]
         if reply.get("resultType") == "input_required":
-            raise ToolRefused("it asked for a model or a person, which the node does not offer")
+            raise ToolRefused("it asked for sampling or user input, which the node does not offer")
         content = reply.get("content", [])
         if not isinstance(content, list):
-            raise server_failed(self._name, why="its answer has no content")
-        kept: Message = {"content": content, "isError": reply.get("isError") is True}
+            raise server_failed(self._name, why="its response has no content")
+        result: Message = {"content": content, "isError": reply.get("isError") is True}
         if reply.get("structuredContent") is not None:
-            kept["structuredContent"] = reply["structuredContent"]
-        return kept
+            result["structuredContent"] = reply["structuredContent"]
+        return result
 
     @property
     def _is_remote(self) -> bool:
@@ -350,10 +352,10 @@ class McpSession:
         return refusal.status in _NO_SESSION or not isinstance(refusal, NotServed)
 
     async def _was_not_known(self, opening: int, refusal: ToolRefused) -> bool:
-        """Return True if the server has refused a call for its session, before the tool could run.
+        """Return whether a call was rejected because of its session, so that the tool never ran.
 
-        The words of an error prove nothing: a tool may have a session of its own. But an error
-        that a listing gets, too, is not the error of a tool.
+        The error text proves nothing, because a tool may have its own sessions. But if `tools/list`
+        gets the same error, it did not come from the tool.
         """
         if refusal.status in _NO_SESSION and (refusal.had_session or opening != self._openings):
             return True
@@ -366,41 +368,41 @@ class McpSession:
         return self._error_of_all == (opening, refusal.code, str(refusal))
 
     def _expired(self, opening: int, refusal: ToolRefused) -> SessionExpired:
-        """Note that the session of `opening` is over, unless a newer one has begun."""
+        """Mark session number `opening` as expired, unless it has already been replaced."""
         self.is_expired = self.is_expired or opening == self._openings
         self._error_of_all = (opening, refusal.code, str(refusal))
-        what = "has forgotten the session" if refusal.had_session else "refuses a request"
+        what = "no longer knows the session" if refusal.had_session else "refused a request"
         return SessionExpired(f"it {what}: {refusal}")
 
     async def _ask(
         self, method: str, params: Message, headers: Mapping[str, str] | None = None
     ) -> Message:
-        """Return the result of a request. Raises AkshiError or ToolRefused."""
+        """Send a request and return its result. Raises AkshiError or ToolRefused."""
         assert self._link is not None, "the session is open"
         if self.why_closed:
             raise server_failed(self._name, why=self.why_closed)
         if self._version == NEWEST:
             params = {**params, "_meta": params.get("_meta", {}) | request_meta()}
         number = next(self._numbers)
-        question = self._waiting[str(number)] = _Question()
+        pending = self._waiting[str(number)] = _Question()
         try:
             await self._link.send(
                 {"jsonrpc": "2.0", "id": number, "method": method, "params": params},
                 {**request_headers(self._version, method, params), **(headers or {})},
             )
-            reply = await question.wait()
+            reply = await pending.wait()
         finally:
             self._waiting.pop(str(number), None)
         if "error" in reply:
             raise ToolRefused.of(reply)
         if not isinstance(reply.get("result"), dict):
-            raise server_failed(self._name, why="its answer has no result")
+            raise server_failed(self._name, why="its response has no result")
         result: Message = reply["result"]
         return result
 
 
 class _Question:
-    """A request that waits for its answer."""
+    """A request that is waiting for its response."""
 
     def __init__(self) -> None:
         self._has_ended = trio.Event()
@@ -424,18 +426,18 @@ class _Question:
 
 @asynccontextmanager
 async def open_session(name: str, connect: Connect, ended: Ended) -> AsyncIterator[McpSession]:
-    """Connect to the server `name`, begin a session, and listen until the end of the block.
+    """Connect to a server and yield an open session.
 
     Args:
-        name: of the server.
-        connect: opens the link, over which the session hears the server.
-        ended: called with a reason when the server says no more, or too much.
+        name: the server's name.
+        connect: opens the transport.
+        ended: called with the reason if the server disconnects or misbehaves.
 
     Raises:
-        AkshiError: no connection, or no session.
-        NotServed: the server cannot be reached, or wants a login.
+        AkshiError: the connection or handshake failed.
+        NotServed: the server is unreachable, or requires a login.
     """
-    # Some older programs end at a request that they do not know. They get a second start.
+    # Some older servers exit on an unknown request, so restart those without discovery.
     for discovers in (True, False):
         session = McpSession(name, ended)
         try:

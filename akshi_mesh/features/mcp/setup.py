@@ -1,7 +1,7 @@
-"""What the work on servers needs around it. A command and the node each have their own.
+"""The environment in which `adding/steps.py` runs. The CLI and the node each provide their own.
 
-A command installs and tries a server in its own process, with the PATH of the person who types it.
-The operations do the same work in a thread of the node, where nobody can be asked.
+The CLI installs and tests a server in its own process, with the user's PATH. Operations do the same
+work in one of the node's threads, where prompting is not possible.
 """
 
 from collections.abc import Awaitable, Callable, Mapping
@@ -28,11 +28,11 @@ ResultT = TypeVar("ResultT")
 
 @dataclass(slots=True)
 class Dialog:
-    """The talk with an owner who is not there: remarks are kept, and nothing is asked.
+    """Interaction with the owner. This base class collects notes and never prompts.
 
     Attributes:
-        environ: has the values that a recipe leaves open.
-        can_ask: a person answers at a terminal.
+        environ: supplies values for a recipe's placeholders.
+        can_ask: whether there is a terminal to prompt on.
     """
 
     environ: Mapping[str, str] = field(default_factory=dict, repr=False)
@@ -53,13 +53,13 @@ class Dialog:
         return ""
 
     def remedy(self, words: str, *, options: str) -> str:
-        """Return what helps: in `words`, or as `options` of a command."""
+        """Choose how to phrase a fix: as plain `words`, or as command-line `options`."""
         del options
         return words
 
 
 class BlockingCall(Protocol):
-    """Calls an operation of the node, and waits."""
+    """Calls a node operation and blocks until it returns."""
 
     def __call__(
         self, operation: Operation[P, ResultT], /, *args: P.args, **kwargs: P.kwargs
@@ -68,11 +68,11 @@ class BlockingCall(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class ServerSetup:
-    """The node whose servers are changed.
+    """Access to the node whose servers are being changed.
 
     Attributes:
-        reload: lets a running node use the file.
-        run: runs a trial to its end.
+        reload: reloads the configuration if the node is running.
+        run: runs an async server test to completion.
     """
 
     home: Home
@@ -84,7 +84,7 @@ class ServerSetup:
 
 
 class NodeSetup:
-    """Runs the work on the servers of a running node in a thread, one piece at a time."""
+    """Runs changes to a running node's servers in a worker thread, one at a time."""
 
     def __init__(self, node: "NodeContext") -> None:
         self._node = node
@@ -100,5 +100,5 @@ class NodeSetup:
         reload = partial(call, node_operations.reload)
         setup = ServerSetup(node.home, path, call, reload, trio.from_thread.run, Dialog())
         async with self._one_at_a_time:
-            # A node that ends does not wait for an installer.
+            # Abandon the thread, so that shutdown does not wait for an installer.
             return await trio.to_thread.run_sync(work, setup, abandon_on_cancel=True)

@@ -1,4 +1,4 @@
-"""Exchange messages with MCP servers that are jailed programs, one message a line."""
+"""The stdio transport for jailed MCP servers, and the types that all transports share."""
 
 import json
 from collections import deque
@@ -29,15 +29,15 @@ from sandbox.runtimes.native.program import COMMAND, Level, Program, running
 
 log = structlog.get_logger()
 
-LINES_AT_ONCE: Final = 20  # of a server's standard error, then one a second
-LAST_LINES_MAX: Final = 40  # hold the cause, above the stack that Node prints
-LAST_WORDS_S: Final = 0.5  # to read them, after the program has closed its output
+LINES_AT_ONCE: Final = 20  # burst of stderr lines to log, then one per second
+LAST_LINES_MAX: Final = 40  # enough to include the error above a Node stack trace
+LAST_WORDS_S: Final = 0.5  # time to drain stderr after stdout closes
 SHOWN_CHARS_MAX: Final = 300
 READ_CHARS_MAX: Final = 32 << 10  # of an error message; the longest encoding of a secret is shorter
 LINE_BYTES_MAX: Final = RESULT_BYTES_MAX + (2 << 20)  # with room for escapes and unused fields
 MESSAGES_MAX: Final = 100  # in one line; only the oldest revisions allow more than one
 LOGGED_CHARS_MAX: Final = 500  # of a line on standard error
-ENDED_BY_ITSELF: Final = "ended by itself"
+ENDED_BY_ITSELF: Final = "exited unexpectedly"
 _READ_BYTES: Final = 16 << 10  # 0.3 ms to split into the shortest lines
 _STDERR_LINE_BYTES_MAX: Final = 64 << 10
 Ended = Callable[[str], None]  # with the reason
@@ -45,37 +45,37 @@ Message = dict[str, Any]
 
 
 class Listener(Protocol):
-    """The session that hears a server."""
+    """The session, as seen by a transport that delivers a server's messages to it."""
 
     async def handle_message(self, message: Message) -> None:
-        """Take one message."""
+        """Handle one message from the server."""
 
     def pass_over(self) -> None:
         """Count output that is not a message."""
 
     def lose(self, why: str) -> None:
-        """End, because the server says no more."""
+        """Close the session because the server disconnected or misbehaved."""
 
     def expire(self, why: str) -> None:
-        """End all waits for an answer; the session has to be opened again."""
+        """Fail all pending requests, and mark the session as needing to be reopened."""
 
     @property
     def is_waiting(self) -> bool:
-        """Return True while a request has no answer."""
+        """Whether any request is waiting for its response."""
 
 
 class ServerLink(Protocol):
-    """The way to a server. What it answers, the `Listener` hears."""
+    """The sending side of a transport. Responses are delivered to the `Listener`."""
 
     @property
     def is_remote(self) -> bool:
-        """Return True for a server on the web, and False for a program."""
+        """True for an HTTP server, and False for a local process."""
 
     def forget_session(self) -> None:
-        """Forget a session that the server does not know any more."""
+        """Discard the state of a session that has expired on the server."""
 
     async def send(self, message: Message, headers: Mapping[str, str]) -> None:
-        """Send a message; `headers` go with it on the web. Raises AkshiError."""
+        """Send a message. `headers` only apply to HTTP. Raises AkshiError."""
 
 
 Connect = Callable[[Listener], AbstractAsyncContextManager[ServerLink]]
@@ -87,13 +87,12 @@ def server_failed(server: str, *, why: str) -> AkshiError:
 
 
 class ToolRefused(Exception):
-    """The server refused a request.
+    """The server rejected a request.
 
     Attributes:
-        code: of the JSON-RPC error, if there is one.
-        data: of that error.
-        status: of the HTTP response, if that says the request is refused; else 0.
-        had_session: True if that request named a session.
+        code, data: the fields of the JSON-RPC error, if there is one.
+        status: the HTTP error status, or 0.
+        had_session: whether the request carried a session ID.
     """
 
     def __init__(self, why: str, *, status: int = 0, had_session: bool = False) -> None:
@@ -105,7 +104,7 @@ class ToolRefused(Exception):
 
     @classmethod
     def of(cls, reply: Message, *, status: int = 0, had_session: bool = False) -> Self:
-        """Return the refusal in a message with an `error`."""
+        """Build the exception from a JSON-RPC error response."""
         error = reply["error"] if isinstance(reply["error"], dict) else {}
         words = error.get("message")
         why = words if isinstance(words, str) else "an error without a message"
@@ -115,29 +114,29 @@ class ToolRefused(Exception):
 
 
 class NotServed(ToolRefused):
-    """A remote server has not taken a request, whatever the request was for."""
+    """A request failed at the connection or HTTP level, before any tool could run."""
 
 
 class SessionExpired(NotServed):
-    """A request was refused for its session. It may be sent again in a new one."""
+    """A request was rejected because its session expired. It may be retried in a new one."""
 
 
 class StderrLog:
-    """Logs the output of a server that is no message, escaped and at a limited rate."""
+    """Logs a server's non-protocol output, escaped and rate-limited."""
 
     def __init__(self, agent: str, server: str) -> None:
-        self.last: deque[str] = deque(maxlen=LAST_LINES_MAX)  # of its standard error
+        self.last: deque[str] = deque(maxlen=LAST_LINES_MAX)  # the most recent stderr lines
         self.is_over = trio.Event()
         self._who = {"agent": agent, "server": server}
         self._lines = LineLimit(burst=LINES_AT_ONCE, per_s=1, now_s=trio.current_time())
 
     def log_stderr(self, line: str) -> None:
-        """Log a line of its standard error."""
+        """Log a line from the server's standard error."""
         self.last.append(line)
         self._log("mcp.said", line)
 
     def noise(self, line: str) -> None:
-        """Log a line that came where only messages may come; it was passed over."""
+        """Log a line on stdout that was ignored because it is not a message."""
         self._log("mcp.noise", line)
 
     def _log(self, event: str, line: str) -> None:
@@ -147,23 +146,26 @@ class StderrLog:
 
 
 async def bounded(answer: object, lost: FaultCode, *, bytes_max: int = RESULT_BYTES_MAX) -> str:
-    """Return `answer` as JSON; raise ActFailed with the code `lost` if no guest can get it."""
+    """Serialize `answer`. Raise ActFailed with the code `lost` if it is too large or invalid."""
     try:
         return await long_json.write(answer, bytes_max=bytes_max)
     except MalformedInput as malformed:
-        raise ActFailed(lost, f"the server's answer cannot be passed on: {malformed}") from None
+        raise ActFailed(
+            lost, f"the server's response cannot be passed to the agent: {malformed}"
+        ) from None
 
 
 def shown(failure: Exception, clean: Callable[[str], str]) -> str:
     """Return an untrusted error message as one line.
 
-    `clean` takes secrets out. The start of one that the first cut divides is behind the second.
+    `clean` redacts secrets. The text is truncated again after that, which drops any partial secret
+    that the first truncation left at the end.
     """
     try:
         text = clean(str(failure)[: 3 * READ_CHARS_MAX])[:READ_CHARS_MAX]
-    except AuditUnavailable:  # the text has a secret, which cannot be recorded: withhold it
+    except AuditUnavailable:  # a secret was found but could not be audited, so withhold the text
         return type(failure).__name__
-    except PortRefused as withheld:  # too many were found
+    except PortRefused as withheld:  # too many secrets were found
         return withheld.why
     line = " ".join(text.split())[:SHOWN_CHARS_MAX]
     return escape_text(line)[:SHOWN_CHARS_MAX] or type(failure).__name__
@@ -179,12 +181,12 @@ async def over_pipes(
     *,
     command: Sequence[str] = COMMAND,
 ) -> AsyncIterator[ServerLink]:
-    """Start the program of `policy` and speak to it, one message a line.
+    """Start a jailed server and yield a link that exchanges newline-delimited messages with it.
 
-    `stderr_log` gets what it says beside its messages.
+    All non-protocol output goes to `stderr_log`.
 
     Raises:
-        AkshiError: it was not started.
+        AkshiError: the server could not be started.
     """
     try:
         async with running(policy, level, command=command) as program:
@@ -198,7 +200,7 @@ async def over_pipes(
 
 
 class _Pipes:
-    """The standard input of a program."""
+    """A `ServerLink` that writes to a local server's standard input."""
 
     is_remote = False
 
@@ -207,19 +209,19 @@ class _Pipes:
         self._turn = trio.Lock()
 
     def forget_session(self) -> None:
-        """Do nothing: the session of a program ends with the program."""
+        """Do nothing, because a stdio session lasts as long as its process."""
 
     async def send(self, message: Message, headers: Mapping[str, str]) -> None:
-        del headers  # for the web
+        del headers  # only used for HTTP
         line = json.dumps(message).encode() + b"\n"
         async with self._turn:
-            # If it has ended, the reader finds the end of its pipe.
+            # If the server has exited, the reader detects and reports that.
             with suppress(trio.BrokenResourceError, trio.ClosedResourceError):
                 await self._program.stdin.send_all(line)
 
 
 async def _read_messages(program: Program, session: Listener, stderr_log: StderrLog) -> None:
-    """Lines become messages. Whatever is none is passed over: many a program prints a banner."""
+    """Parse stdout lines as messages. Other lines are skipped, as many servers print a banner."""
     lines = LineSplitter(bytes_max=LINE_BYTES_MAX)
     why = ENDED_BY_ITSELF
     try:
@@ -246,15 +248,15 @@ async def _read_messages(program: Program, session: Listener, stderr_log: Stderr
 
 
 def json_in(line: bytes) -> bytes:
-    """Return `line` without what stands before its message: many a program prints a banner."""
+    """Strip any banner or byte order mark that precedes the JSON message in `line`."""
     begins = max(0, line.find(b'{"jsonrpc"')) if line[:1] not in b"[{" else 0
     return line[begins:].removeprefix(b"\xef\xbb\xbf")
 
 
 async def messages_in(text: bytes) -> list[Message]:
-    """Return the messages of a JSON text: one, several in an array, or none.
+    """Return the JSON-RPC messages in `text`, which may be a single message or a batch.
 
-    `null` where a field may only be missing is passed over.
+    Top-level fields that are `null` are dropped, except for `id`.
 
     Raises:
         MalformedInput: the text has too many values or messages.
@@ -265,7 +267,8 @@ async def messages_in(text: bytes) -> list[Message]:
     if len(found) > MESSAGES_MAX:
         raise MalformedInput(f"over {MESSAGES_MAX} messages")
     return [
-        {key: kept for key, kept in one.items() if kept is not None or key == "id"} for one in found
+        {key: field for key, field in message.items() if field is not None or key == "id"}
+        for message in found
     ]
 
 
@@ -275,7 +278,7 @@ async def _read_stderr(program: Program, stderr_log: StderrLog) -> None:
     while piece:
         piece = await _piece(program.stderr)
         try:
-            found = lines.feed(piece or b"\n")  # its last words may have no line end
+            found = lines.feed(piece or b"\n")  # the last line may have no newline
         except LineTooLong:
             found = [piece]
             lines = LineSplitter(bytes_max=_STDERR_LINE_BYTES_MAX)
@@ -287,7 +290,7 @@ async def _read_stderr(program: Program, stderr_log: StderrLog) -> None:
 
 
 async def _piece(stream: trio.abc.ReceiveStream) -> bytes:
-    """Return the next output of a program; empty at its end."""
+    """Return the next chunk of a server's output, or b"" at EOF."""
     await settle()
     try:
         return bytes(await stream.receive_some(_READ_BYTES))

@@ -1,8 +1,8 @@
-"""Give an agent an MCP server. Begin with `steps.py`, which a command and the node both call.
+"""Add an MCP server to an agent. Start with `steps.py`, which both the CLI and the node call.
 
-recipe.py       reads how the README of a server says to start it
-permissions.py  asks the owner what the server may have
-packages.py     installs its package, and runs none of its code
-trial.py        starts it once in its jail
-terminal.py     takes these steps for a person at a terminal
+recipe.py       parses the start instructions from a server's README
+permissions.py  asks the owner what the server may access
+packages.py     installs the server's package without running its code
+trial.py        test-runs the server in its jail
+terminal.py     drives these steps from a terminal
 """

@@ -1,4 +1,4 @@
-"""Propose the author of a git server's commits: its jail lacks the user's git configuration."""
+"""Suggest a commit author for a git MCP server, which cannot read the user's git configuration."""
 
 import re
 import subprocess
@@ -16,7 +16,7 @@ _KEYS: Final = {"NAME": "user.name", "EMAIL": "user.email"}
 
 
 def is_git_server(names: Sequence[str]) -> bool:
-    """Return True if the name of its package, program or module says so.
+    """Guess from its package, program or module names whether a server works with git.
 
     >>> is_git_server(["python3", "-m", "mcp_server_git"]), is_git_server(["/git/github-server"])
     (True, False)
@@ -27,9 +27,12 @@ def is_git_server(names: Sequence[str]) -> bool:
 def author_variables(
     given: Mapping[str, str], folders: Sequence[str], dialog: Dialog, *, yes: bool
 ) -> dict[str, str]:
-    """Return the variables for the author that is `given`, or whom git has for the first folder."""
+    """Return the GIT_AUTHOR_* and GIT_COMMITTER_* variables, or {} if unknown or declined.
+
+    The author comes from `given`, or else from the git configuration of the first directory.
+    """
     folder = next(filter(Path.is_dir, map(Path, folders)), None)
-    if folder is None:  # it cannot commit
+    if folder is None:  # without a writable directory, the server cannot commit
         return {}
     author = {
         part: given.get(f"GIT_AUTHOR_{part}") or _configured(key, folder)
@@ -40,15 +43,15 @@ def author_variables(
     if not all(f"GIT_AUTHOR_{part}" in given for part in _KEYS):
         who = f"{author['NAME']} <{author['EMAIL']}>"
         if yes or not dialog.can_ask:
-            dialog.note(f"its commits have the author {who}, as in your git configuration")
-        elif not click.confirm(f"May it commit as {who}?", default=True, err=True):
+            dialog.note(f"the server will commit as {who}, from your git configuration")
+        elif not click.confirm(f"Allow the server to commit as {who}?", default=True, err=True):
             return {}
     roles = ("AUTHOR", "COMMITTER")
     return {f"GIT_{role}_{part}": value for role in roles for part, value in author.items()}
 
 
 def _configured(key: str, folder: Path) -> str:
-    """Return a setting of git in `folder`, or nothing. This runs no code of a repository."""
+    """Return a git setting in `folder`, or "" if it is unset. No repository code is run."""
     argv = ("git", "-C", str(folder), "config", "--get", key)
     try:
         done = subprocess.run(argv, capture_output=True, timeout=GIT_S, check=False)

@@ -1,7 +1,7 @@
-"""Install the package of a server from npm or PyPI, and run none of its code.
+"""Install a server's package from npm or PyPI without running any of its code.
 
-npm runs no scripts. uv takes only wheels, and starts the Python of the new environment only while
-that is empty. So a package first runs in the jail.
+npm runs with scripts disabled. uv only accepts wheels, and only starts the new environment's Python
+while the environment is empty. The package's code therefore first runs in the jail.
 """
 
 import json
@@ -23,15 +23,17 @@ from akshi_mesh.process.installer import open_to_all, output_of
 from akshi_mesh.process.npm import MODULES
 
 _NPM_NAME: Final = re.compile(r"(@\w[\w.-]*/)?\w[\w.-]*(@[\w.+^~<>=*| -]+)?", re.ASCII)
-_BUILD: Final = "its build would run outside of the jail; build it yourself, and add the program"
+_BUILD: Final = (
+    "its build would run outside the jail; build it yourself, and add the resulting program"
+)
 
 
 def install(package: Package, folder: Path, note: Callable[[str], None]) -> tuple[str, ...]:
-    """Install `package` into the empty `folder`, and return the words that start its program.
+    """Install `package` into the empty `folder`, and return the argv that starts it.
 
     Raises:
-        UsageError: the package is not one of the registry, or has no such program.
-        CommandFailed: npm or uv has failed.
+        UsageError: the package is not from the registry, or lacks the requested executable.
+        CommandFailed: npm or uv failed.
     """
     is_npm = package.registry == "npm"
     argv = _from_npm(package, folder, note) if is_npm else _from_pypi(package, folder)
@@ -40,15 +42,15 @@ def install(package: Package, folder: Path, note: Callable[[str], None]) -> tupl
 
 
 def _from_npm(package: Package, folder: Path, note: Callable[[str], None]) -> tuple[str, ...]:
-    wanted = [_file(one, ".tgz") or one for one in package.wanted]
-    for one in package.wanted:
-        if not (_file(one, ".tgz") or _NPM_NAME.fullmatch(one)):
-            raise UsageError(f"{one[:80]!r} is not a package of npm's registry: {_BUILD}")
+    wanted = [_file(written, ".tgz") or written for written in package.wanted]
+    for spec in package.wanted:
+        if not (_file(spec, ".tgz") or _NPM_NAME.fullmatch(spec)):
+            raise UsageError(f"{spec[:80]!r} is not an npm registry package: {_BUILD}")
     npm.install(wanted, folder, needed_by="this server")
     locked = _json(folder / "package-lock.json").get("packages", {})
-    if unbuilt := [key for key, one in locked.items() if one.get("hasInstallScript")]:
-        whose = ", ".join(key.rpartition(f"{MODULES}/")[2] for key in unbuilt)
-        note(f"the install scripts of {whose} were not run")
+    if unbuilt := [key for key, entry in locked.items() if entry.get("hasInstallScript")]:
+        skipped = ", ".join(key.rpartition(f"{MODULES}/")[2] for key in unbuilt)
+        note(f"the install scripts of {skipped} were not run")
     programs: dict[str, Path] = {}
     names = list(_json(folder / "package.json").get("dependencies", {}))
     for name in names:
@@ -58,7 +60,7 @@ def _from_npm(package: Package, folder: Path, note: Callable[[str], None]) -> tu
         programs |= {key: (path / str(file)).resolve() for key, file in bins.items()}
     script = _chosen(programs, package, default=names[0].rpartition("/")[2] if names else "")
     if not (script.is_relative_to(folder.resolve()) and script.is_file()):
-        raise UsageError(f"{package.wanted[0]} does not contain its program")
+        raise UsageError(f"{package.wanted[0]} does not contain the executable that it declares")
     with script.open("rb") as file:
         first = file.readline(256)
     if first.startswith((b"\x7fELF", b"#!")) and b"node" not in first:
@@ -92,24 +94,25 @@ def _from_pypi(package: Package, folder: Path) -> tuple[str, ...]:
         programs[binary.name] = binary
     program = _chosen(programs, package, default=name)
     with program.open("rb") as file:
-        # A long path or a blank makes its first line a shell, which hides the Python from the jail.
+        # If the path is long or has a space, the shebang is a shell wrapper, and the jail would not
+        # know to mount Python. So name the interpreter explicitly.
         is_python = file.read(2) == b"#!" and b"python" in file.read(4_096)
     return (str(folder / "bin/python"), str(program)) if is_python else (str(program),)
 
 
 def _requirement(written: str) -> str:
-    """Return a requirement, also for uvx's `name@1.2` and `name@latest`. Raises UsageError."""
+    """Convert a spec such as uvx's `name@1.2` or `name@latest` to PEP 508. Raises UsageError."""
     text = re.sub(r"@(?=\d)", "==", written.removesuffix("@latest"))
     try:
         if Requirement(text).url is None and not text.endswith((".tar.gz", ".zip")):
             return text
     except InvalidRequirement:
         pass
-    raise UsageError(f"{written[:80]!r} is not a package of PyPI: {_BUILD}")
+    raise UsageError(f"{written[:80]!r} is not a PyPI package: {_BUILD}")
 
 
 def _file(written: str, suffix: str) -> str | None:
-    """Return the path of a package that is a built file."""
+    """Return the absolute path if `written` is a local file with this suffix, otherwise None."""
     is_file = written.endswith(suffix) and Path(written).is_file()
     return str(Path(written).absolute()) if is_file else None
 
@@ -121,9 +124,11 @@ def _chosen(programs: Mapping[str, Path], package: Package, *, default: str) -> 
         return found
     first = package.wanted[0]
     if not programs:
-        raise UsageError(f"{first} has no program")
+        raise UsageError(f"{first} provides no executable")
     how = f"npx -p {first} PROGRAM" if package.registry == "npm" else f"uvx --from {first} PROGRAM"
-    raise UsageError(f"{first} has the programs {', '.join(programs)[:200]}; name one: {how}")
+    raise UsageError(
+        f"{first} provides the executables {', '.join(programs)[:200]}; choose one: {how}"
+    )
 
 
 def _json(path: Path) -> dict[str, Any]:

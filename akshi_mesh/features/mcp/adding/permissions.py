@@ -1,6 +1,6 @@
-"""Ask the owner what a new server may have: paths, variables and headers; and what it reaches.
+"""Ask the owner for a new server's paths, environment variables, headers and `world`.
 
-Flags answer first. What they leave open is asked at a terminal, and refused without one.
+Flags take precedence. Anything else is prompted for on a terminal, and refused without one.
 """
 
 import json
@@ -25,7 +25,7 @@ _AFTER_THESE_NO_PATH = frozenset({"-m", "-c", "-e"})
 
 @dataclass(slots=True)
 class PathRights:
-    """The paths that a server may read and write. With `yes`, it may read those that it names."""
+    """The paths that a server may read and write. With `yes`, any path it mentions is readable."""
 
     yes: bool
     dialog: Dialog
@@ -33,15 +33,15 @@ class PathRights:
     write: list[str] = field(default_factory=list)
 
     def give(self, read: Sequence[str], write: Sequence[str]) -> None:
-        """Take the paths of the flags. Raises UsageError for one that does not exist."""
+        """Grant the paths from --read and --write. Raises UsageError if one does not exist."""
         for given, paths in ((read, self.read), (write, self.write)):
             for path in map(absolute, given):
                 if not _exists(path):
-                    raise UsageError(f"nothing at {path}", hint=f"mkdir -p {shlex.quote(path)}")
+                    raise UsageError(f"{path} does not exist", hint=f"mkdir -p {shlex.quote(path)}")
                 paths.append(path)
 
     def in_arguments(self, arguments: Sequence[str]) -> list[str]:
-        """Ask for each path among `arguments`, and return them with absolute paths."""
+        """Ask for access to each path in `arguments`; return `arguments` with absolute paths."""
         found = []
         for before, word in zip(("", *arguments), arguments, strict=False):
             option, _, value = word.partition("=") if word.startswith("-") else ("", "", word)
@@ -53,16 +53,16 @@ class PathRights:
         return found
 
     def in_variables(self, env: Mapping[str, str]) -> dict[str, str]:
-        """Do the same for the values of variables."""
+        """Ask for access to each path among the values of `env`; return it with absolute paths."""
         return {
             name: self._named(value) if _looks_like_path(value) and ":" not in value else value
             for name, value in env.items()
         }
 
     def of_script(self, script: str) -> None:
-        """Let the server read its own script, and a script of Node its project."""
+        """Let the server read its own script. For a Node script, also ask about its project."""
         folders = Path(script).parents if script.endswith(("js", ".ts")) else ()
-        project = next((one for one in folders if (one / "package.json").is_file()), None)
+        project = next((folder for folder in folders if (folder / "package.json").is_file()), None)
         if project is not None and "node_modules" not in project.parts:
             self._named(str(project))
         if not self._covers(script):
@@ -70,26 +70,26 @@ class PathRights:
 
     def _named(self, written: str) -> str:
         path = absolute(written)
-        if path == "/" or self._covers(path):  # no server may have everything
+        if path == "/" or self._covers(path):  # never grant the whole file system
             return path
-        # Programs replace a file by renaming another, so they need its directory.
+        # Programs save files by renaming a temporary one, so writing needs the directory.
         folder = path if Path(path).is_dir() else str(Path(path).parent)
         if not _exists(path) and (folder == "/" or not _exists(folder)):
-            self.dialog.note(f"nothing at {path}")
+            self.dialog.note(f"{path} does not exist")
             return written
         to_read = path if _exists(path) else folder
         if self.yes:
             answer = "read"
         elif self.dialog.can_ask:
             also = "it" if folder == to_read else folder
-            question = escape_text(f"May it read {to_read}, or also write {also}?")
+            question = escape_text(f"Allow the server to read {to_read}, or also write {also}?")
             choices = click.Choice(["read", "write", "no"])
             answer = click.prompt(question, type=choices, default="read", err=True)
         else:
             flags = f"--read {shlex.quote(to_read)} or --write {shlex.quote(folder)}"
-            words = f"let it read {to_read}, or change {folder}"
+            words = f"allow it to read {to_read} or write {folder}"
             remedy = self.dialog.remedy(words, options=f"before --, add {flags}")
-            raise UsageError(f"the server names {path}; {remedy}")
+            raise UsageError(f"the server refers to {path}; {remedy}")
         if answer != "no":
             (self.read if answer == "read" else self.write).append(
                 to_read if answer == "read" else folder
@@ -98,16 +98,18 @@ class PathRights:
 
     def _covers(self, path: str) -> bool:
         real = Path(os.path.realpath(path))
-        return any(real.is_relative_to(os.path.realpath(one)) for one in (*self.read, *self.write))
+        return any(
+            real.is_relative_to(os.path.realpath(granted)) for granted in (*self.read, *self.write)
+        )
 
 
 def absolute(written: str) -> str:
-    """Return a path as the person means it: from the current directory, or from `~`."""
+    """Expand `~` and make the path absolute, without resolving symlinks."""
     return os.path.abspath(os.path.expanduser(written))  # noqa: PTH100, PTH111 - links stay
 
 
 def variables(of_recipe: Mapping[str, str], flags: Sequence[str], dialog: Dialog) -> dict[str, str]:
-    """Return the variables of a recipe and of `--env`, with values for placeholders."""
+    """Merge a recipe's environment variables with `--env`, filling in any placeholders."""
     found = dict(of_recipe)
     for name, has_value, value in (flag.partition("=") for flag in flags):
         found[name] = value if has_value else "<missing>"
@@ -119,10 +121,10 @@ def variables(of_recipe: Mapping[str, str], flags: Sequence[str], dialog: Dialog
 
 
 def headers(of_recipe: Mapping[str, str], flags: Sequence[str], dialog: Dialog) -> dict[str, str]:
-    """Do the same for headers and `--header`."""
+    """Merge a recipe's HTTP headers with `--header`, filling in any placeholders."""
     given = {name.strip(): value.strip() for name, _, value in (f.partition(":") for f in flags)}
     named = {name.lower() for name in given}
-    found = {name: one for name, one in of_recipe.items() if name.lower() not in named} | given
+    found = {name: text for name, text in of_recipe.items() if name.lower() not in named} | given
     for name, value in found.items():
         if not value or is_placeholder(value):
             typed = dialog.piped_line() if name in given else ""
@@ -135,15 +137,18 @@ def headers(of_recipe: Mapping[str, str], flags: Sequence[str], dialog: Dialog) 
 def world(
     definitions: Sequence[str], reading: Sequence[str], dialog: Dialog, *, yes: bool
 ) -> World:
-    """Return what a server with a network reaches. With `yes`, its `reading` tools say so."""
+    """Ask whether a networked server accesses the user's own data, the public web, or both.
+
+    With `yes`, infer this from the `openWorldHint` of its read-only tools, listed in `reading`.
+    """
     if yes:
         tools = [tool for tool in map(json.loads, definitions) if tool["name"] in reading]
         hints = [tool.get("annotations") for tool in tools]
-        closed = [isinstance(one, dict) and one.get("openWorldHint") is False for one in hints]
+        closed = [isinstance(hint, dict) and hint.get("openWorldHint") is False for hint in hints]
         return "own" if closed and all(closed) else "both"
     if not dialog.can_ask:
         return "both"
-    question = "Does it reach your own data, the public web, or both?"
+    question = "Does the server access your own data, the public web, or both?"
     choices = click.Choice(get_args(World))
     answer: World = click.prompt(question, type=choices, default="both", err=True)
     return answer
@@ -151,8 +156,8 @@ def world(
 
 def _asked(name: str, dialog: Dialog, options: str) -> str:
     if not dialog.can_ask:
-        remedy = dialog.remedy("write it in place of the example", options=options)
-        raise UsageError(f"the server wants a value for {name}; {remedy}")
+        remedy = dialog.remedy("replace the placeholder with the real value", options=options)
+        raise UsageError(f"the server needs a value for {name}; {remedy}")
     return str(click.prompt(escape_text(f"Value of {name}"), hide_input=True, err=True)).strip()
 
 

@@ -1,4 +1,4 @@
-"""Read how the README of a server says to start it: a command, a URL, or `mcpServers` in JSON."""
+"""Parse a server's start instructions (a *recipe*): a command, a URL, or `mcpServers` JSON."""
 
 import re
 import shlex
@@ -12,7 +12,7 @@ from akshi_mesh.features.mcp import jsonc
 from sandbox.agent_spec import PACKAGE_RUNNERS
 
 JSON_STARTS: Final = ("{", '"', "```")
-_LISTS: Final = ("mcp", "mcpServers", "servers", "context_servers")  # as editors name theirs
+_LISTS: Final = ("mcp", "mcpServers", "servers", "context_servers")  # the keys that editors use
 _URLS: Final = ("url", "serverUrl", "httpUrl")
 _FENCE: Final = re.compile(r"^```.*", re.MULTILINE)
 _JSON_KEY: Final = re.compile(r'"[^"]*"\s*:')
@@ -20,7 +20,7 @@ _VARIABLE: Final = re.compile(r"\$\{(?:env:)?(\w+)(?::-([^${}]*))?\}")
 _PLACEHOLDER: Final = re.compile(
     r"<[^<>]*>|\$\{[^${}]*\}|\byour[-_ ]|[-_ ]here$|^(\.\.\.|…)$|^xxxx", re.IGNORECASE
 )
-# Options of npx, uvx and pipx: those without meaning here, and those that take a value.
+# Options of npx, uvx and pipx: first those that are ignored, then those that take a value.
 _PASSED_OVER: Final = frozenset(
     {"-y", "--yes", "-q", "--quiet", "--silent", "--refresh", "--no-cache", "--isolated", "--bun"}
 )
@@ -35,7 +35,7 @@ _OPTIONS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Recipe:
-    """A server as its author describes it: by the `argv` of a command, or by a `url`."""
+    """How to start or reach a server, as its author documents it: either `argv` or `url`."""
 
     argv: tuple[str, ...] = ()
     url: str | None = None
@@ -45,7 +45,7 @@ class Recipe:
 
 @dataclass(frozen=True, slots=True)
 class Package:
-    """What npx or uvx would install and run. Without a `command`, that of the first package."""
+    """What npx or uvx would install and run. `command` defaults to the first package's own."""
 
     registry: Literal["npm", "pypi"]
     wanted: tuple[str, ...]
@@ -55,30 +55,30 @@ class Package:
 
 
 def from_text(text: str, name: str, variables: Mapping[str, str]) -> Recipe:
-    """Return the recipe in a pasted text: JSON, a URL or a command. Raises UsageError."""
+    """Parse pasted text, which may be JSON, a URL or a command. Raises UsageError."""
     bare = _FENCE.sub("", text).strip()
     if bare.startswith(("{", "//")) or _JSON_KEY.match(bare):
         return from_json(text, name, variables)
     try:
         return from_argv(shlex.split(bare.replace("\\\n", " ")))
     except ValueError as failure:
-        raise UsageError(f"the command of the server: {failure}") from failure
+        raise UsageError(f"could not parse the server command: {failure}") from failure
 
 
 def from_argv(argv: Sequence[str]) -> Recipe:
-    """Return the recipe of a command or a URL. Raises UsageError."""
+    """Build a recipe from a command or a single URL. Raises UsageError."""
     if len(argv) > 2 and argv[0] in {"cmd", "cmd.exe"} and argv[1].lower() == "/c":
         argv = argv[2:]
     if not argv or not argv[0]:
-        raise UsageError("the command of the server is empty")
+        raise UsageError("the server command is empty")
     if re.match(r"https?://", argv[0], re.IGNORECASE):
         if len(argv) > 1:
-            raise UsageError("a URL takes no arguments; write options before --")
+            raise UsageError("a URL takes no arguments; put options before --")
         return Recipe(url=argv[0])
     if PurePosixPath(argv[0]).name in {"docker", "podman"}:
         raise UsageError(
-            "a container cannot start in the jail; take the README's entry for npx or uvx,"
-            " or run the container yourself and give its URL"
+            "a container cannot start in the jail; use the README's npx or uvx "
+            "instructions, or run the container yourself and pass its URL"
         )
     return Recipe(tuple(argv))
 
@@ -89,17 +89,19 @@ def from_json(text: str, name: str, variables: Mapping[str, str]) -> Recipe:
     try:
         found = jsonc.read(f"{{{text}\n}}" if text.startswith('"') else text)
     except (ValueError, RecursionError) as failure:
-        raise UsageError(f"this is not the JSON of a server: {failure}") from failure
+        raise UsageError(f"could not parse the server's JSON: {failure}") from failure
     entry = _entry(found, name)
 
     def filled(value: object) -> str:
         if not isinstance(value, str | int | float):
-            raise UsageError("the JSON of a server has texts in command, args, env and headers")
+            raise UsageError(
+                "command, args, env and headers in the server's JSON must contain strings"
+            )
         written = str(value).lower() if isinstance(value, bool) else str(value)
-        return _VARIABLE.sub(lambda one: variables.get(one[1], one[2] or one[0]), written)
+        return _VARIABLE.sub(lambda match: variables.get(match[1], match[2] or match[0]), written)
 
     def table(key: str) -> dict[str, str]:
-        return {one: filled(value) for one, value in _of_kind(entry, key, dict).items()}
+        return {item: filled(value) for item, value in _of_kind(entry, key, dict).items()}
 
     if url := next((entry[key] for key in _URLS if entry.get(key)), None):
         return Recipe(url=filled(url), headers=table("headers"))
@@ -109,14 +111,14 @@ def from_json(text: str, name: str, variables: Mapping[str, str]) -> Recipe:
         try:
             command = shlex.split(command)
         except ValueError as failure:
-            raise UsageError(f"'command' of the server: {failure}") from failure
+            raise UsageError(f"could not parse the server's 'command': {failure}") from failure
     argv = [*(command if isinstance(command, list) else [command]), *arguments]
     recipe = from_argv([filled(word) for word in argv])
     return Recipe(recipe.argv, recipe.url, env=table("env"))
 
 
 def is_placeholder(value: str) -> bool:
-    """Return whether a README wants its reader to replace `value`.
+    """Return whether `value` looks like a README placeholder that the user should replace.
 
     >>> is_placeholder("<YOUR_TOKEN>"), is_placeholder("info")
     (True, False)
@@ -125,13 +127,15 @@ def is_placeholder(value: str) -> bool:
 
 
 def package_of(argv: Sequence[str]) -> Package | None:
-    """Return what a command such as npx or uvx would fetch; None for another program.
+    """Return the package that a runner such as npx or uvx would fetch, or None for other commands.
 
     Raises:
-        UsageError: it has an unknown option, or names no package.
+        UsageError: the command has an unsupported option, or no package.
     """
     argv = [PurePosixPath(argv[0]).name, *argv[1:]]
-    runner = next((one for one in PACKAGE_RUNNERS if tuple(argv[: len(one)]) == one), None)
+    runner = next(
+        (prefix for prefix in PACKAGE_RUNNERS if tuple(argv[: len(prefix)]) == prefix), None
+    )
     if runner is None:
         return None
     registry = PACKAGE_RUNNERS[runner]
@@ -142,9 +146,9 @@ def package_of(argv: Sequence[str]) -> Package | None:
         if option in _OPTIONS[registry] and (has_value or rest):
             given[_OPTIONS[registry][option]].append(value if has_value else rest.pop(0))
         elif option != "--" and option not in _PASSED_OVER:
-            raise UsageError(f"{runner[0]} {option[:40]}: this option is not known here")
+            raise UsageError(f"{runner[0]} {option[:40]}: this option is not supported")
     if not rest:
-        raise UsageError(f"{' '.join(runner)} names no package")
+        raise UsageError(f"{' '.join(runner)} needs a package name")
     first, *arguments = rest
     if runner == ("npm", "exec") and arguments[:1] == ["--"]:
         del arguments[0]
@@ -161,11 +165,14 @@ def _entry(found: Any, name: str) -> dict[str, Any]:
     if _is_server(found):
         return dict(found)
     listed = found.items() if isinstance(found, dict) else ()
-    servers = {key: one for key, one in listed if _is_server(one)}
+    servers = {key: entry for key, entry in listed if _is_server(entry)}
     if not servers:
         raise UsageError('this JSON has no server with a "command" or a "url"')
     if name not in servers and len(servers) > 1:
-        raise UsageError(f"this JSON has several servers; name one: {', '.join(servers)[:200]}")
+        raise UsageError(
+            "this JSON has several servers; use one of these as the name: "
+            f"{', '.join(servers)[:200]}"
+        )
     return dict(servers.get(name) or next(iter(servers.values())))
 
 
@@ -177,5 +184,7 @@ def _is_server(found: object) -> bool:
 def _of_kind(entry: Mapping[str, Any], key: str, kind: type) -> Any:
     value = entry.get(key) or kind()
     if not isinstance(value, kind):
-        raise UsageError(f"{key!r} of the server wants {'a list' if kind is list else 'an object'}")
+        raise UsageError(
+            f"the server's {key!r} must be {'a list' if kind is list else 'an object'}"
+        )
     return value

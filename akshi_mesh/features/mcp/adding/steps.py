@@ -1,8 +1,8 @@
-"""Give an agent a server, and take it away. All of this blocks.
+"""Add MCP servers to agents, and remove them. These functions block.
 
-    recipe ─▶ questions ─▶ install ─▶ trial in the jail ─▶ runtime.toml ─▶ vault ─▶ pins ─▶ reload
+    recipe ─▶ prompts ─▶ install ─▶ test run in the jail ─▶ runtime.toml ─▶ vault ─▶ pins ─▶ reload
 
-A failure before the pins removes what was installed, written and stored.
+A failure before the pins are stored undoes all earlier steps.
 """
 
 import getpass
@@ -49,14 +49,15 @@ from sandbox.rules.secrets import (
 )
 
 SECRET_NAME_CHARS_MAX: Final = 64
-# Servers that would keep their data beside their code, which is read-only: variable and file.
+# Servers that store data next to their code by default, which is read-only in the jail. Each maps
+# to the environment variable that moves the data, and a file name.
 DATA_FILES: Final = {"@modelcontextprotocol/server-memory": ("MEMORY_FILE_PATH", "memory.jsonl")}
 _WANTS_LOGIN: Final = re.compile(r"\b401\b|mcp login")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NewServer:
-    """What the owner has said of a new server, as the flags of `mcp add` do."""
+    """The owner's settings for a new server, mirroring the flags of `mcp add`."""
 
     name: str
     agent: str | None
@@ -75,7 +76,7 @@ class NewServer:
 
 
 def add(setup: ServerSetup, new: NewServer, read_recipe: Callable[[], Recipe]) -> AddedServer:
-    """Add the server of the recipe, or change nothing."""
+    """Install, test and add the server that `read_recipe` describes, undoing it on failure."""
     edit = ConfigEdit(setup.config_path)
     edit.check()
     agent = _agent(edit, new.agent)
@@ -91,7 +92,7 @@ def add(setup: ServerSetup, new: NewServer, read_recipe: Callable[[], Recipe]) -
         if recipe.url or "network" in table:
             world = new.world or permissions.world(tools or (), reading, setup.dialog, yes=new.yes)
             table |= {} if world == "both" else {"world": world}
-        # The file first, as a secret that is replaced cannot be brought back.
+        # Write the file first: that can be undone, but replacing a secret cannot.
         with changing(setup.config_path) as edit:
             old = entry.put(edit, table)
         with undone_on_failure(edit):
@@ -106,21 +107,24 @@ def add(setup: ServerSetup, new: NewServer, read_recipe: Callable[[], Recipe]) -
 
 
 def give(setup: ServerSetup, agent: str, name: str, other: str) -> None:
-    """Give a server of `agent` to `other`, too: the same rights and tools, and data of its own."""
+    """Copy a server from `agent` to `other`, with the same access and tools but separate data."""
     edit = ConfigEdit(setup.config_path)
     table = edit.get(_known_key_path(edit, agent, name))
     _warn_of_coding_agent(edit, other, setup.dialog)
     if _key_path_of(edit, other, name) is not None:
-        raise UsageError(f"{other} has a server {name} already")
+        raise UsageError(f"{other} already has a server {name}")
     prefix = _secret_prefix(agent, name)
     env = table.get("env")
-    names = [one.name for one in setup.call(secret_operations.list_)]
+    names = [secret.name for secret in setup.call(secret_operations.list_)]
     values = env.values() if isinstance(env, dict) else ()
-    if any(f"{one}.".startswith(prefix) for one in names) or dict in map(type, values):
-        raise UsageError(f"{name} has a secret that is for {agent} alone; add it anew for {other}")
-    theirs, data = (str(_data_folder(setup, one, name)) for one in (agent, other))
+    if any(f"{secret}.".startswith(prefix) for secret in names) or dict in map(type, values):
+        raise UsageError(
+            f"{name} has a secret that only {agent} may use; add the server separately for {other}"
+        )
+    theirs, data = (str(_data_folder(setup, owner, name)) for owner in (agent, other))
+    # Replace the data directory wherever a string starts with it. `[:-1]` drops the closing quote.
     table = json.loads(json.dumps(table).replace(json.dumps(theirs)[:-1], json.dumps(data)[:-1]))
-    infos = [one for one in setup.call(operations.tools, agent, name) if one.approved]
+    infos = [info for info in setup.call(operations.tools, agent, name) if info.approved]
     with ExitStack() as undo:
         if data in table.get("write", ()):
             _made(Path(data), undo)
@@ -128,14 +132,14 @@ def give(setup: ServerSetup, agent: str, name: str, other: str) -> None:
             _append(edit, other, table)
             _forget_rules(edit, other, name)
         undo.pop_all()
-    definitions = [one.approved or "" for one in infos]
-    reads = [one.tool for one in infos if one.reads]
+    definitions = [info.approved or "" for info in infos]
+    reads = [info.tool for info in infos if info.reads]
     setup.call(operations.pin, other, name, definitions, reads=reads)
     setup.reload()
 
 
 def remove(setup: ServerSetup, agent: str, name: str) -> Path | None:
-    """Remove a server with its package, its pins and its secrets. Return its data, which stays."""
+    """Remove a server and its package, pins and secrets. Return its data directory, if any."""
     with changing(setup.config_path) as edit:
         key_path = _known_key_path(edit, agent, name)
         old = edit.get(key_path)
@@ -148,7 +152,7 @@ def remove(setup: ServerSetup, agent: str, name: str) -> Path | None:
 
 
 class _Entry:
-    """Makes the table of one new server, and tells `undo` of all that it creates on the way."""
+    """Builds a new server's runtime.toml table, registering cleanups with `undo` as it goes."""
 
     def __init__(self, setup: ServerSetup, agent: str, new: NewServer, undo: ExitStack) -> None:
         self.secrets: dict[SecretBinding, str] = {}
@@ -166,8 +170,10 @@ class _Entry:
         url = recipe.url or ""
         if new.read or new.write or new.env or new.network or new.memory_mb:
             options = "--read, --write, --env, --network and --memory-mb"
-            what = self._dialog.remedy("folders, variables and the network", options=options)
-            raise UsageError(f"{what} need a program")
+            what = self._dialog.remedy(
+                "directories, environment variables and network access", options=options
+            )
+            raise UsageError(f"{what} only apply to a local server")
         for header, value in permissions.headers(recipe.headers, new.headers, self._dialog).items():
             token = value.removeprefix("Bearer ")
             form = PLAIN if token == value else FORMAT_DEFAULT
@@ -175,16 +181,16 @@ class _Entry:
         return {"name": new.name, "url": url, **self._common}
 
     def local(self, recipe: Recipe) -> dict[str, Any]:
-        if not libc.LINUX:  # before any question or download
+        if not libc.LINUX:  # fail before any prompt or download
             raise NotStarted(
-                "nothing was added: an MCP program needs the jail of Linux; run the server"
-                " yourself and add its URL, or run the node in a Linux container"
+                "nothing was added: a local MCP server needs the Linux jail; run the server "
+                "yourself and add its URL, or run the node in a Linux container"
             )
         new = self._new
         rights = permissions.PathRights(self._new.yes, self._dialog)
         if new.headers:
-            words = "headers need a URL; a program takes variables"
-            options = "--header needs a URL; a program takes --env"
+            words = "headers need a URL; a local server takes environment variables"
+            options = "--header needs a URL; a local server takes --env"
             raise UsageError(self._dialog.remedy(words, options=options))
         rights.give(new.read, new.write)
         package = package_of(recipe.argv)
@@ -201,11 +207,13 @@ class _Entry:
         network = new.network or (
             self._dialog.can_ask
             and not new.yes
-            and click.confirm("May it use the network?", err=True)
+            and click.confirm("Allow the server to use the network?", err=True)
         )
         if new.world not in (None, "both") and not network:
-            remedy = self._dialog.remedy("leave it at both", options="leave out --world")
-            raise UsageError(f"only a server with a network has a world; {remedy}")
+            remedy = self._dialog.remedy("leave it set to both", options="omit --world")
+            raise UsageError(
+                f"the world setting only applies to a server with network access; {remedy}"
+            )
         data = _made(_data_folder(self._setup, self._agent, new.name), self._undo)
         if package is not None:
             program = self._install(package)
@@ -234,36 +242,41 @@ class _Entry:
         return old
 
     def tried(self, edit: ConfigEdit) -> tuple[list[str] | None, list[str]]:
-        """Start the server; return its definitions, or None if that must wait, and what reads."""
+        """Test-run the server. Return its tool definitions and the confirmed read-only tools.
+
+        The definitions are None if the server requires a login first.
+        """
         new = self._new
         key_path = _known_key_path(edit, self._agent, new.name)
         config = edit.check()
-        agent = next(one for one in config.agents if one.name == self._agent)
+        agent = next(spec for spec in config.agents if spec.name == self._agent)
         is_remote = edit.get((*key_path, "url")) is not None
         try:
-            with self._dialog.progress(f"starts {new.name}"):
+            with self._dialog.progress(f"starting {new.name}"):
                 texts, refused = self._try(config, agent, edit.get(key_path))
         except NotStarted as failure:
             if is_remote and not self.secrets and _WANTS_LOGIN.search(str(failure)):
                 login = f"akshi-node mcp login {agent.name}/{new.name}"
-                self._dialog.note("the server wants a login", hint=login)
+                self._dialog.note("the server requires a login", hint=login)
                 return None, []
             raise NotStarted(f"nothing was added: {failure}") from failure
         for tool, why in refused.items():
             self._dialog.note(f"the tool {tool} is refused: {why}")
-        require_tools([*new.reads, *(one for one in new.tools if "*" not in one)], texts)
+        require_tools([*new.reads, *(name for name in new.tools if "*" not in name)], texts)
         self._dialog.show(edit.get(key_path), texts)
         rule = agent.approval.get(Capability.MCP)
         if rule is not None and rule.when == "always":
             self._dialog.note(
-                f"[agents.approval] of {agent.name} still asks for every call of a tool"
+                f"[agents.approval] of {agent.name} still requires approval for every tool call"
             )
         reading: list[str] | None = list(new.reads)
         if not reading and new.ask == "writes":
             reading = proposed_reads(texts, self._dialog, yes=new.yes)
         if reading is None:
             hint = self._dialog.remedy("", options=f"akshi-node mcp reads {agent.name}/{new.name}")
-            self._dialog.note("no tool is confirmed as reading, so every call asks", hint=hint)
+            self._dialog.note(
+                "no tool is confirmed as read-only, so every call needs approval", hint=hint
+            )
         return list(texts.values()), reading or []
 
     def _try(
@@ -271,10 +284,10 @@ class _Entry:
     ) -> tuple[Mapping[str, str], Mapping[str, str]]:
         if "url" not in table:
             return try_program(self._setup, config, agent, table["name"], self.secrets)
-        # The node makes these requests: only it has the password of its proxy.
+        # The node makes these requests, because only it has the proxy password.
         headers = [
-            TrialHeader(one.name, one.header, one.format, value)
-            for one, value in self.secrets.items()
+            TrialHeader(binding.name, binding.header, binding.format, value)
+            for binding, value in self.secrets.items()
         ]
         given = {"url": table["url"], "tools": table["tools"], "headers": headers}
         found = self._setup.call(operations.try_url, agent.name, table["name"], **given)
@@ -296,13 +309,13 @@ class _Entry:
             self._dialog.note(f"the secret {binding.name} is in the vault")
 
     def _is_kept(self, name: str, value: str) -> bool:
-        """Keep a variable for the vault if it looks like a secret. Raises UsageError."""
+        """If a variable looks secret, queue it for the vault and return True. Raises UsageError."""
         if why := why_no_variable(name, value):
             raise UsageError(why)
         if not is_for_vault(name, value):
             if CREDENTIAL_NAME.search(name) and not value.startswith("/"):
                 self._dialog.note(
-                    f"the vault cannot keep the value of {name}, so runtime.toml has it"
+                    f"the vault cannot store the value of {name}, so it is saved in runtime.toml"
                 )
             return False
         secret = self._keep(name, self._spec.secret_place(name), value, format=PLAIN)
@@ -321,7 +334,7 @@ class _Entry:
         above = _made(_servers_folder() / "packages", self._undo)
         folder = Path(tempfile.mkdtemp(prefix=f"{self._new.name}-", dir=above))
         self._undo.callback(shutil.rmtree, folder, ignore_errors=True)
-        with self._dialog.progress(f"installs {', '.join(package.wanted)}"):
+        with self._dialog.progress(f"installing {', '.join(package.wanted)}"):
             return packages.install(package, folder, self._dialog.note)
 
 
@@ -331,7 +344,7 @@ def _made(folder: Path, undo: ExitStack) -> Path:
         try:
             folder.mkdir(mode=0o700)
         except OSError as failure:
-            why = f"{folder}: {failure.strerror}; XDG_DATA_HOME names another place"
+            why = f"{folder}: {failure.strerror}; set XDG_DATA_HOME to install elsewhere"
             raise UsageError(why) from failure
         if folder.parent.name == "data":  # the others are shared with other servers
             undo.callback(shutil.rmtree, folder, ignore_errors=True)
@@ -339,13 +352,13 @@ def _made(folder: Path, undo: ExitStack) -> Path:
 
 
 def _program(argv: Sequence[str], rights: permissions.PathRights) -> tuple[str, ...]:
-    """Return the path of a plain program, and that of its script if it is an interpreter."""
+    """Resolve a command's executable, plus its script if the executable is an interpreter."""
     is_path = "/" in argv[0]
     program = permissions.absolute(argv[0]) if is_path else find_program(argv[0], os.environ)
     if program is None or not Path(program).is_file():
-        raise UsageError(f"there is no program {argv[0][:200]}")
+        raise UsageError(f"program not found: {argv[0][:200]}")
     if not os.access(program, os.X_OK):
-        raise UsageError(f"{program} is not executable; write its interpreter before it")
+        raise UsageError(f"{program} is not executable; put its interpreter before it")
     script = permissions.absolute(argv[1]) if len(argv) > 1 else ""
     if not (script.endswith((".py", "js", ".ts", ".sh", ".rb")) and Path(script).is_file()):
         return (program,)
@@ -354,7 +367,7 @@ def _program(argv: Sequence[str], rights: permissions.PathRights) -> tuple[str, 
 
 
 def _usual_variables(package: Package | None, data: Path) -> dict[str, str]:
-    """Return the variables that programs expect; git, for one, names the author after the user."""
+    """Return default environment variables for a server, such as HOME and USER (used by git)."""
     found = {"HOME": str(data)}
     with suppress(KeyError, OSError):
         found["USER"] = getpass.getuser()
@@ -369,14 +382,14 @@ def _usual_variables(package: Package | None, data: Path) -> dict[str, str]:
 def proposed_reads(
     texts: Mapping[str, str], dialog: Dialog, *, yes: bool, before: Sequence[str] = ()
 ) -> list[str] | None:
-    """Return the tools whose hints say that they read, if the owner agrees; else None."""
+    """Return the tools that are annotated as read-only if the owner confirms, otherwise None."""
     proposed = [
         name for name, text in texts.items() if name in before or operations.hints_reading(text)
     ]
     if not proposed:
         return []
-    dialog.note(f"the server says that these tools only read: {', '.join(proposed)}")
-    question = "Let them through, and ask before every other tool?"
+    dialog.note(f"the server says that these tools are read-only: {', '.join(proposed)}")
+    question = "Allow them without approval, and ask before every other tool?"
     is_agreed = yes or (dialog.can_ask and click.confirm(question, default=True, err=True))
     return proposed if is_agreed else None
 
@@ -384,7 +397,7 @@ def proposed_reads(
 def require_tools(named: Sequence[str], known: Mapping[str, object]) -> None:
     for tool in named:
         if tool not in known:
-            raise UsageError(f"no approved tool {tool[:128]!r}; there are: {', '.join(known)}")
+            raise UsageError(f"no approved tool {tool[:128]!r}; choose from: {', '.join(known)}")
 
 
 def _checked(function: Any, *arguments: object, **named: object) -> Any:
@@ -395,28 +408,28 @@ def _checked(function: Any, *arguments: object, **named: object) -> Any:
 
 
 def needs_assistant(edit: ConfigEdit, named: str | None) -> bool:
-    """Return True if the server is for the built-in assistant, which the file does not have yet."""
+    """Return whether the server is meant for the built-in assistant, which is not added yet."""
     names = [agent["name"] for agent in edit.get(("agents",), [])]
     has_only_others = named is None and bool(names) and not _users_of_tools(edit)
     return ASSISTANT not in names and (named == ASSISTANT or has_only_others)
 
 
 def _users_of_tools(edit: ConfigEdit) -> list[str]:
-    """Return the names of all agents, except those that never call a tool of a server."""
-    without = [key for key, one in BUILTINS.items() if Capability.MCP not in one.needs]
-    agents = (one for one in edit.get(("agents",), []) if not _has_own_tools(one))
-    return [one["name"] for one in agents if one.get("builtin") not in without]
+    """Return the names of the agents that may call MCP tools."""
+    without = [key for key, builtin in BUILTINS.items() if Capability.MCP not in builtin.needs]
+    agents = (agent for agent in edit.get(("agents",), []) if not _has_own_tools(agent))
+    return [agent["name"] for agent in agents if agent.get("builtin") not in without]
 
 
 def _has_own_tools(agent: Mapping[str, Any]) -> bool:
-    """Return True for a coding agent, unless its owner has connected it to servers by hand."""
+    """Return whether `agent` is a coding agent that has no MCP servers configured."""
     return agent.get("protocol") == "acp" and not agent.get("mcp_servers")
 
 
 def _warn_of_coding_agent(edit: ConfigEdit, name: str, dialog: Dialog) -> None:
     if _has_own_tools(edit.get(edit.agent(name))):
         dialog.note(
-            f"{name} is a coding agent: it gets these tools only if its own settings name them",
+            f"{name} is a coding agent: it only gets these tools if its own settings list them",
             hint="akshi-node agents add assistant",
         )
 
@@ -427,7 +440,7 @@ def _agent(edit: ConfigEdit, named: str | None) -> str:
     if named in names or (named is None and len(users) == 1):
         return named or users[0]
     if named is None and names:
-        raise UsageError(f"name the agent with --agent: {', '.join(users)}")
+        raise UsageError(f"specify the agent with --agent: {', '.join(users)}")
     which = f" {named[:80]!r}" if named else ""
     others = f" (it has {', '.join(names)})" if names else ""
     raise UsageError(
@@ -438,7 +451,7 @@ def _agent(edit: ConfigEdit, named: str | None) -> str:
 
 def _key_path_of(edit: ConfigEdit, agent: str, name: str) -> KeyPath | None:
     servers = (*edit.agent(agent), "mcp_servers")
-    names = [one.get("name") for one in edit.get(servers, [])]
+    names = [server.get("name") for server in edit.get(servers, [])]
     return (*servers, names.index(name)) if name in names else None
 
 
@@ -450,13 +463,13 @@ def _known_key_path(edit: ConfigEdit, agent: str, name: str) -> KeyPath:
 
 
 def _take_old(edit: ConfigEdit, agent: str, new: NewServer, dialog: Dialog) -> Mapping[str, Any]:
-    """Remove and return the server that has the new one's name. Raises UsageError if it stays."""
+    """Remove and return any server with the same name. Raises UsageError unless replacing."""
     key_path = _key_path_of(edit, agent, new.name)
     if key_path is None:
         return {}
     if not new.replace:
         remedy = dialog.remedy("choose another name", options="add --replace to replace it")
-        raise UsageError(f"{agent} has a server {new.name} already; {remedy}")
+        raise UsageError(f"{agent} already has a server {new.name}; {remedy}")
     old: Mapping[str, Any] = edit.get(key_path)
     edit.remove(key_path)
     return old
@@ -468,18 +481,20 @@ def _append(edit: ConfigEdit, agent: str, table: Mapping[str, Any]) -> None:
 
 
 def _forget_rules(edit: ConfigEdit, agent: str, name: str) -> None:
-    """Remove what the owner has allowed a server of this name: the next is another one."""
+    """Remove the allow rules for a server name, so that a new server cannot inherit them."""
     of_labels = [("labels", key) for key in ("allow", "trusted", "public")]
     for keys in (("approval", "mcp", "allow"), *of_labels):
         key_path = (*edit.agent(agent), *keys)
         lines = edit.get(key_path, [])
-        own = [one for one in lines if one.startswith(f"call-tool {name}/") or one == f"mcp:{name}"]
+        own = [
+            rule for rule in lines if rule.startswith(f"call-tool {name}/") or rule == f"mcp:{name}"
+        ]
         if own:
-            edit.set(key_path, [one for one in lines if one not in own])
+            edit.set(key_path, [rule for rule in lines if rule not in own])
 
 
 def _tidy(setup: ServerSetup, agent: str, old: Mapping[str, Any], *, kept: Sequence[str]) -> None:
-    """Delete the package and the secrets that `add` has stored for a server that is gone."""
+    """Delete the package and secrets of a server that was removed or replaced."""
     if not old:
         return
     installed = _servers_folder() / "packages"
@@ -487,30 +502,30 @@ def _tidy(setup: ServerSetup, agent: str, old: Mapping[str, Any], *, kept: Seque
     for word in map(Path, old.get("argv", ())[:2]):
         if word.parent.is_relative_to(installed) and word.parent != installed:
             folder = word.relative_to(installed).parts[0]
-            if folder != ".." and folder not in text:  # another server may use it, too
+            if folder != ".." and folder not in text:  # another server may share the package
                 shutil.rmtree(installed / folder, ignore_errors=True)
     prefix = _secret_prefix(agent, old["name"])
-    with suppress(OperatorError):  # a locked vault keeps them
+    with suppress(OperatorError):  # the secrets remain if the vault is locked
         for name in {info.name for info in setup.call(secret_operations.list_)} - {*kept}:
-            if f"{name}.".startswith(prefix) and name not in text:  # also that of `mcp login`
+            if f"{name}.".startswith(prefix) and name not in text:  # includes `mcp login` tokens
                 setup.call(secret_operations.remove, name)
 
 
 def _secret_prefix(agent: str, server: str) -> str:
-    """Return the start of the names of a server's secrets; it is no other server's start."""
+    """Return the name prefix for a server's secrets. It never matches another server's."""
     plain = f"mcp.{agent}.{server}."
     is_clear = plain.count(".") == 3 and len(plain) <= SECRET_NAME_CHARS_MAX - 16
     return plain if is_clear else f"mcp-{_short_hash(f'{agent}/{server}')}."
 
 
 def _servers_folder() -> Path:
-    """Return where servers live. That is not the node's home, which no server may see."""
+    """Return the directory for servers. It is outside the home, which servers must not see."""
     return data_folder("akshi-mcp")
 
 
 def _data_folder(setup: ServerSetup, agent: str, name: str) -> Path:
-    whose = _short_hash(f"{setup.home.path}/{agent}/{name}")
-    return _servers_folder() / "data" / f"{name}-{whose}"
+    digest = _short_hash(f"{setup.home.path}/{agent}/{name}")
+    return _servers_folder() / "data" / f"{name}-{digest}"
 
 
 def _short_hash(text: str) -> str:

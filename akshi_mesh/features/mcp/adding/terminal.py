@@ -1,4 +1,4 @@
-"""`mcp add|give|remove|reads`: do the work of `steps.py` for a person at a terminal."""
+"""`mcp add`, `give`, `remove` and `reads`: drive `steps.py` from a terminal."""
 
 import json
 import os
@@ -32,18 +32,18 @@ JSON_BYTES_MAX: Final = 1 << 20
 
 
 def add(session: Session, new: steps.NewServer, argv: Sequence[str]) -> None:
-    """Add the server that `argv` names, or change nothing."""
+    """Add the server that `argv` describes, and print the result."""
     setup = _setup(session)
     recipe = cache(partial(_recipe, new.name, argv))
     (edit := ConfigEdit(setup.config_path)).check()
     if steps.needs_assistant(edit, new.agent):
-        recipe()  # a mistake in it changes nothing
+        recipe()  # validate the recipe before changing anything
         _add_assistant(session)
     added = steps.add(setup, new, recipe)
     name = f"{added.agent}/{added.server}"
     result = {"agent": added.agent, "server": new.name, "file": added.file, "tools": added.tools}
     counted = f" with {output.plural(len(added.tools), 'tool')}" if added.is_tried else ""
-    session.answer(result, text=f"{name} is added{counted}")
+    session.answer(result, text=f"{name} was added{counted}")
     if not session.home.is_held():
         output.hint("akshi-node run")
     if not added.is_tried:
@@ -52,26 +52,26 @@ def add(session: Session, new: steps.NewServer, argv: Sequence[str]) -> None:
 
 def _add_assistant(session: Session) -> None:
     """Add the built-in assistant as `agents add assistant` does."""
-    is_person = sys.stdin.isatty() and sys.stdout.isatty() and not session.as_json
-    with output.progress(f"adds {ASSISTANT}"):
+    interactive = sys.stdin.isatty() and sys.stdout.isatty() and not session.as_json
+    with output.progress(f"adding {ASSISTANT}"):
         session.call(
             agents_operations.add_builtin,
             ASSISTANT,
             ASSISTANT,
-            labels=is_person,
-            approval_s=agents_operations.PERSON_APPROVAL_S if is_person else None,
+            labels=interactive,
+            approval_s=agents_operations.PERSON_APPROVAL_S if interactive else None,
         )
-    output.note(f"the built-in agent {ASSISTANT} is added: it asks your model, and uses the tools")
+    output.note(f"added the built-in agent {ASSISTANT}, which uses your model to call these tools")
 
 
 def give(session: Session, agent: str, name: str, other: str) -> None:
     steps.give(_setup(session), agent, name, other)
-    session.answer({"agent": other, "server": name}, text=f"{other}/{name} is added")
+    session.answer({"agent": other, "server": name}, text=f"{other}/{name} was added")
 
 
 def remove(session: Session, agent: str, name: str) -> None:
     data = steps.remove(_setup(session), agent, name)
-    session.answer({"agent": agent, "server": name}, text=f"{agent}/{name} is removed")
+    session.answer({"agent": agent, "server": name}, text=f"{agent}/{name} was removed")
     if data is not None:
         output.note(f"its data stays in {data}")
 
@@ -79,16 +79,16 @@ def remove(session: Session, agent: str, name: str) -> None:
 def confirm_reads(
     session: Session, agent: str, server: str, named: Sequence[str] | None, *, yes: bool
 ) -> None:
-    """Confirm the `named` tools as reading; for None, ask about those whose hints say so."""
+    """Confirm the `named` tools as read-only. If None, prompt for those annotated as such."""
     infos = session.call(operations.tools, agent, server)
     infos = infos or session.call(operations.look, agent, server)
     pinned = {info.tool: info for info in infos if info.state == "approved"}
     if named is None:
         texts = {tool: info.approved or "" for tool, info in pinned.items()}
-        before = [one.tool for one in infos if one.reads]
+        before = [info.tool for info in infos if info.reads]
         named = steps.proposed_reads(texts, _setup(session).dialog, yes=yes, before=before)
         if named is None:
-            raise Refused("nothing was confirmed; name the tools, or add --yes")
+            raise Refused("nothing was confirmed; list the tools, or add --yes")
     steps.require_tools(named, pinned)
     pins = [pinned[tool].pin for tool in named]
     infos = session.call(operations.confirm_reads, agent, server, list(named), pins=pins)
@@ -140,7 +140,7 @@ def _setup(session: Session) -> ServerSetup:
 
 def _run(trial: Callable[[], Awaitable[ServerTrial]]) -> ServerTrial:
     before = structlog.get_config()
-    structlog.configure(logger_factory=structlog.ReturnLoggerFactory())  # this is no node's log
+    structlog.configure(logger_factory=structlog.ReturnLoggerFactory())  # a command has no log
     try:
         return trio.run(trial)
     finally:
@@ -156,7 +156,7 @@ def _reload(session: Session) -> None:
 def _recipe(name: str, argv: Sequence[str]) -> Recipe:
     variables = {**os.environ, "workspaceFolder": str(Path.cwd()), "userHome": str(Path.home())}
     if not argv and sys.stdin.isatty():
-        raise UsageError("after --, name the server: its command, its URL, or a file with its JSON")
+        raise UsageError("specify the server after --: a command, a URL or a JSON file")
     only = argv[0] if len(argv) == 1 else "" if argv else "-"
     if only.lstrip().startswith(JSON_STARTS):
         return from_json(only, name, variables)

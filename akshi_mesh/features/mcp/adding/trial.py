@@ -1,4 +1,4 @@
-"""Start a server once, in its jail, before the node knows anything of it."""
+"""Test-run an MCP server before it is added to the node."""
 
 import os
 from collections.abc import Mapping, Sequence
@@ -35,7 +35,7 @@ SHOWN_LINES_MAX = 15
 
 
 class NotStarted(CommandFailed):
-    """The server did not list its tools. The message ends with its own last words."""
+    """The server failed to list its tools. The message ends with its last output."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,7 +45,7 @@ class _GivenSecrets:
     values: Mapping[SecretBinding, str] = field(repr=False)
 
     def names_for(self, agent: str, url: Url, method: str) -> tuple[str, ...]:
-        return tuple(one.name for one in self.injections(agent, url, method))
+        return tuple(secret.name for secret in self.injections(agent, url, method))
 
     def injections(self, agent: str, url: Url, method: str) -> tuple[Injection, ...]:
         return tuple(
@@ -54,7 +54,7 @@ class _GivenSecrets:
         )
 
     async def leaks(self, agent: str, *texts: bytes, are_sent: bool = True) -> str | None:
-        del agent, texts, are_sent  # no agent says anything in a trial
+        del agent, texts, are_sent  # a test run has no agent input
         return None
 
     def are_known_to(self, url: Url) -> bool:
@@ -62,7 +62,9 @@ class _GivenSecrets:
 
     def redactor(self, agent: str, *urls: Url) -> Redactor:
         del agent, urls
-        watches = [Watch.over(one.name, value.encode()) for one, value in self.values.items()]
+        watches = [
+            Watch.over(binding.name, value.encode()) for binding, value in self.values.items()
+        ]
         return Redactor(Search(watches))
 
 
@@ -73,12 +75,12 @@ def try_program(
     name: str,
     secrets: Mapping[SecretBinding, str],
 ) -> tuple[Mapping[str, str], Mapping[str, str]]:
-    """Return the definitions of a server's tools, and the reasons against those that are refused.
+    """Test-run a local server. Return its tool definitions, and why any tools were refused.
 
     Raises:
-        NotStarted: with the reason.
+        NotStarted: the server did not list its tools.
     """
-    own = replace(agent, mcp_servers=tuple(one for one in agent.mcp_servers if one.name == name))
+    own = replace(agent, mcp_servers=tuple(spec for spec in agent.mcp_servers if spec.name == name))
     paths = hidden_paths(setup.home), trusted_paths(config.source or str(setup.home.config_path))
     found = setup.run(partial(_tried, own, secrets, *paths))
     if found.why:
@@ -87,17 +89,17 @@ def try_program(
 
 
 async def try_url(agent: str, spec: McpServerSpec, headers: Sequence[TrialHeader]) -> ServerTrial:
-    """Ask a remote server for its tools, with these headers and no secret of the vault.
+    """List a remote server's tools, using only `headers` and no secrets from the vault.
 
     Raises:
-        MalformedInput: a header is not valid.
+        MalformedInput: a header is invalid.
     """
     place = (spec.url or "").partition("?")[0]
     secrets = {
         SecretBinding.parse(
-            one.secret, place, agent=agent, header=one.header, format=one.format
-        ): one.value
-        for one in headers
+            given.secret, place, agent=agent, header=given.header, format=given.format
+        ): given.value
+        for given in headers
     }
     for binding, value in secrets.items():
         check_value(binding.name, value)
@@ -110,7 +112,7 @@ async def _tried(
     hidden: Sequence[str],
     trusted: Sequence[str],
 ) -> ServerTrial:
-    """Start the only server of `agent`, with pins and an audit log that nobody keeps."""
+    """Start the agent's only server, using throwaway pins and audit log."""
     given = _GivenSecrets(secrets)
     with closing(Database.open(MEMORY, schemas=())) as database:
         database.create(SCHEMA)
@@ -132,6 +134,6 @@ async def _tried(
             nursery.cancel_scope.cancel()
     if not why:
         return found
-    said = [line for line in server.said if not line.startswith("    at ")]  # Node's stack
-    lines = [why, *said[-SHOWN_LINES_MAX:]]
+    stderr = [line for line in server.said if not line.startswith("    at ")]  # Node's stack
+    lines = [why, *stderr[-SHOWN_LINES_MAX:]]
     return ServerTrial({}, {}, given.redactor(agent.name).text("\n".join(lines)))

@@ -1,6 +1,8 @@
-"""OAuth logins at remote MCP servers. A command signs in, and the node keeps the tokens.
+"""OAuth for remote MCP servers. The CLI signs in, and the node stores the tokens.
 
-command.py      `mcp login`: oauth.py leads the SDK, and callback.py waits for the browser
-tokens.py       keeps and renews the tokens in the node
-issuer.py       sends the requests of both
+command.py      `mcp login`, the place to start
+oauth.py        drives the official SDK through the OAuth flow
+callback.py     waits for the browser's redirect
+tokens.py       stores and refreshes tokens in the node
+issuer.py       sends the HTTP requests for signing in and refreshing
 """

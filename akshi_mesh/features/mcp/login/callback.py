@@ -1,7 +1,7 @@
-"""Send a person to the issuer's page, and wait for the address at which the browser ends.
+"""Send the user to the authorization page, and wait for the redirect URL.
 
-The issuer sends the browser back to a loopback address (RFC 8252 §7.3). On this machine, we listen
-there. On another machine that page does not load, and the person pastes its address.
+The issuer redirects the browser to a loopback address (RFC 8252 §7.3), where we listen. If the
+browser is on another machine, that page fails to load, and the user pastes its URL instead.
 """
 
 import os
@@ -21,19 +21,19 @@ from akshi_mesh.errors import Refused
 from akshi_mesh.features.mcp.login.oauth import AskIssuer, LoginOptions, sign_in
 from akshi_mesh.features.mcp.operations import LoginTarget, OAuthClient, OAuthTokens
 
-LOGIN_S: Final = 600.0  # as long as an authorization code may live
+LOGIN_S: Final = 600.0  # the maximum lifetime of an authorization code
 REQUEST_S: Final = 5.0  # browsers open connections that they do not use
 ADDRESS_BYTES_MAX: Final = 64 << 10
 _HEAD: Final = b"HTTP/1.1 %s\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n"
 _DONE: Final = _HEAD % b"200 OK" + b"You can close this page and return to the terminal.\n"
 _UNKNOWN: Final = _HEAD % b"404 Not Found"
-Offer = Callable[[str], bool]  # takes an address; returns True if the address ends this login
+Offer = Callable[[str], bool]  # takes a URL; returns whether it completes this login
 
 
 async def sign_in_by_browser(
     target: LoginTarget, options: LoginOptions, ask: AskIssuer, *, port: int, opens: bool
 ) -> tuple[OAuthClient, OAuthTokens]:
-    """Sign in; `opens` allows to start a browser. Raises Refused."""
+    """Run the OAuth flow, launching a browser if `opens` is true. Raises Refused."""
     try:
         (listener,) = await trio.open_tcp_listeners(port, host="127.0.0.1")
     except OSError as failure:
@@ -58,8 +58,8 @@ async def _authorize(
         return is_ours
 
     output.note(f"open this page, and sign in: {page}")
-    output.note("if the browser runs on another machine, its last page does not load:")
-    output.note(f"paste the address of that page here; it begins with {origin}")
+    output.note("if the browser is on another machine, the final page will not load:")
+    output.note(f"paste that page's address here; it starts with {origin}")
     has_screen = sys.platform == "darwin" or {"DISPLAY", "WAYLAND_DISPLAY"} & os.environ.keys()
     if opens and has_screen:  # some browsers return only when they are closed
         threading.Thread(target=webbrowser.open, args=(page,), daemon=True).start()
@@ -69,7 +69,7 @@ async def _authorize(
             while True:
                 nursery.start_soon(_answer_browser, await listener.accept(), origin, offer)
     if not found:
-        raise Refused(f"no login: nobody signed in within {output.duration(LOGIN_S)}")
+        raise Refused(f"login failed: timed out after {output.duration(LOGIN_S)}")
     return found[0]
 
 
@@ -87,10 +87,10 @@ async def _answer_browser(stream: trio.SocketStream, origin: str, offer: Offer) 
 
 
 async def _read_pasted(offer: Offer) -> None:
-    """Offer each line of stdin. At its end, only a browser on this machine can end the login."""
+    """Try each line of stdin as the redirect URL. After EOF, only a local browser can finish."""
     rest = b""
     while True:
-        try:  # without Python's buffer, whose lock a waiting thread would hold at the exit
+        try:  # bypass Python's buffer, whose lock a blocked thread would hold at exit
             piece = await trio.to_thread.run_sync(
                 os.read, sys.stdin.fileno(), ADDRESS_BYTES_MAX, abandon_on_cancel=True
             )
@@ -100,6 +100,8 @@ async def _read_pasted(offer: Offer) -> None:
         for line in lines:
             address = line.decode(errors="replace").strip("\ufeff \t\r'\"<>")
             if address and not offer(address):
-                output.note("this address is not from this login: paste the whole last address")
+                output.note(
+                    "this address is not from this login: paste the full address of the final page"
+                )
         if not piece:
             return

@@ -18,24 +18,28 @@ def login(
     *,
     client_id: Annotated[
         str | None,
-        Option(metavar="ID", help="A client that you have registered, or the URL of its metadata."),
+        Option(
+            metavar="ID", help="The ID of an OAuth client that you registered, or its metadata URL."
+        ),
     ] = None,
     client_secret: Annotated[
-        bool, Option(help="Ask for the secret of that client, or read it from stdin.")
+        bool, Option(help="Prompt for the client secret, or read it from stdin.")
     ] = False,
     scope: Annotated[
         list[str] | None,
-        Option(metavar="SCOPE", help="Ask for this instead of the suggested scopes; repeatable."),
+        Option(
+            metavar="SCOPE", help="Request this scope instead of the suggested ones. Repeatable."
+        ),
     ] = None,
     port: Annotated[
-        int, Option(metavar="PORT", help="Port of the redirect address; by default a free one.")
+        int, Option(metavar="PORT", help="The port of the redirect URI. Defaults to a free one.")
     ] = 0,
-    no_browser: Annotated[bool, Option(help="Only print the address of the page.")] = False,
+    no_browser: Annotated[bool, Option(help="Print the URL instead of opening a browser.")] = False,
 ) -> None:
-    """Sign in to a remote server with OAuth. The node keeps the tokens, and renews them.
+    """Sign in to a remote server with OAuth. The node stores and refreshes the tokens.
 
-    Without a browser on this machine, open the page elsewhere, and paste the address at which the
-    browser ends.
+    If this machine has no browser, open the page elsewhere and paste the URL that you are
+    redirected to.
 
     Example: akshi-node mcp login reader/books
     """
@@ -72,11 +76,11 @@ def login(
 
 
 def _find(session: Session, text: str) -> tuple[str, str]:
-    """Return the agent and the server. The name of a server is enough if only one agent has it."""
+    """Parse AGENT/SERVER. The server name alone is enough if only one agent has it."""
     agent, slash, name = text.partition("/")
     if slash:
         return agent, name
-    found = [one.agent for one in session.call(operations.list_) if one.server == text]
+    found = [info.agent for info in session.call(operations.list_) if info.server == text]
     if len(found) != 1:
         raise UsageError(f"expected AGENT/SERVER, not {text[:80]!r}", hint="akshi-node mcp list")
     return found[0], text

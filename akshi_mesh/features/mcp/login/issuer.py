@@ -1,7 +1,7 @@
-"""Send the requests of OAuth, for `mcp login` and for the renewal of tokens.
+"""Send OAuth requests, for `mcp login` and for token refreshes.
 
-A server names the addresses for discovery, registration and tokens. So they must be public and
-have TLS. Only the hosts that the owner has configured may be private.
+The MCP server supplies the discovery, registration and token URLs. To prevent SSRF, they must be
+public and use TLS. Only hosts that the owner configured may be private.
 """
 
 from contextlib import closing
@@ -13,28 +13,22 @@ from sandbox.rules.endpoint import Url
 
 ANSWER_BYTES_MAX: Final = 256 << 10  # as in the official SDK
 REQUEST_S: Final = 20.0
-_SETTING: Final = "if you trust this issuer, set oauth_issuer of the mcp server in runtime.toml"
+_SETTING: Final = "if you trust this issuer, set oauth_issuer for the mcp server in runtime.toml"
 
 
 async def ask_issuer(
     method: str, url: Url, headers: Headers, body: bytes, *, server: str, issuer: str
 ) -> tuple[int, Headers, bytes]:
-    """Return the status, the headers and the body of the answer.
+    """Send one OAuth request, and return the response's status, headers and body.
 
-    Args:
-        method: of the request.
-        url: of the request.
-        headers: of the request.
-        body: of the request.
-        server: the configured `url`.
-        issuer: the configured `oauth_issuer`, or empty.
+    `server` is the configured `url`, and `issuer` is the configured `oauth_issuer` or empty.
 
     Raises:
-        RequestFailed: the address is not allowed, or no answer came.
+        RequestFailed: the URL is not allowed, or there was no response.
     """
     configured = [Url.parse(text) for text in (server, issuer) if text]
-    same_host = [one for one in configured if one.host == url.host]
-    if url.scheme != "https" and all(one.scheme == "https" for one in same_host):
+    same_host = [known for known in configured if known.host == url.host]
+    if url.scheme != "https" and all(known.scheme == "https" for known in same_host):
         raise RequestFailed(f"{url.origin} has no TLS; {_SETTING}", code=FaultCode.NOT_ALLOWED)
     try:
         with closing(HttpClient()) as client:

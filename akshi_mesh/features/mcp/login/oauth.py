@@ -1,6 +1,6 @@
-"""Sign in to a remote MCP server. The official SDK takes each step of OAuth, over our HTTP client.
+"""Sign in to a remote MCP server, using the official SDK's OAuth steps and our HTTP client.
 
-Only `mcp login` imports this module: the node itself never loads the SDK.
+Only `mcp login` imports this module. The node itself never loads the SDK.
 """
 
 import logging
@@ -28,7 +28,8 @@ from akshi_mesh.features.mcp.operations import IssuerAnswer, LoginTarget, OAuthC
 from sandbox.errors import MalformedInput, RequestFailed
 
 CLIENT_NAME: Final = "Akshi mesh"
-# Gets the page for the person and the `state` in it; returns the URL at which the browser ends.
+# Takes the authorization URL and its `state`, and returns the URL that the browser is redirected
+# to.
 Authorize = Callable[[str, str], Awaitable[str]]
 AskIssuer = Callable[..., Awaitable[IssuerAnswer]]  # `operations.ask_issuer`, for one server
 
@@ -37,7 +38,7 @@ logging.getLogger("mcp").addHandler(logging.NullHandler())  # a failure is repor
 
 @dataclass(frozen=True, slots=True)
 class LoginOptions:
-    """The choices of the owner: a client that the owner has registered, and the scopes."""
+    """Login options: a pre-registered OAuth client, and the scopes to request."""
 
     client_id: str = ""
     client_secret: str = field(default="", repr=False)
@@ -45,7 +46,7 @@ class LoginOptions:
 
 
 class GuardedTransport(httpx2.AsyncBaseTransport):
-    """The node's HTTP client, for a library that speaks httpx2."""
+    """An httpx2 transport that sends requests through the node's HTTP client."""
 
     def __init__(self, ask: AskIssuer) -> None:
         self._ask = ask
@@ -66,10 +67,10 @@ class GuardedTransport(httpx2.AsyncBaseTransport):
 async def sign_in(
     target: LoginTarget, options: LoginOptions, origin: str, authorize: Authorize, ask: AskIssuer
 ) -> tuple[OAuthClient, OAuthTokens]:
-    """Let a person sign in; the browser is sent back to the loopback address `origin`.
+    """Run the authorization code flow, redirecting to the loopback address `origin`.
 
     Raises:
-        Refused: the login has failed.
+        Refused: the login failed.
     """
     steps = OAuthSteps()
     try:
@@ -84,9 +85,11 @@ async def sign_in(
         tokens = await steps.finish_authorization(context, pending, ended_at)
     except PreRegistrationRequiredError as failure:
         raise Refused(
-            f"no login: {failure.issuer[:200]} does not register programs by itself",
-            hint="register one there with the redirect address http://127.0.0.1:PORT/callback,"
-            " and add --port PORT --client-id ID, and --client-secret if it has a secret",
+            f"login failed: {failure.issuer[:200]} does not support dynamic client registration",
+            hint=(
+                "register a client with the redirect URI http://127.0.0.1:PORT/callback, then "
+                "add --port PORT --client-id ID, and --client-secret if it has a secret"
+            ),
         ) from None
     except (OAuthError, MalformedInput, RequestFailed, ValueError) as failure:
         raise _refusal(failure) from None
@@ -101,15 +104,15 @@ def _context(
         headers = {"WWW-Authenticate": target.challenge.encode("latin-1", "replace")}
         refusal = httpx2.Response(target.challenge_status, headers=httpx2.Headers(headers))  # type: ignore[arg-type]
         challenge = Challenge.from_response(refusal, target.url)
-    # An address for each issuer keeps one issuer from answering for another (RFC 9700 §4.4.2). A
-    # client that the owner has registered has one issuer and one address.
+    # A distinct redirect URI per issuer prevents mix-up attacks (RFC 9700 §4.4.2). A pre-registered
+    # client has only one issuer and one URI.
     path = "/callback" if options.client_id else "/{issuer_hash}/callback"
     settings = ServerSettings(
         issuer=target.issuer or None,
         scopes=options.scopes or None,
         redirect_uri=origin + path,
         allow_fixed_redirect_uri=bool(options.client_id),
-        allow_insecure_http=True,  # the transport allows it only where the owner has written http
+        allow_insecure_http=True,  # our transport only allows it for a configured http URL
     )
     return StepContext(
         server_url=target.url,
@@ -135,7 +138,7 @@ def _with_client(context: StepContext, found: Discovery, options: LoginOptions) 
 
 
 def _granted(target: LoginTarget, found: Discovery, options: LoginOptions) -> list[str]:
-    """Return the scopes of the last login, if the server has asked for more than these."""
+    """Return the previous login's scopes if the server requested additional ones, else []."""
     last = target.client
     if last is None or options.scopes or target.challenge_status != 403:
         return []
@@ -164,6 +167,6 @@ def _refusal(failure: Exception) -> Refused:
     why = failure.why if isinstance(failure, RequestFailed) else str(failure)
     hint = ""
     if isinstance(failure, OAuthError) and failure.reason == "unsafe_url":
-        hint = "if you trust this issuer, set oauth_issuer of the mcp server in runtime.toml"
-    # The SDK's further sentences advise programmers.
-    return Refused(f"no login: {why.partition('. ')[0][:400]}", hint=hint)
+        hint = "if you trust this issuer, set oauth_issuer for the mcp server in runtime.toml"
+    # Keep only the first sentence. The rest of the SDK's message is aimed at programmers.
+    return Refused(f"login failed: {why.partition('. ')[0][:400]}", hint=hint)

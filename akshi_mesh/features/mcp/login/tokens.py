@@ -1,13 +1,13 @@
-"""Keep the OAuth logins of remote servers, and renew their tokens.
+"""Store the OAuth credentials of remote servers, and refresh their tokens.
 
-A login is a row and up to three secrets in the vault:
+A login consists of a database row, which contains no secrets, and up to three vault entries:
 
-    mcp.AGENT.SERVER            the access token, which goes to the server like any other secret
+    mcp.AGENT.SERVER            the access token, sent to the server like any other secret
     mcp.AGENT.SERVER.refresh    the refresh token
-    mcp.AGENT.SERVER.client     the secret of the client
+    mcp.AGENT.SERVER.client     the client secret
 
-The last two are bound to the token endpoint and to a name that no agent has. So only a renewal gets
-them, and each use is recorded and can be revoked. The row has no secret.
+The last two are bound to the token endpoint and to a name that no agent can have. Only a refresh
+can use them, and each use is audited and can be revoked.
 """
 
 import base64
@@ -51,17 +51,17 @@ CREATE TABLE IF NOT EXISTS mcp_logins (
 ) STRICT, WITHOUT ROWID
 """,
 )
-EARLY_S: Final = 60.0  # before its end a token is renewed, but not in the first half of its life
-PAUSE_MS: Final = 5_000  # after a renewal that has failed, so that no issuer is flooded
-RENEWALS_AT_ONCE: Final = 10  # then one a second: a server can refuse every token that it gets
+EARLY_S: Final = 60.0  # refresh this long before expiry, but not in the first half of the lifetime
+PAUSE_MS: Final = 5_000  # delay after a failed refresh, to avoid flooding the issuer
+RENEWALS_AT_ONCE: Final = 10  # a burst, then one per second, in case a server rejects every token
 LIFE_S_MAX: Final = 1e9
-STEM_CHARS_MAX: Final = 56  # a secret's name has 64
-_FILLER: Final = "short-oauth-value:"  # before a value that is too short for the vault
-_ERROR_CODE: Final = re.compile(r"[a-z_]{1,48}")  # other words of an issuer may hold a secret
+STEM_CHARS_MAX: Final = 56  # a secret name is limited to 64
+_FILLER: Final = "short-oauth-value:"  # pads a value that is too short for the vault
+_ERROR_CODE: Final = re.compile(r"[a-z_]{1,48}")  # free-form error text could contain a secret
 
 
 class _IssuerDown(RequestFailed):
-    """The issuer gave no verdict on the refresh token, so a later renewal may work."""
+    """The issuer neither accepted nor rejected the refresh token, so a retry may work."""
 
 
 @dataclass(eq=False, repr=False)
@@ -80,17 +80,17 @@ class Logins:
         self.database.create(TABLES)
 
     def of(self, agent: str, spec: McpServerSpec) -> "Login":
-        """Return the login for a remote server, whether somebody has signed in or not."""
+        """Return the `Login` for a remote server, even if the user has not signed in yet."""
         login = self._known.setdefault((agent, spec.name), Login(self, agent, spec))
         login.spec = spec
         return login
 
 
 class Login:
-    """The login of one agent at one server.
+    """One agent's OAuth credentials for one server.
 
     Attributes:
-        edition: counts the access tokens, so that requests which were refused together renew once.
+        edition: increments with each access token, so that concurrent 401s cause one refresh.
     """
 
     def __init__(self, logins: Logins, agent: str, spec: McpServerSpec) -> None:
@@ -108,7 +108,7 @@ class Login:
 
     @property
     def target(self) -> LoginTarget:
-        """Return what `mcp login` needs to begin."""
+        """The details that `mcp login` needs to start signing in."""
         assert self.spec.url is not None, "only remote servers have a login"
         client, _ = self._stored()
         issuer = self.spec.oauth_issuer or ""
@@ -117,7 +117,7 @@ class Login:
     async def keep(self, client: OAuthClient, tokens: OAuthTokens) -> None:
         """Store the result of `mcp login`. Raises AkshiError."""
         if client.server_url != self.spec.url:
-            raise BadRequest("the url of the server has changed during the login")
+            raise BadRequest("the server's url changed during the login")
         check_value(self._name, tokens.access_token)
         async with self._turn:
             if tokens.refresh_token and tokens.client_secret:
@@ -126,26 +126,26 @@ class Login:
             self._challenge = (0, "")
 
     def refused(self, status: int, challenge: str) -> str:
-        """Remember what the server asks for, and return the reason and the remedy for the owner."""
+        """Store the server's auth challenge, and return an error message that includes the fix."""
         self._challenge = (status, challenge)
         command = f"akshi-node mcp login {self._agent}/{self.spec.name}"
         if status != 401:
-            return f"it wants more rights than the login has: {command}"
+            return f"it requires more scopes than were granted: {command}"
         if self._stored()[0] is None:
-            return f"it wants a login (HTTP status 401): {command}"
+            return f"it requires a login (HTTP status 401): {command}"
         why = f" ({self._why_not_renewed})" if self._why_not_renewed else ""
         if self._is_issuer_down:
-            return f"the issuer of its login is down{why}; the login is kept, so try again later"
+            return f"its OAuth issuer is down{why}; the login is kept, so try again later"
         return f"its login has expired{why}: {command}"
 
     async def renew_if_due(self) -> None:
-        """Renew the access token if it ends soon. If that fails, the old token is tried."""
+        """Refresh the access token if it expires soon. On failure, the old token stays in use."""
         _, renew_ms = self._stored()
         if renew_ms is not None and self._logins.wall_ms() >= renew_ms:
             await self.renew(self.edition)
 
     async def renew(self, edition: int) -> bool:
-        """Replace the access token of `edition`; return True if there is a newer one."""
+        """Refresh the access token if it is still `edition`. Return whether a newer one exists."""
         async with self._turn:
             if edition != self.edition:
                 return True
@@ -155,10 +155,10 @@ class Login:
             if not self._renewals.take(self._now_s()):
                 return False
             who = {"agent": self._agent, "server": self.spec.name}
-            why = "its issuer does not answer"
+            why = "its issuer did not respond"
             is_down = True
             act = self._logins.acts.act(self._agent, f"renewal of the login at {self.spec.name}")
-            # A refresh token may work only once: a cancelled call must not lose the next one.
+            # A refresh token may be single-use, so shield this: cancelling would lose the new one.
             with act, trio.move_on_after(REQUEST_S, shield=True):
                 try:
                     await self._store(client, await self._exchange(client))
@@ -178,8 +178,8 @@ class Login:
         """Exchange the refresh token for new tokens, as in RFC 6749 §6. Raises AkshiError."""
         url = Url.parse(client.token_endpoint)
         hidden = {
-            one.name: one.value.removeprefix(_FILLER)
-            for one in self._logins.secrets.injections(OF_NODE + self._name, url, "POST")
+            stored.name: stored.value.removeprefix(_FILLER)
+            for stored in self._logins.secrets.injections(OF_NODE + self._name, url, "POST")
         }
         refresh_token, secret = (hidden.get(f"{self._name}.{x}", "") for x in ("refresh", "client"))
         if not refresh_token:
@@ -207,7 +207,7 @@ class Login:
         return _tokens_in(status, answer)
 
     async def _store(self, client: OAuthClient, tokens: OAuthTokens) -> None:
-        # The refresh token first: after a crash, it gives a new access token.
+        # Store the refresh token first, so that after a crash it can get a new access token.
         if tokens.refresh_token:
             await self._hide(client, "refresh", tokens.refresh_token)
         await self._logins.keeper()(
@@ -260,7 +260,7 @@ _FORM_HEADERS: Final = (
 
 
 def _proofs(client: OAuthClient, secret: str) -> list[tuple[list[tuple[str, str]], dict[str, str]]]:
-    """Return the headers and the fields that name the client, for each way to try."""
+    """Return the client authentication variants to try, as (headers, form fields) pairs."""
     named = {"client_id": client.client_id}
     if client.auth_method == "client_secret_post":
         return [([], {**named, "client_secret": secret})]
@@ -272,13 +272,13 @@ def _proofs(client: OAuthClient, secret: str) -> list[tuple[list[tuple[str, str]
 
 
 def _tokens_in(status: int, answer: dict[str, Any]) -> OAuthTokens:
-    """Return the tokens in the answer of a token endpoint. Raises RequestFailed."""
+    """Parse a token endpoint's response. Raises RequestFailed."""
     access, refresh, code = (answer.get(key) for key in ("access_token", "refresh_token", "error"))
     if status != 200 or not isinstance(access, str):
         is_named = isinstance(code, str) and _ERROR_CODE.fullmatch(code)
         is_down = status >= 500 or status in {408, 429} or code == "temporarily_unavailable"
         kind = _IssuerDown if is_down else RequestFailed
-        raise kind(f"its issuer answers {code if is_named else f'with status {status}'}")
+        raise kind(f"its issuer responded {code if is_named else f'with status {status}'}")
     try:
         life_s = float(answer.get("expires_in", math.inf))
     except (TypeError, ValueError):
@@ -291,7 +291,7 @@ def _tokens_in(status: int, answer: dict[str, Any]) -> OAuthTokens:
 
 
 def _place(text: str) -> str:
-    """Return a URL as the endpoint of a secret."""
+    """Normalize a URL for use as a secret's endpoint."""
     try:
         url = Url.parse(text)
     except MalformedInput as malformed:
@@ -300,7 +300,7 @@ def _place(text: str) -> str:
 
 
 def _secret_name(agent: str, server: str) -> str:
-    """Return the name of the access token. A hash keeps names apart that are cut or have dots."""
+    """Return the access token's secret name. Long or ambiguous names get a hash suffix."""
     name = f"mcp.{agent}.{server}"
     if len(name) <= STEM_CHARS_MAX and name.count(".") == 2:
         return name
