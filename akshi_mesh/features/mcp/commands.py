@@ -189,7 +189,12 @@ def show(
     if tool is None:
         session.rows(
             session.call(operations.look, agent, name),
-            lambda info: (info.tool, info.state, output.when(info.at_ms), "reads" * info.reads),
+            lambda info: (
+                info.tool,
+                info.state,
+                output.when(info.at_ms),
+                "reads" if info.reads else "",
+            ),
             empty="the server has none of the configured tools",
         )
         return

@@ -33,8 +33,8 @@ def with_value(text: str, keys: Sequence[str], value: object) -> str:
     line_end = "\r\n" if "\r\n" in text else "\n"
     unit = found[1] if (found := re.search(r'\n([ \t]+)"', plain)) else "  "
 
-    def written(one: object, depth: int) -> str:
-        return json.dumps(one, indent=unit, ensure_ascii=False).replace(
+    def written(item: object, depth: int) -> str:
+        return json.dumps(item, indent=unit, ensure_ascii=False).replace(
             "\n", line_end + unit * depth
         )
 

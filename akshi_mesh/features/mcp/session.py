@@ -168,7 +168,8 @@ class McpSession:
                 if link.is_remote or not await self._discover(DISCOVER_AGAIN_S):
                     why = f"it refused to start a session: {refused}"
                     raise server_failed(self._name, why=why) from refused
-        self._is_open, self.is_expired = True, bool(self.why_closed)
+        self._is_open = True
+        self.is_expired = bool(self.why_closed)
 
     async def reopen(self) -> None:
         """Start a new session after the old one expired. Raises the same errors as `open`."""

@@ -109,7 +109,8 @@ class ToolRefused(Exception):
         words = error.get("message")
         why = words if isinstance(words, str) else "an error without a message"
         refusal = cls(why, status=status, had_session=had_session)
-        refusal.code, refusal.data = error.get("code"), error.get("data")
+        refusal.code = error.get("code")
+        refusal.data = error.get("data")
         return refusal
 
 

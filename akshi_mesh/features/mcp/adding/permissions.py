@@ -90,10 +90,10 @@ class PathRights:
             words = f"allow it to read {to_read} or write {folder}"
             remedy = self.dialog.remedy(words, options=f"before --, add {flags}")
             raise UsageError(f"the server refers to {path}; {remedy}")
-        if answer != "no":
-            (self.read if answer == "read" else self.write).append(
-                to_read if answer == "read" else folder
-            )
+        if answer == "read":
+            self.read.append(to_read)
+        elif answer == "write":
+            self.write.append(folder)
         return path
 
     def _covers(self, path: str) -> bool:

@@ -35,7 +35,8 @@ def add(session: Session, new: steps.NewServer, argv: Sequence[str]) -> None:
     """Add the server that `argv` describes, and print the result."""
     setup = _setup(session)
     recipe = cache(partial(_recipe, new.name, argv))
-    (edit := ConfigEdit(setup.config_path)).check()
+    edit = ConfigEdit(setup.config_path)
+    edit.check()
     if steps.needs_assistant(edit, new.agent):
         recipe()  # validate the recipe before changing anything
         _add_assistant(session)
