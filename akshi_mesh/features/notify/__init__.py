@@ -1,6 +1,5 @@
-"""Tell your phone when an agent waits for you.
+"""Send notifications when an agent needs your attention.
 
-service.py    gathers what is new, and sends it
-message.py    the words of a message
-tasks.py      finds the tasks that ask back, and the long ones that end
+Start with `service.py`, which collects events and delivers them. `message.py` formats a
+notification, and `tasks.py` detects questions from tasks and long tasks that finish.
 """

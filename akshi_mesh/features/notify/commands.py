@@ -1,4 +1,4 @@
-"""`notify set|test|off`, as people type and read them."""
+"""The `notify set`, `notify test` and `notify off` commands."""
 
 from typing import Annotated
 
@@ -24,22 +24,22 @@ def set_(
     session: Session,
     *,
     ntfy: Annotated[
-        str | None, Option(metavar="URL", help="Address of a topic of ntfy; - reads it from stdin.")
+        str | None, Option(metavar="URL", help="The URL of an ntfy topic; - reads it from stdin.")
     ] = None,
     webhook: Annotated[
-        str | None, Option(metavar="URL", help="Address that gets JSON; - reads it from stdin.")
+        str | None, Option(metavar="URL", help="A URL to POST JSON to; - reads it from stdin.")
     ] = None,
     name: Annotated[
-        str | None, Option(help="Name of this node in messages; by default that of the machine.")
+        str | None, Option(help="This node's name in notifications. Defaults to the host name.")
     ] = None,
     details: Annotated[
-        bool, Option(help="Also send the values of a request. The receiver can read them.")
+        bool, Option(help="Include the arguments of approval requests. The receiver can read them.")
     ] = False,
 ) -> None:
     """Set up ntfy or a webhook, and send a test.
 
-    You then get a message when a request waits for you, an agent asks back, or a long task ends.
-    Nothing is saved unless the test arrives.
+    You are then notified when a request needs approval, an agent asks a question, or a long task
+    finishes. Nothing is saved unless the test succeeds.
 
     Example: akshi-node notify set --ntfy https://ntfy.example.net/akshi-7f3a9c1e
     """
@@ -62,5 +62,5 @@ def set_(
 def _print_sent(sent: SentTest) -> None:
     output.print_lines(f"sent a test to {' and '.join(sent.places)}")
     if not sent.has_link:
-        output.note("messages have no link until your phone can reach the dashboard")
+        output.note("notifications have no link until your phone can reach the dashboard")
         output.hint("akshi-node dashboard pair --url https://NAME")

@@ -1,4 +1,4 @@
-"""[notify] in runtime.toml: where the node says that something waits for a person."""
+"""[notify] in runtime.toml: where the node sends notifications."""
 
 from collections.abc import Callable
 from dataclasses import dataclass, replace
@@ -15,9 +15,9 @@ Event = Literal["approval", "question", "end"]
 
 @dataclass(frozen=True, slots=True)
 class NotifyConfig:
-    """[notify]: a web address that gets a message, notifications on this desktop, or both.
+    """[notify]: a webhook, desktop notifications, or both.
 
-    `name` is this node in messages. With `details`, a message has the values of a request.
+    `name` identifies this node in notifications. `details` adds the arguments of approval requests.
     """
 
     webhook: Url | None = None
@@ -31,12 +31,12 @@ class NotifyConfig:
 
     @property
     def is_on(self) -> bool:
-        """Return True if messages go anywhere."""
+        """Whether any destination is configured."""
         return self.webhook is not None or self.desktop
 
     @property
     def is_brief(self) -> bool:
-        """Return True if messages have the form of release 0.2: no key asks for more."""
+        """Whether to use the short format of release 0.2, which no newer setting has overridden."""
         asks_for_more = self.details or self.name or self.events != ("approval",)
         return defaults_of(self.defaults).brief_notices and not asks_for_more
 
@@ -47,7 +47,7 @@ SECTIONS: Final = {"notify": NotifyConfig}
 def with_kept_defaults(
     config: Config, kept: Callable[[str, str, Defaults | None], Defaults | None]
 ) -> Config:
-    """Return `config` with the old defaults if its webhook keeps them (`kept_defaults.py`)."""
+    """Return `config` with an older release's defaults applied, if its webhook keeps them."""
     notify = config.section(NotifyConfig)
     release = kept("webhook", "", None) if notify.webhook else None  # 0.3 had no such key
     if not release or notify.defaults:

@@ -1,4 +1,4 @@
-"""Tell somebody who removes a paired browser that its device may still get notifications."""
+"""When a paired browser is removed, warn that its device may still receive notifications."""
 
 from __future__ import annotations
 
@@ -21,10 +21,10 @@ def note_webhook(session: Session) -> None:
 
     try:
         config = session.last_config().section(NotifyConfig)
-    except OperatorError:  # the browser is removed, whatever is wrong with the file
+    except OperatorError:  # an invalid configuration must not fail the removal
         return
     if config.webhook is not None:
-        output.note("a device that has subscribed still gets notifications; choose a new address")
+        output.note("a subscribed device still gets notifications; choose a new address")
         is_ntfy = config.format == "text"
         output.hint(
             "akshi-node notify set --ntfy URL" if is_ntfy else "akshi-node notify set --webhook URL"

@@ -1,4 +1,4 @@
-"""Choose where notifications go, and test the way."""
+"""Operations to configure and test notifications."""
 
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Literal
@@ -9,12 +9,12 @@ from akshi_mesh.api.shapes import Done
 if TYPE_CHECKING:
     from akshi_mesh.features.notify.service import NotifyService
 
-SENDING_S = 60.0  # a webhook and a desktop, each with its time to answer
+SENDING_S = 60.0  # covers the timeouts of both a webhook and the desktop
 
 
 @dataclass(frozen=True, slots=True)
 class SentTest:
-    """A test that has arrived at `places`. It `has_link` if the dashboard has an address."""
+    """A test notification that was delivered to `places`. `has_link` needs a dashboard URL."""
 
     places: tuple[str, ...]
     has_link: bool
@@ -32,13 +32,13 @@ async def set_(
     name: str | None = None,
     details: bool = False,
 ) -> SentTest:
-    """Send a test to `webhook`; if it arrives, write [notify], with all kinds of events."""
+    """Send a test to `webhook` and, if it succeeds, save [notify] with all events enabled."""
     return await notify.set(webhook, format=format, name=name, details=details)
 
 
 @operations.changes(timeout_s=SENDING_S)
 async def test(notify: "NotifyService") -> SentTest:
-    """Send a test message.
+    """Send a test notification.
 
     Example: akshi-node notify test
     """
@@ -47,9 +47,9 @@ async def test(notify: "NotifyService") -> SentTest:
 
 @operations.changes(urgent=True)
 async def off(notify: "NotifyService") -> Done:
-    """Send no more messages.
+    """Turn notifications off.
 
     Example: akshi-node notify off
     """
     await notify.turn_off()
-    return {"note": "this node sends no notifications"}
+    return {"note": "notifications are turned off"}

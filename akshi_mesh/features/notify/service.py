@@ -1,10 +1,10 @@
-"""Send a message when something waits for a person, or a long task has ended.
+"""Send a notification when something needs the user's attention, or a long task finishes.
 
     requests ──▶ `_collect` ──────┬─▶ events ─▶ `_send_notifications` ──▶ webhook, desktop
     tasks ─────▶ `_watch_tasks` ──┘
 
-One message covers all that is new since the last one. What is answered before it was sent is left
-out. A message that fails is sent again, later and later.
+Each notification covers all events since the previous one, except those that have already been
+answered. Failed deliveries are retried with exponential backoff.
 
     POST webhook     {"title": "clerk asks", "text": "…", "ids": ["apr-…"], …}   format = "json"
     POST webhook     Title: clerk asks; Click: the link; the text is the body    format = "text"
@@ -40,28 +40,28 @@ from sandbox.ports import SecretsPort
 from sandbox.rules.endpoint import Url
 
 SECRETS_USER: Final = "notify"  # for `akshi-node secrets set NAME --agent notify`
-GATHER_S: Final = 1.0  # an agent often asks several questions at once
-PAUSE_S: Final = 10.0  # between two messages
-PAUSE_MAX_S: Final = 600.0  # between two attempts that fail
-POLL_S: Final = 2.0  # between two polls of the tasks
+GATHER_S: Final = 1.0  # batching delay, since an agent often makes several requests together
+PAUSE_S: Final = 10.0  # the minimum interval between notifications
+PAUSE_MAX_S: Final = 600.0  # the maximum retry delay
+POLL_S: Final = 2.0  # the task polling interval
 ANSWER_S: Final = 20.0
 ANSWER_BYTES_MAX: Final = 65_536
-ENDS_MAX: Final = 100  # of ended tasks that wait for a message; the oldest goes
+ENDS_MAX: Final = 100  # finished tasks queued for notification; the oldest are dropped
 TABLES: Final[tuple[str, ...]] = ()
 log = structlog.get_logger()
 
 
 class NotifyService:
-    """Tells a person what is new; start it with ``await nursery.start(notify.run)``.
+    """Delivers notifications. Start it with ``await nursery.start(notify.run)``.
 
     Args:
-        config: [notify].
-        changes: returns what waits now, then each of these whenever it changes.
+        config: the [notify] section.
+        changes: yields the pending approval requests, then every change to one.
         secrets: adds credentials to requests.
-        cleaned: removes secrets from a text.
-        tasks: finds the events of tasks.
-        dashboard: returns the address for links, or an empty text.
-        keep: writes keys of [notify], and lets the node take them.
+        cleaned: redacts secrets from a string.
+        tasks: detects task events.
+        dashboard: returns the base URL for links, or an empty string.
+        keep: saves [notify] settings and reloads the node.
     """
 
     def __init__(
@@ -83,14 +83,14 @@ class NotifyService:
         self._dashboard = dashboard
         self._keep = keep
         self._events: dict[tuple[str, str], NotifyEvent] = {}  # not sent yet, by kind and path
-        self._notified: set[tuple[str, str]] = set()  # open questions that were sent already
+        self._notified: set[tuple[str, str]] = set()  # pending requests that were already sent
         self._is_new = Signal()
         self._is_changed = Signal()
 
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Send messages until cancelled. While nobody wants any, it only waits."""
+        """Send notifications until cancelled. Idle while none are configured."""
         task_status.started()
         while True:
             async with trio.open_nursery() as nursery:
@@ -103,10 +103,10 @@ class NotifyService:
                 await self._is_changed.wait()
                 nursery.cancel_scope.cancel()
             self._events.clear()
-            self._notified.clear()  # the new receiver hears of the requests that wait
+            self._notified.clear()  # notify the new destination of pending requests
 
     def change(self, config: NotifyConfig) -> None:
-        """Follow another configuration."""
+        """Apply a reloaded configuration."""
         if config != self._config:
             self._config = config
             self._is_changed.notify()
@@ -114,15 +114,15 @@ class NotifyService:
     async def set(
         self, webhook: str, *, format: Format, name: str | None, details: bool
     ) -> SentTest:
-        """Send a test to `webhook`, and keep it if that arrives.
+        """Send a test to `webhook`, and save the settings if it succeeds.
 
         Raises:
-            BadRequest: the address is malformed.
-            Unreachable: the test has not arrived.
+            BadRequest: the URL is malformed.
+            Unreachable: the test could not be delivered.
         """
         try:
             url = Url.parse(webhook.strip())
-        except MalformedInput as malformed:  # its words would repeat the address
+        except MalformedInput as malformed:  # its message would echo the URL, which is secret
             why = "expected an address such as https://ntfy.example.net/TOPIC, without a password"
             raise BadRequest(why) from malformed
         if format == "text" and url.path == "/":
@@ -135,16 +135,16 @@ class NotifyService:
         return sent
 
     async def test(self, config: NotifyConfig | None = None) -> SentTest:
-        """Send a test in each way of `config`, or of [notify]. Raises Unreachable if one fails."""
+        """Send a test to each destination in `config` or [notify]. Raises Unreachable."""
         config = config or self._config
         link = self._dashboard()
         if not config.is_on:
             raise Denied("no notifications are set up", hint="akshi-node notify set --ntfy URL")
-        text = f"{_name_of(config)}: notifications of this node arrive here\n{link}".strip()
-        ways = self._ways(config)
-        for way in ways.values():
-            await way(Notice("Test", text, (), link=link))
-        return SentTest(tuple(ways), has_link=bool(link))
+        text = f"{_name_of(config)}: notifications from this node will arrive here\n{link}".strip()
+        senders = self._ways(config)
+        for send in senders.values():
+            await send(Notice("Test", text, (), link=link))
+        return SentTest(tuple(senders), has_link=bool(link))
 
     async def turn_off(self) -> None:
         """Remove the receivers from [notify]."""
@@ -153,20 +153,22 @@ class NotifyService:
 
     async def _collect(self) -> None:
         async with aclosing(self._changes()) as changes:
-            async for one in changes:
-                brief = f"{one.who} on {one.place}: {one.what}"
-                sentence = one.sentence or brief
+            async for request in changes:
+                brief = f"{request.who} on {request.place}: {request.what}"
+                sentence = request.sentence or brief
                 if self._config.details:
-                    sentence = one.detailed or sentence
-                if one.reason:
-                    sentence += f" ({one.reason})"
+                    sentence = request.detailed or sentence
+                if request.reason:
+                    sentence += f" ({request.reason})"
                 if self._config.is_brief:
                     sentence = brief
-                parts = one.parts if self._config.details else ()
-                path = f"/approvals/{one.node}/{one.id}"
-                is_private = one.is_private and self._config.details
-                event = NotifyEvent("approval", one.id, one.who, sentence, path, parts, is_private)
-                self._take(event, is_open=one.is_open, is_held=one.is_held)
+                parts = request.parts if self._config.details else ()
+                path = f"/approvals/{request.node}/{request.id}"
+                is_private = request.is_private and self._config.details
+                event = NotifyEvent(
+                    "approval", request.id, request.who, sentence, path, parts, is_private
+                )
+                self._take(event, is_open=request.is_open, is_held=request.is_held)
 
     async def _watch_tasks(self, tasks: TaskEventPoller) -> NoReturn:
         while True:
@@ -198,23 +200,23 @@ class NotifyService:
             await self._is_new.wait()
             await trio.sleep(GATHER_S)
             self._is_new.clear()
-            if not self._events:  # all are answered already
+            if not self._events:  # everything has already been answered
                 continue
-            named = dict(self._events)
+            batch = dict(self._events)
             is_sent = False
             pause_s = backoff.pause_s(failures + 1)
             with contained("notify.failed", again_s=pause_s):
-                await self._send(self._message(list(named.values())))
+                await self._send(self._message(list(batch.values())))
                 is_sent = True
             if not is_sent:
                 self._is_new.notify()
                 await trio.sleep(pause_s)
                 failures += 1
                 continue
-            for key, event in named.items():
-                if self._events.get(key) == event:  # else it was answered meanwhile
+            for key, event in batch.items():
+                if self._events.get(key) == event:  # otherwise it changed while we were sending
                     del self._events[key]
-                    if event.kind == "approval":  # each of its changes is reported again
+                    if event.kind == "approval":  # later updates to it must not notify again
                         self._notified.add(key)
             failures = 0
             await trio.sleep(PAUSE_S)
@@ -226,33 +228,34 @@ class NotifyService:
         return notice_of(events, node=node, dashboard=self._dashboard(), cleaned=self._cleaned)
 
     def _ways(self, config: NotifyConfig) -> dict[str, Callable[[Notice], Awaitable[None]]]:
-        """Return the functions that deliver a message, by their place."""
-        ways: dict[str, Callable[[Notice], Awaitable[None]]] = {}
+        """Return a delivery function for each configured destination, by display name."""
+        senders: dict[str, Callable[[Notice], Awaitable[None]]] = {}
         if config.desktop:
-            ways["this desktop"] = _show_on_desktop
+            senders["this desktop"] = _show_on_desktop
         if config.webhook is not None:
-            ways[config.webhook.origin] = partial(self._post, config, config.webhook)
-        return ways
+            senders[config.webhook.origin] = partial(self._post, config, config.webhook)
+        return senders
 
     async def _send(self, message: Notice) -> None:
-        """Send `message` in all configured ways. One that arrives is enough."""
-        ways = self._ways(self._config).values()
+        """Send `message` to every destination. Raises Unreachable only if all of them fail."""
+        senders = self._ways(self._config).values()
         failures: list[str] = []
-        for way in ways:
+        for send in senders:
             try:
-                await way(message)
-            except (Unreachable, SandboxError) as failure:  # also if its secret was revoked
+                await send(message)
+            except (Unreachable, SandboxError) as failure:  # includes a revoked secret
                 failures.append(str(failure))
-        if len(failures) == len(ways):
+        if len(failures) == len(senders):
             raise Unreachable("; ".join(failures))
         for why in failures:
             log.warning("notify.failed", why=why)
 
     async def _post(self, config: NotifyConfig, url: Url, message: Notice) -> None:
-        # The path and the query of such an address are often its secret.
+        # Errors only mention the host, because a webhook's path and query are often secret.
         place = f"{url.host}:{url.port}"
         headers = {
-            one.header: one.value for one in self._secrets.injections(SECRETS_USER, url, "POST")
+            secret.header: secret.value
+            for secret in self._secrets.injections(SECRETS_USER, url, "POST")
         }
         if config.format == "json":
             headers["Content-Type"] = "application/json"
@@ -273,14 +276,14 @@ class NotifyService:
                     url, header_pairs, body.encode(), is_private=True, bytes_max=ANSWER_BYTES_MAX
                 )
         except trio.TooSlowError:
-            raise Unreachable(f"{place} did not answer in {ANSWER_S:g} s") from None
+            raise Unreachable(f"{place} did not respond in {ANSWER_S:g} s") from None
         except RequestFailed as failure:
             raise Unreachable(f"{place} cannot be reached") from failure
         if status in {401, 403}:
             hint = f"akshi-node secrets set notify --endpoint {url.origin} --agent {SECRETS_USER}"
-            raise Unreachable(f"{place} answered {status}: it wants a token", hint=hint)
+            raise Unreachable(f"{place} returned {status}: it requires a token", hint=hint)
         if not 200 <= status < 300:
-            raise Unreachable(f"{place} answered {status}")
+            raise Unreachable(f"{place} returned {status}")
 
 
 def build(node: NodeContext) -> NotifyService:
@@ -318,24 +321,26 @@ def _name_of(config: NotifyConfig) -> str:
 
 
 async def _show_on_desktop(message: Notice) -> None:
-    """Show the number of questions, with the program of the freedesktop standard.
+    """Show a desktop notification with `notify-send`.
 
-    It takes its text only as arguments, which all users of the machine can read.
+    Details are omitted, because every user on the machine can read a command's arguments.
     """
     count = len(message.ids)
-    title = "An approval request waits" if count == 1 else f"{count} approval requests wait"
+    title = (
+        "An approval request is waiting" if count == 1 else f"{count} approval requests are waiting"
+    )
     command = "akshi-node approvals list"
     if not count:
-        title = "News of your tasks" if message.task_ids else message.title
+        title = "Updates on your tasks" if message.task_ids else message.title
         command = "akshi-node task list"
     argv = ["notify-send", "--app-name=Akshi", title, command]
     try:
         with trio.fail_after(ANSWER_S):
             done = await trio.run_process(argv, check=False, capture_stderr=True)
     except trio.TooSlowError:
-        raise Unreachable(f"notify-send did not answer in {ANSWER_S:g} s") from None
+        raise Unreachable(f"notify-send did not respond in {ANSWER_S:g} s") from None
     except OSError as failure:
-        raise Unreachable("no program notify-send: apt install libnotify-bin") from failure
+        raise Unreachable("notify-send is not installed: apt install libnotify-bin") from failure
     if done.returncode:
         stderr = done.stderr.decode(errors="replace").strip()[:200]
         raise Unreachable(f"notify-send: {stderr}")

@@ -1,7 +1,7 @@
-"""Find the owner's tasks that ask back, and those that end after a long time.
+"""Detect when the owner's tasks ask a question, or finish after running for a long time.
 
-They are the tasks that the owner has sent here, and those that came from a device of the owner: the
-laptop may be closed by then. Tasks that agents and programs send are left out.
+This covers tasks sent from this node and from the owner's other devices, which may be offline by
+then. Tasks sent by agents and API clients are ignored.
 """
 
 import json
@@ -20,20 +20,20 @@ from sync.tasks.conversations import MESSAGES_MAX, Conversation, sent_conversati
 from sync.tasks.states import TaskState
 from sync.tasks.views import TaskView, TaskViews
 
-WATCHED_MAX: Final = 64  # of the newest open tasks; one poll of them takes some milliseconds
+WATCHED_MAX: Final = 64  # the newest open tasks; polling them takes a few milliseconds
 CONTEXT_CHARS_MAX: Final = 200  # of a conversation's name in a link
 
 
 @dataclass(eq=False)
 class TaskEventPoller:
-    """Compares the open tasks with those of the last poll.
+    """Detects task events by comparing the open tasks with the previous poll.
 
     Attributes:
-        views: the tasks of this node.
-        me: its key.
+        views: this node's tasks.
+        me: this node's public key.
         devices: returns the keys of the owner's other nodes.
-        name_of: returns the name of a node.
-        has_private_data: returns whether a task of an agent of this node has read any.
+        name_of: returns a node's name.
+        has_private_data: returns whether a local task has read private data.
     """
 
     views: TaskViews
@@ -45,9 +45,9 @@ class TaskEventPoller:
     _asked: dict[bytes, str] = field(default_factory=dict)  # open tasks, with their question's id
 
     def poll(self, *, long_s: float, details: bool = False) -> Iterator[tuple[NotifyEvent, bool]]:
-        """Yield what has changed, each with True; or with False if a question is over.
+        """Yield `(event, is_open)` for each change. `is_open` is False when a question closes.
 
-        Without `details`, a question that may have private data is not quoted.
+        Without `details`, a question that may contain private data is not quoted.
         """
         before = self._asked
         self._asked = {}
@@ -71,7 +71,7 @@ class TaskEventPoller:
                     yield self._event("end", view, f"{how} “{view.title}”"), True
 
     def _question(self, view: TaskView, message: str, *, details: bool) -> NotifyEvent:
-        # Another node does not tell a person's node what a task has read.
+        # A remote node does not report what its task has read, so assume that it is private.
         is_private = not self._is_here(view) or self.has_private_data(view.id)
         if is_private and not details:
             return self._event("question", view, "has a question for you")
@@ -81,36 +81,36 @@ class TaskEventPoller:
     def _is_here(self, view: TaskView) -> bool:
         return view.role == "received" or view.peer == self.me
 
-    def _event(self, kind: Event, view: TaskView, said: str) -> NotifyEvent:
+    def _event(self, kind: Event, view: TaskView, what: str) -> NotifyEvent:
         who = view.agent if self._is_here(view) else f"{view.agent} on {self.name_of(view.peer)}"
-        return NotifyEvent(kind, view.id.hex(), view.agent, f"{who} {said}", self._path(view))
+        return NotifyEvent(kind, view.id.hex(), view.agent, f"{who} {what}", self._path(view))
 
     def _conversation(self, view: TaskView) -> Conversation | None:
         found = self.views.continued_by(view.id)
         return self.views.conversations.get(sent_conversation(*found, None).key) if found else None
 
     def _is_git_request(self, view: TaskView) -> bool:
-        """Return True for a checkout or a push, whose command waits for it at a terminal."""
-        kept = self._conversation(view)
-        return kept is not None and any(
+        """Return whether the task is a git checkout or push, which the user is already watching."""
+        conversation = self._conversation(view)
+        return conversation is not None and any(
             is_git_message(json.loads(stored.message))
-            for stored in self.views.conversations.messages(kept.key, MESSAGES_MAX)
+            for stored in self.views.conversations.messages(conversation.key, MESSAGES_MAX)
             if (stored.task_id, stored.kind) == (view.id, "task")
         )
 
     def _path(self, view: TaskView) -> str:
-        """Return the page of the task's conversation, where one can reply; else its own page."""
-        kept = self._conversation(view)
-        if not kept or len(kept.context_id) > CONTEXT_CHARS_MAX:
+        """Return the dashboard path of the task's chat, or of the task if it has no chat."""
+        conversation = self._conversation(view)
+        if not conversation or len(conversation.context_id) > CONTEXT_CHARS_MAX:
             return f"/tasks/{view.id.hex()}"
-        target = kept.peer
-        name = kept.context_id
+        target = conversation.peer
+        name = conversation.context_id
         node = self.name_of(target) if view.pool or target == self.me else Did(target)
         return f"/chat/{node}/{view.agent}?c={quote(name, '')}"
 
 
 def _is_long(view: TaskView, long_s: float) -> bool:
-    """Return True if the task has ended after `long_s`, and nobody has cancelled it."""
+    """Return whether the task finished after at least `long_s` seconds, and was not cancelled."""
     if view.ended_ms is None or view.state is TaskState.CANCELED:
         return False
     return view.ended_ms - view.created_ms >= long_s * 1_000

@@ -1,4 +1,4 @@
-"""Give agents tasks by the clock, and when a journal grows.
+"""Send tasks to agents on a schedule, or when a journal gets new entries.
 
-times.py   when a rule such as `every = "15m"` is due; no clock is read there
+Start with `service.py`. `times.py` computes when a rule such as `every = "15m"` is due.
 """

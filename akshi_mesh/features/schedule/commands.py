@@ -1,4 +1,4 @@
-"""`schedule list|run`, as people read them."""
+"""Output formatting for `schedule list` and `schedule run`."""
 
 import click
 
@@ -8,7 +8,7 @@ from akshi_mesh.features.schedule import operations
 from akshi_mesh.features.schedule.operations import ScheduleInfo
 from sync.tasks.states import FINAL_STATES, TaskState
 
-EMPTY = "no agent has a schedule; write [agents.schedule] below its [[agents]]"
+EMPTY = "no agent has a schedule; add [agents.schedule] to an agent in runtime.toml"
 
 
 def register(app: click.Group) -> None:

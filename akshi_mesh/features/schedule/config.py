@@ -1,4 +1,4 @@
-"""[agents.schedule] in runtime.toml: when an agent gets a task from its own node."""
+"""[agents.schedule] in runtime.toml: when the node sends an agent a task automatically."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -11,14 +11,14 @@ from identity.cbor import Length
 
 TEXT_CHARACTERS_MAX = 8_000  # at most 32 KB, which fit into a task
 TEXT_DEFAULT = "Do your scheduled task."
-ONE_RULE = 'a schedule has one rule: write every = "15m", or cron, or on_journal'
+ONE_RULE = 'a schedule needs exactly one rule: every = "15m", cron or on_journal'
 
 
 @dataclass(frozen=True, slots=True)
 class ScheduleConfig:
-    """[agents.schedule]: one rule, and the text of the tasks.
+    """[agents.schedule]: one rule, and the text of the tasks that it starts.
 
-    While a file is read, a wrong rule is none; `check` reports a schedule that has none.
+    An invalid rule is parsed as None, so `check` reports a missing rule separately.
     """
 
     every: Interval | None = None
@@ -32,7 +32,7 @@ class ScheduleConfig:
 
     @property
     def times(self) -> Times | None:
-        """The due times, or None if a journal decides."""
+        """The schedule's due times, or None if it is triggered by a journal."""
         return self.every or self.cron
 
     def __str__(self) -> str:
@@ -56,5 +56,5 @@ def check(root: Section, config: Config) -> None:
         if schedule.times is None and journal is None:
             root.wrong("agents", number, "schedule", why=ONE_RULE)
         elif journal is not None and journal not in known:
-            why = f'no journal {journal!r}; write [[journals]] name = "{journal}"'
+            why = f'no journal {journal!r}; add [[journals]] name = "{journal}"'
             root.wrong("agents", number, "schedule", "on_journal", why=why)

@@ -1,4 +1,4 @@
-"""Ask a node when its agents get tasks by themselves, and start one now."""
+"""Operations to list agent schedules and to trigger one immediately."""
 
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
@@ -11,16 +11,16 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class ScheduleInfo:
-    """The schedule of one agent, with its last task.
+    """One agent's schedule, and its last task.
 
     Attributes:
         rule: such as ``every 15m``, ``cron 0 7 * * mon-fri`` or ``on journal notes``.
-        text: what the tasks say.
-        next_ms: when the next task is due; None if a journal decides, or if it never is.
+        text: the text of each task.
+        next_ms: when the next task is due; None for a journal trigger, or if it never is.
         last_ms: when the last task was started, or None.
-        task: the id of the last task, or empty.
-        state: the A2A state of the last task; empty if it is not known any more.
-        why: the reason for a failure, or why the last task waits for `task resume`.
+        task: the last task's ID, or empty.
+        state: the last task's A2A state; empty if the task is no longer stored.
+        why: why the last task failed, or is waiting for `task resume`.
     """
 
     agent: str
@@ -47,7 +47,7 @@ async def list_(schedule: "ScheduleService") -> list[ScheduleInfo]:
 
 @operations.changes()
 async def run(schedule: "ScheduleService", agent: str) -> ScheduleInfo:
-    """Start the scheduled task of an agent now. The schedule stays as it is.
+    """Start an agent's scheduled task now, without changing the schedule.
 
     Example: akshi-node schedule run digest
     """

@@ -1,14 +1,14 @@
-"""Start the scheduled tasks of agents, each due time once.
+"""Start agents' scheduled tasks, at most once per due time.
 
-    due ──▶ one transaction: the task is stored, and the schedule moves on ──▶ the task runs
-     └─ the last task has not ended ──▶ only the schedule moves on
+    due ──▶ one transaction: store the task and advance the schedule ──▶ the task runs
+     └─ the last task is unfinished ──▶ only advance the schedule
 
-So a crash at any point leaves both or neither. A schedule that was due several times, because the
-node was off, starts one task. The clock is a `SettledClock`: it follows a large step of the wall
-clock after an hour, so a clock that is wrong for a moment starts nothing.
+A crash therefore leaves both changes or neither. Due times missed while the node was off are merged
+into one task. The `SettledClock` only follows a large wall clock jump after an hour, so a briefly
+wrong clock starts nothing.
 
-For a journal, the position is the number of shown entries in each log. An entry that arrives late
-is counted like any other, whatever its time is.
+A journal trigger tracks the number of visible entries in each log. A late entry counts like any
+other, regardless of its timestamp.
 """
 
 import math
@@ -55,12 +55,12 @@ CREATE TABLE IF NOT EXISTS schedule_entries (
 ) STRICT, WITHOUT ROWID
 """,
 )
-POLL_S_MAX: Final = 30.0  # so that a step of the clock is noticed, and entries that become due
+POLL_S_MAX: Final = 30.0  # to notice clock jumps, and entries that become visible over time
 BURST_S: Final = 0.2  # entries that arrive together start one task
-# Two agents that answer each other's entries would otherwise run without a pause.
+# Without this delay, two agents that trigger each other would run continuously.
 JOURNAL_PAUSE_S: Final = 10.0
-# After a poll that found nothing, for each log; reading one takes a hundredth of it. An author can
-# add any number of entries that are not shown.
+# The delay per log after a poll that found nothing, about 100 times the cost of reading one. It is
+# needed because an author can add any number of hidden entries.
 LOG_PAUSE_S: Final = 0.001
 ERROR_PAUSE_S: Final = 5.0
 
@@ -79,9 +79,9 @@ class ScheduleState:
 
 @dataclass(eq=False, repr=False)
 class ScheduleService:
-    """The service that starts scheduled tasks; start it with ``await nursery.start(it.run)``."""
+    """Starts scheduled tasks. Start it with ``await nursery.start(service.run)``."""
 
-    database: Database  # of the node
+    database: Database
     mesh: SyncEngine
     schedules: Mapping[str, ScheduleConfig]  # by agent
     _: KW_ONLY
@@ -94,7 +94,7 @@ class ScheduleService:
     _pause: trio.CancelScope = field(default_factory=trio.CancelScope, init=False)
     _paused_until_s: dict[str, float] = field(default_factory=dict, init=False)
     _skipped: dict[str, bytes | None] = field(default_factory=dict, init=False)  # logged already
-    _logs: int = field(default=0, init=False)  # of the journal that was looked at last
+    _logs: int = field(default=0, init=False)  # log count of the last journal checked
 
     def __post_init__(self) -> None:
         self._view = JournalView(self.database)
@@ -103,25 +103,25 @@ class ScheduleService:
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
         """Start tasks when they are due, until cancelled."""
-        with suppress(StorageUnavailable):  # then the next start does it
+        with suppress(StorageUnavailable):  # retried at the next start
             self.forget_others()
         task_status.started()
         while True:
             wait_s = self.poll()
-            journals = [one.on_journal for one in self.schedules.values() if one.on_journal]
+            journals = [rule.on_journal for rule in self.schedules.values() if rule.on_journal]
             with trio.move_on_after(wait_s) as self._pause:
                 await self.wait_grown(journals)
                 await trio.sleep(BURST_S)
 
     def change(self, schedules: Mapping[str, ScheduleConfig]) -> None:
-        """Follow other schedules from now on."""
+        """Apply the schedules of a reloaded configuration."""
         self.schedules = schedules
-        with suppress(StorageUnavailable):  # then the next start does it
+        with suppress(StorageUnavailable):  # retried at the next start
             self.forget_others()
         self._pause.cancel()
 
     def forget_others(self) -> None:
-        """Delete what is stored of schedules that are not configured any more."""
+        """Delete the stored state of schedules that are no longer configured."""
         stored = [agent for (agent,) in self.database.rows("SELECT agent FROM schedules")]
         for agent in stored:
             if agent not in self.schedules:
@@ -156,13 +156,13 @@ class ScheduleService:
             SubmitRefused: too many tasks wait.
         """
         if agent not in self.schedules:
-            raise NotFound(f"no schedule of agent {agent!r}", hint="akshi-node schedule list")
+            raise NotFound(f"agent {agent!r} has no schedule", hint="akshi-node schedule list")
         state = self._state(agent) or self._begin(agent)
         if self._is_open(state.task):
             assert state.task is not None
             task = state.task.hex()[:8]
             raise Denied(
-                f"the last task of the schedule has not ended: {task}",
+                f"the previous scheduled task has not finished: {task}",
                 hint=f"akshi-node task get {task}",
             )
         new = self._new_entries(agent)
@@ -213,7 +213,7 @@ class ScheduleService:
         if self._is_open(state.task):
             if self._skipped.get(agent) != state.task:
                 self._skipped[agent] = state.task
-                log.info("schedule.skipped", agent=agent, why="the last task has not ended")
+                log.info("schedule.skipped", agent=agent, why="the last task has not finished")
             self._set_done(agent, done_ms)
         else:
             with self.mesh.transaction(fsync=True):
@@ -236,7 +236,7 @@ class ScheduleService:
         return JOURNAL_PAUSE_S
 
     def _start(self, agent: str, new: Mapping[bytes, int], *, done_ms: int) -> None:
-        """Store a task for `agent`, and that the schedule has moved on, in one transaction."""
+        """Submit a task for `agent` and advance its schedule, in the caller's transaction."""
         schedule = self.schedules[agent]
         now = self.clock()
         text = schedule.text
@@ -244,8 +244,8 @@ class ScheduleService:
             count = sum(new.values())
             entries = "1 new entry" if count == 1 else f"{count} new entries"
             text = f"{text}\n\n{entries} in journal {schedule.on_journal}"
-        order = NewTask(peer=self.mesh.me, agent=agent, parts=text_parts(text))
-        task_id, effects = self.mesh.tasks.submit(order, now)
+        task = NewTask(peer=self.mesh.me, agent=agent, parts=text_parts(text))
+        task_id, effects = self.mesh.tasks.submit(task, now)
         self.mesh.after_commit(effects)
         self.database.execute(
             "UPDATE schedules SET done_ms = ?, task = ?, last_ms = ? WHERE agent = ?",
@@ -257,7 +257,7 @@ class ScheduleService:
     # --- entries of journals ----------------------------------------------------------------------
 
     def _new_entries(self, agent: str) -> dict[bytes, int]:
-        """Return the number of new entries in each log of the journal that `agent` waits for."""
+        """Return the number of new entries in each log of the journal that triggers `agent`."""
         journal = self.schedules[agent].on_journal
         if journal is None:
             return {}
@@ -291,7 +291,7 @@ class ScheduleService:
         return None if row is None else ScheduleState(*row)
 
     def _begin(self, agent: str) -> ScheduleState:
-        """Begin a schedule that is new or was changed: what was before is not due."""
+        """Initialize a new or changed schedule. Earlier times and entries do not trigger it."""
         state = ScheduleState(str(self.schedules[agent]), self.settled_ms(), None, None)
         with self.database.transaction():
             self._forget(agent)
@@ -313,7 +313,7 @@ class ScheduleService:
             )
 
     def _task(self, task_id: bytes | None) -> TaskView | None:
-        """Return the task, or None if there is none or it was deleted after its end."""
+        """Return the task, or None if there is none or it has been deleted."""
         if task_id is None:
             return None
         try:
@@ -329,14 +329,15 @@ class ScheduleService:
 def clock_of_schedules(
     database: Database, schedules: Mapping[str, ScheduleConfig], clock: Callable[[], Moment]
 ) -> SettledClock:
-    """Return a clock that includes the time while the node was stopped, and does not go back.
+    """Return a clock that counts the node's downtime and does not go backward across restarts.
 
-    It goes on from the schedules. Other stored times may be of a clock that was ahead for a moment.
+    It is seeded from the schedules only, because other stored timestamps may come from a clock that
+    was briefly ahead.
     """
     database.create(TABLES)
     done: dict[str, int] = dict(database.rows("SELECT agent, done_ms FROM schedules"))
-    # Only the row of a schedule with times follows a correction.
-    done_ms = [done.get(agent, 0) for agent, one in schedules.items() if one.times is not None]
+    # Only time-based schedules correct `done_ms` after the clock was ahead.
+    done_ms = [done.get(agent, 0) for agent, rule in schedules.items() if rule.times is not None]
     return SettledClock(clock, start_ms=max([clock().wall_ms, *done_ms]))
 
 

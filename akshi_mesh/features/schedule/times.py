@@ -19,7 +19,7 @@ CRON_FIELDS = 5
 
 
 class MachineZone(tzinfo):
-    """The time zone of this machine, with its changes for daylight saving."""
+    """This machine's time zone, including daylight saving transitions."""
 
     def utcoffset(self, local: datetime | None) -> timedelta | None:
         return None if local is None else local.replace(tzinfo=None).astimezone().utcoffset()
@@ -58,10 +58,10 @@ class Interval:
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Read a duration such as ``15m``.
+        """Parse a duration such as ``15m``.
 
         Raises:
-            MalformedInput: it is none, or not from 1 second to 366 days.
+            MalformedInput: the duration is invalid, or not between 1 second and 366 days.
         """
         try:
             seconds = span_s(text)
@@ -82,31 +82,31 @@ class Interval:
 class Cron:
     """A cron expression with five fields: minute, hour, day of the month, month, day of the week.
 
-    Daylight saving is as in Debian's cron. A local time that does not exist is due right after the
-    change, one that exists twice is due the first time. But if the minute or the hour begins with
-    `*`, the expression counts real hours.
+    Daylight saving works as in Debian's cron: a skipped local time is due right after the
+    transition, and a repeated one is due only the first time. If the minute or hour field starts
+    with `*`, the expression follows elapsed time instead.
     """
 
     text: str
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Check a cron expression.
+        """Parse a cron expression.
 
         Raises:
-            MalformedInput: it is none, or it never comes.
+            MalformedInput: the expression is invalid, or never matches.
         """
         from cronsim import CronSimError
 
-        # The library also takes seconds as a sixth field, in front.
+        # Count the fields here, because the library would also accept a leading seconds field.
         if len(text) > CRON_CHARACTERS_MAX or len(text.split()) != CRON_FIELDS:
             raise _malformed(text, "expected five fields")
         cron = cls(" ".join(text.split()))
         try:
-            comes = cron.after(0, UTC)
+            first_due = cron.after(0, UTC)
         except CronSimError as malformed:
             raise _malformed(text, str(malformed).lower()) from malformed
-        if comes is None:
+        if first_due is None:
             raise _malformed(text, "there is no such day")
         return cron
 
@@ -117,27 +117,27 @@ class Cron:
         from cronsim import CronSim
 
         if zone is MACHINE_ZONE:
-            time.tzset()  # the C library keeps the zone that it has read first
+            time.tzset()  # libc caches the time zone, which may have changed
         try:
             for due in CronSim(self.text, datetime.fromtimestamp(at_ms // 1_000, zone)):
                 due_ms = round(due.timestamp()) * 1_000
-                # In the second of two equal hours, the library begins with times of the first.
+                # During a repeated hour, the library starts with times from its first occurrence.
                 if due_ms > at_ms:
                     return due_ms
-        except (ValueError, OverflowError, OSError):  # a year that no calendar has
+        except (ValueError, OverflowError, OSError):  # the year is out of range
             return None
         return None
 
 
 def _malformed(text: str, why: str) -> MalformedInput:
     example = 'minute hour day month weekday, such as "0 7 * * mon-fri"'
-    return MalformedInput(f"{text[:40]!r}: {why}; write {example}")
+    return MalformedInput(f"{text[:40]!r}: {why}; use {example}")
 
 
 def done_until(times: Times, due_ms: int, now_ms: int, zone: tzinfo = MACHINE_ZONE) -> int:
-    """Return the time up to which all due times are done by one task, for `due_ms`, at `now_ms`.
+    """Return how far a schedule advances when the task due at `due_ms` starts at `now_ms`.
 
-    If further due times were missed, the task counts for them, too.
+    If later due times were also missed, that one task covers them all.
     """
     following = times.after(due_ms, zone)
     return now_ms if following is not None and following <= now_ms else due_ms

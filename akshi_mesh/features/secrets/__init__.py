@@ -1,5 +1,5 @@
-"""Keep passwords and tokens that agents use but cannot read.
+"""Store passwords and tokens that agents can use but not read.
 
-known.py    all values: finds them in texts, adds them to requests, removes them from answers
-vault.py    the encrypted file and its key
+Start with `known.py`, which adds secrets to requests and redacts them from responses. `vault.py`
+manages the encrypted file and its key, and `service.py` implements the owner's operations.
 """

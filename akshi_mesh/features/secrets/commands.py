@@ -1,7 +1,7 @@
-"""`secrets set|list|rotate|rm|revoke|restore`: credentials that agents use and never see.
+"""`secrets set|list|rotate|rm|revoke|restore`: credentials that agents use but never see.
 
-A value comes from a terminal without echo, or from stdin; never from an argument or a variable of
-this command. A change holds from the next call on.
+Values are read from a hidden prompt or stdin, never from an argument or environment variable.
+Changes apply from the next call.
 """
 
 from collections.abc import Sequence
@@ -40,36 +40,37 @@ def set_secret(
     endpoint: Annotated[
         list[str] | None,
         Option(
-            metavar="URL", help="Send it only to this URL, such as https://HOST/PATH; repeatable."
+            metavar="URL",
+            help="Send the secret only to this URL, such as https://HOST/PATH. Repeatable.",
         ),
     ] = None,
     method: Annotated[
         list[str] | None,
-        Option(metavar="METHOD", help="Send it only with this HTTP method; repeatable."),
+        Option(metavar="METHOD", help="Send the secret only with this HTTP method. Repeatable."),
     ] = None,
     header: Annotated[
         str | None,
-        Option(metavar="HEADER", help="HTTP header that carries it, instead of Authorization."),
+        Option(metavar="HEADER", help="The HTTP header to send it in. Defaults to Authorization."),
     ] = None,
     format: Annotated[
         str | None,
-        Option(metavar="TEXT", help="Text of the header: 'Bearer {}', 'Basic {base64}' or '{}'."),
+        Option(metavar="TEXT", help="The header's format: 'Bearer {}', 'Basic {base64}' or '{}'."),
     ] = None,
     agent: Annotated[
-        str | None, Option(metavar="AGENT", help="Only for this agent; by default for all.")
+        str | None, Option(metavar="AGENT", help="Restrict it to this agent. Defaults to all.")
     ] = None,
     key: Annotated[
         str | None,
         Option(
             metavar="WHERE",
-            help="Where to keep the key of all secrets: keyring, systemd, file or passphrase.",
+            help="Where to keep the vault's encryption key: keyring, systemd, file or passphrase.",
         ),
     ] = None,
 ) -> None:
-    """Store a secret, from the terminal or from standard input.
+    """Store a secret, read from a prompt or from standard input.
 
-    Without --endpoint it may be sent to the URLs in [[secrets]] of the configuration, or to those
-    that it had before.
+    Without --endpoint, the secret is bound to its URLs under [[secrets]] in the configuration, or
+    else to its previous ones.
 
     Example: akshi-node secrets set weather --endpoint https://api.example.com/v1
     """
@@ -97,20 +98,20 @@ def rotate(session: Session, name: Name, typed: Typed = None) -> None:
 
 
 def _asked(session: Session, name: str, typed: list[str] | None) -> str:
-    """Return the value of a secret, as a person types it when asked."""
+    """Read a secret's value from a prompt or stdin. Raises UsageError if it was an argument."""
     from akshi_mesh.cli.passphrase import ask_value
 
     if typed:
         raise UsageError(
-            "a value is typed on the terminal or read from stdin; it cannot be an argument",
-            hint="your shell has stored it in its history: use another value",
+            "a secret must be entered at the prompt or on stdin; it cannot be an argument",
+            hint="the value is now in your shell history, so use a different one",
         )
     session.require_home()
     return ask_value(name)
 
 
 def _show_removed(session: Session, _: None, given: Given) -> None:
-    session.answer({"removed": given["name"]}, text=f"forgotten: {given['name']}")
+    session.answer({"removed": given["name"]}, text=f"removed: {given['name']}")
 
 
 def _answer(session: Session, rows: Sequence[SecretInfo], what: str) -> None:
@@ -121,7 +122,7 @@ def _answer(session: Session, rows: Sequence[SecretInfo], what: str) -> None:
 
 
 def _print_secret(rows: Sequence[SecretInfo], *, what: str) -> None:
-    """Print where a secret goes, and what its owner may not expect."""
+    """Print a secret's bindings, and warn if it is revoked or weakly protected."""
     for row in rows:
         state = "" if row.state == "ready" else f" ({row.state})"
         who = row.agent or "every agent"
@@ -132,17 +133,20 @@ def _print_secret(rows: Sequence[SecretInfo], *, what: str) -> None:
             output.note(f"{row.name} is still revoked, so its requests are refused")
             output.hint(f"akshi-node secrets restore {row.name}")
         if row.key == "file" and what == "kept":
-            output.note("the key of the secrets is a file: a copy of the home is not protected")
+            output.note(
+                "the vault's key is stored in a file, so anyone with a copy of the home can "
+                "read the secrets"
+            )
     _warn_of_weak(rows)
 
 
 def _warn_of_weak(rows: Sequence[SecretInfo]) -> None:
     for name in sorted({row.name for row in rows if row.is_weak}):
-        output.note(f"{name} can be guessed, so any agent can find it out; use a random value")
+        output.note(f"{name} can be guessed, so any agent could discover it; use a random value")
 
 
 def _print_list(rows: Sequence[SecretInfo]) -> None:
-    empty = "no secrets; keep one: akshi-node secrets set NAME --endpoint URL"
+    empty = "no secrets; add one: akshi-node secrets set NAME --endpoint URL"
     output.table_of(_row, empty=empty)(rows)
     for why in sorted({row.why for row in rows if row.why}):
         output.note(why)

@@ -1,4 +1,4 @@
-"""Give a backup the secrets in a form that opens on another machine."""
+"""Hooks that export secrets for backups, and open them on a stopped node."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 def fill(hooks: HomeHooks) -> None:
-    """Offer the functions below."""
+    """Register this feature's hooks."""
     hooks.portable_secrets.fill(_portable_secrets)
     hooks.secrets.fill(_secrets)
 
@@ -25,7 +25,7 @@ def _secrets(node: StoppedNode) -> SecretsPort:
 
 
 def _portable_secrets(home: Home, folder: Path) -> list[str]:
-    """Write secrets whose key is outside the home into `folder`; return the names of the files."""
+    """If the vault's key is outside the home, export both to `folder`. Return the file names."""
     from akshi_mesh.cli import output
     from akshi_mesh.features.secrets import known, vault
 

@@ -1,22 +1,22 @@
-"""The secret values that this node knows, where each goes, and the search for them.
+"""Track the node's secret values and their bindings, and detect them in data.
 
-Two readers, two rules:
+Redaction depends on the reader:
 
-- **The owner**, and every file: `cleaned` blots out every secret. Audit records, log lines,
-  traces and answers of the API pass here before they are written or told.
-- **Agents, servers and peers** may write texts to find out which one is blotted out. So a value
-  that can be guessed is only looked for where it can honestly come from, the places that it is
-  sent to; one that cannot be guessed is looked for everywhere.
+- For **the owner** and for files, `cleaned` redacts every secret. Audit records, log lines, traces
+  and API responses all pass through it.
+- **Agents, servers and peers** could use redaction as an oracle by submitting guesses. A guessable
+  value is therefore only redacted in responses from the endpoints that it is sent to. An
+  unguessable value is redacted everywhere.
 
-The `Broker` adds secrets to requests at the last moment, and removes them from answers:
+The `Broker` adds secrets to requests at the last moment, and redacts them from responses:
 
     names_for ─▶ [every check of the gate] ─▶ leaks? ─▶ injections ─▶ wire ─▶ redactor ─▶ guest
-                                               │            │ recorded         │
-                                               └────────────┴── rationed ──────┘
+                                               │            │ audited          │
+                                               └────────────┴── rate-limited ──┘
 
-What is revoked, locked or without a value is refused, never left out: a request that its owner
-bound to a secret does not go without it. Every use is a record; what is found in requests and
-answers is one, too, equal ones of a second in one with a count.
+If a request's secret is revoked, locked or unset, the request is refused instead of being sent
+without it. Every use and every detection is audited, and identical detections within one second are
+coalesced.
 """
 
 import math
@@ -65,7 +65,7 @@ from sandbox.rules.secrets import (
 from sync.storage.database import Database
 
 GUESSES_LOG10_MIN: Final = 15.0  # 300 years at 100,000 guesses a second
-JUDGED_CHARS: Final = 32  # enough for a random value; judging more takes over 15 ms
+JUDGED_CHARS: Final = 32  # enough for a random value; estimating longer ones takes over 15 ms
 NOTHING: Final = Search(())
 log = structlog.get_logger()
 TABLES: Final = (
@@ -81,11 +81,12 @@ CREATE TABLE IF NOT EXISTS secret_revocations (
 )
 ROWS_MAX: Final = 4_096  # 64 secrets times 64 agents; guess
 FLUSH_S: Final = 1.0
-SEARCHED_BYTES: Final = 128 << 10  # in one turn of the loop: 1 to 5 ms
+SEARCHED_BYTES: Final = 128 << 10  # per event loop step, which takes 1 to 5 ms
 OVERLAP_BYTES: Final = 32 << 10  # more than the longest encoding of a secret
-PASSWORD_BYTES: Final = 4 << 10  # of a request; a text that only repeats one takes 1 ms more
-# A guest that holds a secret has it from somewhere, or has guessed it: after ten finds within a
-# minute it gets none for a minute, and no answer of a place that such a secret is sent to.
+PASSWORD_BYTES: Final = 4 << 10  # scanned per request for weak secrets; 1 ms in the worst case
+# A guest that knows a secret has either stolen or guessed it. After ten detections in a minute, it
+# is blocked for a minute from using secrets, and from reading responses from endpoints that receive
+# a guessable one.
 FINDS_MAX: Final = 10
 FINDS_PER_S: Final = FINDS_MAX / 60
 HELD_OFF_MS: Final = 60_000
@@ -100,21 +101,21 @@ def is_guessable(value: str) -> bool:
 
 
 def is_weak(value: str, formats: Sequence[str]) -> bool:
-    """Return whether `value`, or the password that it has in one of `formats`, can be guessed."""
+    """Return whether `value`, or its password part in any of `formats`, is guessable."""
     return any(map(is_guessable, guessed_texts(value, formats or [PLAIN])))
 
 
 def judge(value: str) -> None:
-    """Judge `value`, and the password in it, before a search needs that. Call it in a thread."""
+    """Warm the `is_guessable` cache for `value` and its password part. Call it in a thread."""
     for part in {value, value.partition(":")[2] or value}:
         is_guessable(part)
 
 
 @dataclass(frozen=True, slots=True)
 class Held:
-    """A binding and its value, or why there is none. Printing it shows no value.
+    """A secret binding and its value, or `why` it has none. The repr omits the value.
 
-    `source` is `box`, `$VARIABLE`, or `none` for a binding of the configuration without a value.
+    `source` is `box` (the vault), `$VARIABLE`, or `none` for a configured binding with no value.
     """
 
     binding: SecretBinding
@@ -124,8 +125,8 @@ class Held:
 
     @classmethod
     def in_environment(cls, source: SecretSource, environ: Mapping[str, str]) -> Self:
-        """The value of the variable, if it is there and can be used."""
-        assert source.variable is not None, "a source of the environment"
+        """Read a secret from its environment variable, recording why if it is unset or invalid."""
+        assert source.variable is not None, "the source must be an environment variable"
         shown = f"${source.variable}"
         value = environ.get(source.variable)
         if value is None:
@@ -141,10 +142,10 @@ class Held:
 def all_held(
     vault: Vault, sources: tuple[SecretSource, ...], environ: Mapping[str, str]
 ) -> dict[SecretBinding, Held]:
-    """Every binding there is. One in the box goes before the same one in the configuration.
+    """Return all bindings. One in the vault overrides the same one in the configuration.
 
-    A binding that the configuration names is only used with a value that was set for exactly
-    that binding: who changes the file sends no secret to another place.
+    A configured binding only gets a vault value that was stored for exactly that binding, so
+    editing the file cannot redirect a secret to another endpoint.
     """
     held: dict[SecretBinding, Held] = {}
     for source in sources:
@@ -165,7 +166,7 @@ def all_held(
 
 @dataclass(frozen=True, slots=True)
 class _Value:
-    """One value, where it is sent, and until when an answer may bring it back."""
+    """A value to redact, the endpoints that it is sent to, and when to stop looking for it."""
 
     name: str
     value: str
@@ -188,14 +189,14 @@ def passed_variables(config: Config) -> tuple[str, ...]:
 
 @dataclass(eq=False, repr=False)
 class KnownSecrets:
-    """All bindings with their values, and one search for all of them."""
+    """All secret bindings and values, with a combined search for detecting them."""
 
-    vault: Vault  # the box
+    vault: Vault
     _: KW_ONLY
-    sources: tuple[SecretSource, ...]  # what the configuration names
-    environ: Mapping[str, str]  # where some of the values are
-    now_ms: Callable[[], int]  # the time by which an old value is forgotten for good
-    passed: tuple[str, ...] = ()  # variables that programs get; their credentials are searched for
+    sources: tuple[SecretSource, ...]  # the secrets declared in the configuration
+    environ: Mapping[str, str]
+    now_ms: Callable[[], int]  # the clock by which old values expire
+    passed: tuple[str, ...] = ()  # variables passed to MCP servers, which may contain credentials
 
     def __post_init__(self) -> None:
         self._gone: list[_Value] = []
@@ -206,12 +207,12 @@ class KnownSecrets:
         self.refresh()
 
     def refresh(self) -> None:
-        """Read the vault again: it has changed."""
+        """Reload the bindings after the vault has changed."""
         self.held: Mapping[SecretBinding, Held] = all_held(self.vault, self.sources, self.environ)
         self._fresh_until_ms = 0
 
     def change(self, sources: tuple[SecretSource, ...], passed: tuple[str, ...] = ()) -> None:
-        """Use other sources. Look for the values that are gone for a day or until a restart."""
+        """Apply new sources. Dropped values stay redacted for a day, or until a restart."""
         before = self._in_use()
         self.sources = sources
         self.passed = passed
@@ -225,7 +226,7 @@ class KnownSecrets:
         ]
 
     def removed(self, entry: SecretEntry) -> None:
-        """Look for the values of `entry`, which left the box, for a day or until a restart."""
+        """Keep redacting the values of a deleted entry for a day, or until a restart."""
         until_ms = self.now_ms() + RETIRED_MS
         values = [entry.value, *(old.value for old in entry.retired)]
         self._gone += [
@@ -237,24 +238,26 @@ class KnownSecrets:
 
     @property
     def search(self) -> Search:
-        """The search for all values in use, and those that were in the last 24 hours."""
+        """A search for all current values, and for those retired in the last 24 hours."""
         self._renew()
         return self._search
 
     def search_for_others(self, passwords: frozenset[str] = frozenset()) -> Search:
-        """Return the search for the values that nobody can guess, and for these `passwords`.
+        """Return a search for all unguessable values, plus the guessable ones in `passwords`.
 
-        It does not know the other passwords, so not even its speed confirms a guess.
+        Other guessable values are left out entirely, so not even timing can confirm a guess.
         """
         watches = self.search.watches
         if passwords not in self._for_others:
-            wanted = [one for one in watches if not one.is_guessable or one.name in passwords]
+            wanted = [
+                watch for watch in watches if not watch.is_guessable or watch.name in passwords
+            ]
             is_all = len(wanted) == len(watches)
             self._for_others[passwords] = self._search if is_all else Search(wanted)
         return self._for_others[passwords]
 
     def _renew(self) -> None:
-        """Bring the search and the places up to date, if a value has changed or is too old."""
+        """Rebuild the search and the endpoint index if a value has changed or expired."""
         now_ms = self.now_ms()
         if now_ms >= self._fresh_until_ms:
             self._gone = [gone for gone in self._gone if gone.until_ms > now_ms]
@@ -268,7 +271,7 @@ class KnownSecrets:
             self._fresh_until_ms = min((value.until_ms for value in values), default=math.inf)
 
     def is_sent_to(self, name: str, url: Url) -> bool:
-        """Return whether some request to `url` carries the secret `name`, or lately did."""
+        """Return whether the secret `name` is, or recently was, bound to `url`."""
         return any(
             (rule.scheme, rule.host, rule.port) == (url.scheme, url.host, url.port)
             and rule.covers_path(url.path)
@@ -276,16 +279,16 @@ class KnownSecrets:
         )
 
     def are_known_to(self, url: Url) -> bool:
-        """Return whether the server of `url` gets any secret, or lately did, at whatever path."""
+        """Return whether any secret is, or recently was, bound to the origin of `url`."""
         self._renew()
         origin = (url.scheme, url.host, url.port)
         rules = (rule for rules in self._places.values() for rule in rules)
         return any((rule.scheme, rule.host, rule.port) == origin for rule in rules)
 
     def cleaned(self, text: str) -> str:
-        """Return `text` without any secret or the first part of one, for the owner and the disk.
+        """Redact every secret from `text`, for the owner or for storage.
 
-        Messages quote what was wrong and cut it, also in the middle of a secret.
+        Prefixes of secrets are also redacted, because error messages may truncate a quoted value.
         """
         search = self.search
         if not search.watches:
@@ -293,7 +296,7 @@ class KnownSecrets:
         return Redactor(search, with_parts=True).text(text)
 
     def cleaned_for_others(self, text: str) -> str:
-        """Return `text` as a peer may read it, who may have an agent here write guesses."""
+        """Redact `text` for a peer. Guessable values are left, so that no guess is confirmed."""
         search = self.search_for_others()
         return Redactor(search).text(text) if search.watches else text
 
@@ -322,11 +325,13 @@ class KnownSecrets:
 
 
 def open_secrets(home: Home, config: Config) -> KnownSecrets:
-    """Open the box of `home` and find every value; asks for a passphrase if the box has one.
+    """Open the vault and load all secrets, prompting for a passphrase if one is needed.
 
-    The home's lock is held.
+    The caller must hold the home's lock.
 
-    Raises: as `Vault.open`; UsageError: a passphrase is wanted and nobody can be asked.
+    Raises:
+        KeyFileError, Damaged: see `Vault.open`.
+        UsageError: a passphrase is needed, but prompting is not possible.
     """
     return KnownSecrets(
         _open_vault(home),
@@ -342,7 +347,7 @@ def _open_vault(home: Home) -> Vault:
 
 
 def key_source(home: Home) -> KeySource:
-    """Return the places where the key of the secrets of `home` may be."""
+    """Return the sources from which the vault key of `home` can be obtained."""
     from akshi_mesh.cli.passphrase import ask_new, ask_secrets
 
     return KeySource(
@@ -376,11 +381,10 @@ class Revocation:
 
 
 class SecretRevocations:
-    """The revocations, in memory for every call and in the database for the next start.
+    """Secret revocations, cached in memory and persisted in the database.
 
-    A row revokes a grant; no row means that the binding holds. A grant is a name, an agent and a
-    place. A revocation names a secret, and may leave out the agent (every agent) or the place
-    (every endpoint). It survives a restart and holds from the next call.
+    A binding is valid unless a revocation covers it. A revocation names a secret, and optionally an
+    agent and an endpoint. It applies from the next call and survives a restart.
     """
 
     def __init__(self, database: Database) -> None:
@@ -431,7 +435,7 @@ class SecretUse:
 
 @dataclass(eq=False, repr=False)
 class Broker:
-    """The `SecretsPort` of a node, and the service that writes its merged audit records."""
+    """The node's `SecretsPort`. Its `run` method flushes coalesced audit records."""
 
     known: KnownSecrets
     grants: SecretRevocations
@@ -451,7 +455,7 @@ class Broker:
         return tuple(self.known.held.values())
 
     def names_for(self, agent: str, url: Url, method: str) -> tuple[str, ...]:
-        """Return the names of the secrets in this request, for the person who approves it."""
+        """Return the names of the secrets that a request would carry, for approval prompts."""
         return tuple(
             sorted(binding.name for binding in chosen(self.known.held, agent, url, method))
         )
@@ -467,7 +471,7 @@ class Broker:
             self.known.held[binding] for binding in chosen(self.known.held, agent, url, method)
         ]
         if wanted and self._is_held_off(agent):
-            why = "too many requests or answers of this agent contained secrets"
+            why = "too many of this agent's requests or responses contained secrets"
             raise PortRefused(FaultCode.RATE_LIMITED, why)
         found = [self._injection(held, agent) for held in wanted]
         for held in wanted:
@@ -475,14 +479,14 @@ class Broker:
         return tuple(found)
 
     async def leaks(self, agent: str, *texts: bytes, are_sent: bool = True) -> str | None:
-        """Return the name of a secret in the `texts` of an agent, and record it.
+        """Return the name of a secret found in an agent's `texts`, or None. Hits are audited.
 
-        One that can be guessed is recorded and no more: a refusal would say which guess is right.
-        So does the time of a find. Therefore a password is looked for only in the beginning of
-        texts that `are_sent` to a server.
+        A guessable secret is audited but not returned, because a refusal would confirm the guess.
+        Timing could do the same, so guessable secrets are only searched for at the start of
+        `texts`, and only if they `are_sent` to a server.
 
         Raises:
-            AuditUnavailable: it was found and could not be recorded.
+            AuditUnavailable: a secret was found but could not be audited.
         """
         if not self.known.search.watches:
             return None
@@ -509,7 +513,7 @@ class Broker:
 
     def _record_passwords(self, agent: str, texts: Sequence[bytes]) -> None:
         search = self.known.search
-        if search is self.known.search_for_others():  # there is no password
+        if search is self.known.search_for_others():  # no secret is guessable
             return
         beginning = b"\0".join(text[:PASSWORD_BYTES] for text in texts)[:PASSWORD_BYTES]
         for watch in search.found(beginning):
@@ -517,16 +521,16 @@ class Broker:
                 self._fold(agent, watch.name, "leak")
 
     def are_known_to(self, url: Url) -> bool:
-        """Return whether the server of `url` gets a secret of this node, in whatever request."""
+        """Return whether any of this node's secrets is sent to the origin of `url`."""
         return self.known.are_known_to(url)
 
     def redactor(self, agent: str, *urls: Url) -> Redactor:
-        """Return a redactor for one answer to `agent` from `urls`.
+        """Return a redactor for one response from `urls` to `agent`.
 
-        What it finds is recorded: its methods raise AuditUnavailable where that fails.
+        Hits are audited, so the redactor's methods can raise AuditUnavailable.
 
         Raises:
-            PortRefused: the agent has found too much; it gets no more answers from there now.
+            PortRefused: the agent is temporarily blocked after too many hits.
         """
         guessable = frozenset(
             watch.name
@@ -534,7 +538,7 @@ class Broker:
             if watch.is_guessable and any(self.known.is_sent_to(watch.name, url) for url in urls)
         )
         if guessable and self._is_held_off(agent):
-            why = "the answer is withheld: too many answers contained secrets"
+            why = "the response was withheld: too many responses contained secrets"
             raise PortRefused(FaultCode.RATE_LIMITED, why)
 
         def on_found(watch: Watch) -> None:
@@ -547,7 +551,7 @@ class Broker:
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Write the merged audit records after each second, and the rest at the end."""
+        """Flush coalesced audit records every second, and once more on shutdown."""
         task_status.started()
         try:
             while True:
@@ -558,7 +562,7 @@ class Broker:
             self._write(self._folding.drain())
 
     def _write(self, records: list[AuditRecord]) -> None:
-        """Write records of repeated finds. If that fails, the node continues."""
+        """Write coalesced audit records. A failure is only logged."""
         try:
             for record in records:
                 self.audit.record(record)
@@ -566,7 +570,7 @@ class Broker:
             log.warning("audit.unavailable", why=str(unavailable), hint=unavailable.hint)
 
     def _forget(self) -> None:
-        """Delete old values from the disk when they need no search any more."""
+        """Delete retired values from disk once they no longer need to be redacted."""
         try:
             self.known.vault.forget_retired(self.known.now_ms())
         except (Unavailable, KeyFileError) as failure:
@@ -575,7 +579,7 @@ class Broker:
     def _injection(self, held: Held, agent: str) -> Injection:
         binding = held.binding
         if self.grants.revoked(binding.name, agent, binding.place):
-            why = f"the grant of secret {binding.name!r} is revoked"
+            why = f"access to secret {binding.name!r} is revoked"
             raise PortRefused(FaultCode.NOT_ALLOWED, why)
         if held.value is None:
             raise PortRefused(FaultCode.UNAVAILABLE, held.why)

@@ -1,6 +1,6 @@
-"""Change the secrets of a node, and list them. No answer ever holds a value.
+"""Operations to change and list a node's secrets. No response ever contains a value.
 
-A change is in the audit log, then on disk, then in force: at once.
+A change is audited, then written to disk, and then takes effect immediately.
 """
 
 from collections.abc import Sequence
@@ -18,11 +18,11 @@ class SecretInfo:
     """One binding of one secret.
 
     Attributes:
-        source: ``box``, ``$VARIABLE`` or ``none``.
-        key: where the key of the box is; None for what is not in the box.
-        is_weak: the value can be guessed.
-        revoked: the agents that must not use the secret here; ``*`` for all.
-        uses: since the node started.
+        source: ``box`` (the vault), ``$VARIABLE`` or ``none``.
+        key: where the vault's key is stored; None if the secret is not in the vault.
+        is_weak: whether the value is guessable.
+        revoked: the agents that may not use this binding; ``*`` for all.
+        uses: the number of uses since the node started.
     """
 
     name: str
@@ -42,8 +42,8 @@ class SecretInfo:
     last_used_ms: int | None
 
 
-Agent = Annotated[str | None, "Only for this agent; by default for all."]
-Endpoint = Annotated[str | None, "Only for this URL; by default for all."]
+Agent = Annotated[str | None, "Only for this agent. Defaults to all."]
+Endpoint = Annotated[str | None, "Only for this URL. Defaults to all."]
 
 operations = Operations("secrets")
 
@@ -84,7 +84,7 @@ async def rotate(secrets: "SecretsService", name: str, value: str) -> list[Secre
 
 @operations.changes(offline=True, urgent=True)
 async def remove(secrets: "SecretsService", name: Annotated[str, "Name of the secret."]) -> None:
-    """Delete a secret. Answers are searched for it for 24 hours more, or until the node stops.
+    """Delete a secret. It is still redacted for 24 hours, or until the node stops.
 
     Example: akshi-node secrets rm weather
     """
@@ -104,7 +104,7 @@ async def list_(secrets: "SecretsService") -> list[SecretInfo]:
 async def revoke(
     secrets: "SecretsService", name: str, *, agent: Agent = None, endpoint: Endpoint = None
 ) -> list[SecretInfo]:
-    """Refuse all further requests that would carry a secret.
+    """Refuse all future requests that would carry this secret.
 
     Example: akshi-node secrets revoke weather --agent reader
     """
@@ -117,7 +117,7 @@ async def restore(
 ) -> list[SecretInfo]:
     """Undo `revoke` with the same options.
 
-    Without options, undo all for this secret.
+    Without options, undo all revocations of this secret.
 
     Example: akshi-node secrets restore weather --agent reader
     """

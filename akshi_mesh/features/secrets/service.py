@@ -1,6 +1,6 @@
-"""Set, rotate, remove, revoke, restore and list secrets, for the owner of the node.
+"""Set, rotate, remove, revoke, restore and list secrets for the node's owner.
 
-Every change is recorded before it is made, and once more if it then fails; none needs a restart.
+A change to the vault is audited before it is made, and again if it fails. None needs a restart.
 """
 
 from collections.abc import Callable, Collection, Iterator, Sequence
@@ -66,10 +66,10 @@ class SecretsService:
     reserve: DiskReserve | None = None
 
     def __post_init__(self) -> None:
-        self._is_on_a_loop = False  # that others wait for
+        self._is_on_a_loop = False  # true on a running node, whose event loop must not block
 
     def start(self) -> None:
-        """Do slow work in a thread from now on, since the node runs."""
+        """Note that the node is running, so that slow work moves to a thread."""
         self._is_on_a_loop = True
 
     def warnings(self) -> list[str]:
@@ -83,9 +83,9 @@ class SecretsService:
         """
         kind = _kind(key)
         check_value(name, value)
-        if self._is_on_a_loop:  # a keyring that never answers keeps no node up
+        if self._is_on_a_loop:  # a hung keyring must not block shutdown
             await trio.to_thread.run_sync(self._prepare, value, kind, abandon_on_cancel=True)
-        else:  # a person may be asked, and must be able to leave
+        else:  # this may prompt, so stay on the main thread where Ctrl-C works
             self._prepare(value, kind)
 
     def _prepare(self, value: str, kind: KeyKind | None) -> None:
@@ -104,13 +104,13 @@ class SecretsService:
         agent: str | None,
         key: str | None,
     ) -> list[SecretInfo]:
-        """Keep `value` as `name`, for these endpoints and no others.
+        """Store `value` as `name`, bound to exactly these endpoints.
 
-        Without endpoints it is for those that the configuration names for it, or for those it
-        had. `key` chooses where the key of a new box is kept.
+        Without endpoints, use those from the configuration, or else the secret's previous ones.
+        `key` selects where a new vault's key is stored.
 
         Raises:
-            MalformedInput, BadRequest, Denied: it cannot be used so.
+            MalformedInput, BadRequest, Denied: the value or a binding is invalid.
             SecretStoreLocked, Unavailable, KeyFileError, AuditUnavailable: nothing has changed.
         """
         if endpoints:
@@ -149,7 +149,7 @@ class SecretsService:
         header: str | None = None,
         format: str | None = None,
     ) -> None:
-        """Keep a secret that another feature has obtained. Raises as `set`."""
+        """Store a secret that another feature obtained. Raises the same errors as `set`."""
         await self.prepare(name, value)
         self.set(
             name,
@@ -163,9 +163,9 @@ class SecretsService:
         )
 
     def rotate(self, name: str, value: str) -> list[SecretInfo]:
-        """Replace the value. Answers are searched for the old value for 24 hours more.
+        """Replace a secret's value. The old value is still redacted for 24 hours.
 
-        Raises: as `set`; NotFound.
+        Raises NotFound, or the same errors as `set`.
         """
         bindings = self.broker.known.vault.entry(name).bindings
         check_value(name, value)
@@ -175,7 +175,7 @@ class SecretsService:
         return self.listed(name)
 
     def remove(self, name: str) -> None:
-        """Forget `name` and its values. What is revoked stays so, should it be set again.
+        """Delete a secret. Its revocations remain, in case it is set again.
 
         Raises: NotFound, SecretStoreLocked, Unavailable, KeyFileError, AuditUnavailable.
         """
@@ -187,8 +187,9 @@ class SecretsService:
     def revoke(self, name: str, *, agent: str | None, endpoint: str | None) -> list[SecretInfo]:
         """Forbid `agent` (or all agents) to use `name` at `endpoint` (or anywhere).
 
-        Raises: NotFound, BadRequest; AuditUnavailable: it was not recorded, and holds anyway
-            until the node stops.
+        Raises:
+            NotFound, BadRequest: there is no such secret or binding.
+            AuditUnavailable: the revocation was not saved, but applies until the node stops.
         """
         row = Revocation(name, agent or "", self._place(name, endpoint))
         try:
@@ -196,6 +197,7 @@ class SecretsService:
         except (StoreFull, AuditUnavailable):
             if self.reserve is None:
                 raise
+            # A revocation must be saved even on a full disk, so borrow the reserved space.
             with self.reserve.lent():
                 self._revoke(row)
         return self.listed(name)
@@ -228,13 +230,13 @@ class SecretsService:
         return self.listed(name)
 
     def listed(self, name: str | None = None) -> list[SecretInfo]:
-        """Return every binding (of `name`), ordered by name and place."""
+        """Return all bindings, or those of `name`, sorted by name and endpoint."""
         held = [h for h in self.broker.held if name in {None, h.binding.name}]
         held.sort(key=lambda h: (h.binding.name, h.binding.place, h.binding.agent or ""))
         return [self._info(each) for each in held]
 
     def missing(self, user: str, hosts: Collection[str] = ()) -> Iterator[Lack]:
-        """Yield the secrets of `user`, and those of all for `hosts`, that it cannot use."""
+        """Yield unset or revoked secrets bound to `user`, or to all agents at one of `hosts`."""
         for held in self.broker.held:
             binding = held.binding
             name = held.binding.name
@@ -270,12 +272,13 @@ class SecretsService:
                 other = held.binding
                 if other.name != binding.name and _clash(binding, other):
                     raise Denied(
-                        f"secret {other.name!r} goes to {binding.place} in the same header already",
+                        f"secret {other.name!r} is already sent to {binding.place} in the "
+                        "same header",
                         hint=f"akshi-node secrets rm {other.name}",
                     )
 
     def _place(self, name: str, endpoint: str | None) -> str:
-        """Return `endpoint` as a place of `name`; empty for all places."""
+        """Normalize `endpoint` and check that `name` is bound to it. Return "" for None."""
         places = {h.binding.place for h in self.broker.held if h.binding.name == name}
         if not places:
             raise NotFound(f"no secret {name[:64]!r}", hint=LIST)
@@ -283,7 +286,7 @@ class SecretsService:
             return ""
         place = SecretBinding.parse(name, endpoint).place
         if place not in places:
-            raise BadRequest(f"secret {name!r} does not go to {place}", hint=LIST)
+            raise BadRequest(f"secret {name!r} is not bound to {place}", hint=LIST)
         return place
 
     def _info(self, held: Held) -> SecretInfo:
@@ -333,7 +336,7 @@ class SecretsService:
     def _recorded(
         self, name: str, code: str, places: tuple[SecretBinding, ...] = ()
     ) -> "Iterator[None]":
-        """Record the change before the block, and its failure after the block."""
+        """Audit a change before the block runs, and audit the failure if the block raises."""
         self._record(name, code, detail=" ".join(binding.place for binding in places))
         try:
             yield
@@ -354,13 +357,13 @@ class SecretsService:
         )
 
 
-def _clash(one: SecretBinding, other: SecretBinding) -> bool:
+def _clash(binding: SecretBinding, other: SecretBinding) -> bool:
     """Return True if both bindings could apply to the same header of a request."""
     return (
-        one.place == other.place
-        and one.agent == other.agent
-        and one.header.lower() == other.header.lower()
-        and bool({*one.endpoint.methods} & {*other.endpoint.methods})
+        binding.place == other.place
+        and binding.agent == other.agent
+        and binding.header.lower() == other.header.lower()
+        and bool({*binding.endpoint.methods} & {*other.endpoint.methods})
     )
 
 

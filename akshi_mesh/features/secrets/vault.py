@@ -1,20 +1,19 @@
-"""The secrets of one home: read once, changed on the disk first, then in memory.
+"""The encrypted secret store of one home. It is read once, and changed on disk before in memory.
 
-    security/secrets.box     0600 in 0700, ours, no link, no other kind of file
-
-A change is written beside, fsynced and renamed, so there is the old box or the new one. The key
-stays in memory as long as the process: every change seals every entry again.
+`security/secrets.box` must be a regular file that we own, with mode 0600 in a 0700 directory. It is
+replaced atomically. The key stays in memory for the life of the process, because every change
+re-encrypts all entries.
 
 The file has one encrypted entry per secret:
 
     {1: 1, 2: {1: key kind, 2: salt | null}, 3: check, 4: [[name, [binding…], set ms, sealed]…]}
 
-`sealed` is a nonce of 24 bytes and XChaCha20-Poly1305 over [value, [[old value, until ms]…]] with
-[label, name, bindings, set ms] as associated data: an entry that is moved to another name, or
-whose bindings were changed, does not open. `check` seals nothing but the key's own description, so
-that a wrong key is told from a changed entry. Names and bindings can be read without the key.
+`sealed` is a 24-byte nonce followed by XChaCha20-Poly1305 over [value, [[old value, until ms]…]],
+with [label, name, bindings, set ms] as associated data. Renaming an entry or changing its bindings
+therefore makes decryption fail. `check` authenticates only the key's description, which
+distinguishes a wrong key from a tampered entry. Names and bindings are readable without the key.
 
-Not protected: an older copy of the whole file is as good as a newer one.
+There is no protection against rollback to an older copy of the whole file.
 """
 
 import base64
@@ -48,10 +47,10 @@ from sync.clock import DAY_MS
 KEY_BYTES: Final = 32
 SALT_BYTES: Final = 16
 NONCE_BYTES: Final = 24
-NAMES_MAX: Final = 64  # every value is looked for in every answer
-BINDINGS_MAX: Final = 16  # of one name
-RETIRED_MAX: Final = 8  # old values of one secret; further rotations in a day drop the oldest
-BOX_BYTES_MAX: Final = 4 << 20  # 64 names with 9 values of 4 KiB, and room
+NAMES_MAX: Final = 64  # every response is scanned for every value
+BINDINGS_MAX: Final = 16  # per secret
+RETIRED_MAX: Final = 8  # old values per secret; more rotations in one day drop the oldest
+BOX_BYTES_MAX: Final = 4 << 20  # 64 secrets with 9 values of 4 KiB each, plus headroom
 _VERSION: Final = 1
 _LABEL: Final = "akshi secrets box 1"
 _CHECK: Final = "akshi secrets box 1 check"
@@ -64,11 +63,11 @@ CREDENTIAL_BYTES_MAX: Final = 1_024
 _INSECURE_BACKENDS: Final = ("keyring.backends.fail", "keyring.backends.null", "keyrings.alt")
 BOX_FILE: Final = "secrets.box"
 LIST: Final = "akshi-node secrets list"
-RETIRED_MS: Final = DAY_MS  # how long the last value may still come back from a server
+RETIRED_MS: Final = DAY_MS  # how long a server might still echo an old value
 
 
 class KeyKind(StrEnum):
-    """The places for the key of the box, in the order in which a new box tries them."""
+    """Where the vault's key is stored, in order of preference for a new vault."""
 
     KEYRING = "keyring"
     SYSTEMD = "systemd"
@@ -78,19 +77,19 @@ class KeyKind(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Lock(Record):
-    """The kind of the key, with the salt of a passphrase."""
+    """How to obtain the vault's key: its kind and, for a passphrase, the salt."""
 
     kind: Annotated[KeyKind, 1]
     salt: Annotated[bytes | None, 2, NULLABLE, Length(SALT_BYTES)] = None
 
     def check(self) -> None:
         if (self.salt is not None) != (self.kind is KeyKind.PASSPHRASE):
-            raise ValueError("a salt that does not fit the kind of key")
+            raise ValueError("the salt does not match the kind of key")
 
 
 @dataclass(frozen=True, slots=True)
 class Retired(Record):
-    """An old value, with the time until which answers are searched for it."""
+    """A previous value of a secret, which is still redacted until `until_ms`."""
 
     value: str = field(repr=False)
     until_ms: int
@@ -98,7 +97,7 @@ class Retired(Record):
 
 @dataclass(frozen=True, slots=True)
 class SecretEntry:
-    """One secret. `value` is None while the box is locked. Printing it shows no value."""
+    """One secret. `value` is None while the vault is locked. The repr omits all values."""
 
     name: str
     bindings: tuple[SecretBinding, ...]
@@ -131,7 +130,7 @@ class _SealedEntry(Record):
 
 @dataclass(frozen=True, slots=True)
 class _Box(Record):
-    """The whole file."""
+    """The contents of `secrets.box`."""
 
     BYTES_MAX: ClassVar = BOX_BYTES_MAX
     # A binding has 17 keys and values, and one more for each method.
@@ -144,9 +143,9 @@ class _Box(Record):
 
 
 class SecretStoreLocked(Denied):
-    """The key that decrypts the secrets is not available, or is the wrong one.
+    """The vault's key is unavailable or incorrect.
 
-    `Vault.open` catches it and leaves the box locked: names can be listed, but no value is used.
+    `Vault.open` catches this and leaves the vault locked: names can be listed, but not used.
     """
 
 
@@ -158,45 +157,45 @@ def dump(entries: Iterable[SecretEntry], lock: Lock, key: bytes, *, draw: Draw) 
 
 
 def read_lock(data: bytes) -> Lock:
-    """Return the kind of the key of the box `data`.
+    """Return the key description from the vault file contents `data`.
 
     Raises:
-        NewerFormat: a later release wrote it.
-        Malformed: `data` is not a box.
+        NewerFormat: the file was written by a later release.
+        Malformed: `data` is not a vault.
     """
     return _read_box(data).lock
 
 
 def load(data: bytes, key: bytes | None) -> Mapping[str, SecretEntry]:
-    """Return the entries of the box `data`; without `key` they have no values.
+    """Return the entries in the vault file contents `data`. Without `key`, they have no values.
 
     Raises:
-        Malformed: `data` is not a box, or an entry was changed or moved.
-        SecretStoreLocked: the box was sealed with another key.
+        Malformed: `data` is not a vault, or an entry was tampered with.
+        SecretStoreLocked: the vault was encrypted with a different key.
     """
     box = _read_box(data)
     if key is not None:
         try:
             _open(box.key_check, [_CHECK, box.lock.to_value()], key)
         except CryptoError as failure:
-            why = f"the {box.lock.kind} does not open the secrets"
+            why = f"could not decrypt the secrets with the key from the {box.lock.kind}"
             raise SecretStoreLocked(why, hint=LIST) from failure
     entries: dict[str, SecretEntry] = {}
     for sealed in box.entries:
         entry = _open_entry(sealed, key)
         if entry.name in entries:
-            raise Malformed("secrets", f"secret {entry.name!r} is there twice")
+            raise Malformed("secrets", f"secret {entry.name!r} appears twice")
         entries[entry.name] = entry
     return entries
 
 
 def with_key_file(data: bytes, keys: "KeySource") -> tuple[bytes, bytes] | None:
-    """Return the box `data` and a key file for it, so that both open on another machine.
+    """Convert a vault to use a key file, and return both, so that they work on another machine.
 
-    Return None if its key is in the home already, or is a passphrase.
+    Return None if the key is already a file in the home, or is a passphrase.
 
     Raises:
-        SecretStoreLocked: the key is not to be had here and now.
+        SecretStoreLocked: the key is unavailable.
     """
     lock = read_lock(data)
     if lock.kind not in (KeyKind.KEYRING, KeyKind.SYSTEMD):
@@ -212,11 +211,11 @@ def _read_box(data: bytes) -> _Box:
     try:
         return _Box.decode(data)
     except Malformed as malformed:
-        raise Malformed("secrets", f"not a secrets box: {malformed.why}") from malformed
+        raise Malformed("secrets", f"not a valid secrets file: {malformed.why}") from malformed
 
 
 def _seal_entry(entry: SecretEntry, key: bytes, draw: Draw) -> _SealedEntry:
-    assert entry.value is not None, "what is locked cannot be sealed again"
+    assert entry.value is not None, "a locked entry cannot be re-encrypted"
     bindings = tuple(map(StoredBinding.of, entry.bindings))
     stored = _SealedEntry(entry.name, bindings, entry.set_ms, sealed=b"")
     values = _Values(entry.value, entry.retired).to_value()
@@ -258,7 +257,7 @@ def _open(sealed: bytes, bound: cbor.Value, key: bytes) -> cbor.Value:
 
 
 class Keyring(Protocol):
-    """The used functions of the operating system's keyring."""
+    """The part of the system keyring API that the vault uses."""
 
     def get_password(self, service: str, username: str) -> str | None: ...
 
@@ -267,27 +266,24 @@ class Keyring(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class KeySource:
-    """The sources of the key of the secrets box.
+    """Creates the vault's key, and retrieves it at every start.
 
-    The key of the secrets box: made once, found again at every start.
+    A new vault uses the first available source, and records which:
 
-    A new box takes the first that is there, and writes down which:
-
-        keyring      of the operating system, if a real one answers (extra `keyring`)
+        keyring      the system keyring, if the `keyring` library finds a secure backend
         systemd      `$CREDENTIALS_DIRECTORY/akshi-secrets-key`, from LoadCredentialEncrypted=
-        file         security/secrets.key, 0600 and ours
-        passphrase   stretched with argon2id, 0.4 s and 256 MiB
+        file         security/secrets.key, with mode 0600
+        passphrase   stretched with Argon2id, which takes 0.4 s and 256 MiB
 
-    Where there is neither of the first two, a home whose node key is sealed gets a passphrase,
-    and any other gets a key file: that one protects copies of the box, not a stolen home. A box
-    is only ever opened with the kind of key it was made with: one that is gone locks it, and no
-    other steps in.
+    Without the first two, a home whose node key has a passphrase also gets one here. Any other home
+    gets a key file, which protects copies of the vault but not a stolen home. There is no fallback
+    later: if the original source is unavailable, the vault stays locked.
 
     Attributes:
-        passphrase: asks a person, or is None where nobody can be asked.
-        new_passphrase: as that, for a box that is to be made.
-        wants_passphrase: whether the node key is sealed: a key file would be the way around.
-        keyring: finds the real one, or None.
+        passphrase: prompts for the passphrase; None if prompting is not possible.
+        new_passphrase: likewise, for a new vault.
+        wants_passphrase: whether the node key has a passphrase, which a key file would bypass.
+        keyring: returns the system keyring, or None.
     """
 
     home: Home
@@ -302,10 +298,10 @@ class KeySource:
         return replace(self, passphrase=None, new_passphrase=None)
 
     def make(self, kind: KeyKind | None) -> tuple[Lock, bytes]:
-        """Create the key for a new box, of `kind` or of the first available kind.
+        """Create the key for a new vault, using `kind` or else the first available source.
 
         Raises:
-            SecretStoreLocked: that kind is not to be had.
+            SecretStoreLocked: that kind of key is unavailable.
         """
         if kind is None:
             kind = self._first()
@@ -319,15 +315,15 @@ class KeySource:
                 ring.set_password(SERVICE, self._account, _text(secrets.token_bytes(KEY_BYTES)))
         elif kind is KeyKind.FILE:
             key = _text(secrets.token_bytes(KEY_BYTES)).encode() + b"\n"
-            with suppress(FileExists):  # of a box that was deleted; its key is as good as new
+            with suppress(FileExists):  # left by a deleted vault, and safe to reuse
                 write_private(self._key_file, key, replace=False)
         return lock, self.find(lock)
 
     def find(self, lock: Lock) -> bytes:
-        """Return the key of an existing box.
+        """Return the key of an existing vault.
 
         Raises:
-            SecretStoreLocked: it is not to be had here and now.
+            SecretStoreLocked: the key is unavailable.
         """
         match lock.kind:
             case KeyKind.KEYRING:
@@ -361,7 +357,7 @@ class KeySource:
         ring = self.keyring()
         if ring is None:
             raise SecretStoreLocked(
-                "the key of the secrets is in a keyring that is not available",
+                "the keyring for the vault's key is not available",
                 hint="pip install 'akshi-mesh[keyring]', and unlock it",
             )
         return ring
@@ -376,7 +372,10 @@ class KeySource:
         if path is None:
             raise SecretStoreLocked(
                 f"systemd provided no credential {CREDENTIAL}",
-                hint=f"add LoadCredentialEncrypted={CREDENTIAL} to the unit, and start it there",
+                hint=(
+                    f"add LoadCredentialEncrypted={CREDENTIAL} to the unit, and start the node "
+                    "with systemd"
+                ),
             )
         try:
             descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC | os.O_NONBLOCK)
@@ -385,7 +384,8 @@ class KeySource:
             raise SecretStoreLocked(f"{path}: {why}", hint="systemctl cat akshi-node") from failure
         try:
             found = os.fstat(descriptor)
-            # systemd may keep it as root's and let us in by an access list, which shows as group.
+            # systemd may leave the file owned by root and grant access through an ACL, which
+            # appears as group permissions.
             if found.st_uid not in {0, os.geteuid()} or found.st_mode & stat.S_IRWXO:
                 raise SecretStoreLocked(
                     f"{path}: others can read it", hint="systemctl cat akshi-node"
@@ -400,14 +400,14 @@ class KeySource:
             data = read_private(self._key_file, bytes_max=CREDENTIAL_BYTES_MAX)
         except FileMissing as failure:
             raise SecretStoreLocked(
-                f"the key of the secrets is gone: {self._key_file}",
-                hint=f"put a copy of {KEY_FILE} back",
+                f"the vault's key file is missing: {self._key_file}",
+                hint=f"restore {KEY_FILE} from a backup",
             ) from failure
         return _key(data.decode("latin-1"), str(self._key_file))
 
 
 class SystemKeyring:
-    """The keyring of the operating system. Its errors lock the box."""
+    """Wraps the system keyring, converting its errors to `SecretStoreLocked`."""
 
     def __init__(self, found: Any, errors: type[Exception]) -> None:
         self._found = found
@@ -429,7 +429,7 @@ class SystemKeyring:
 
 
 def system_keyring() -> Keyring | None:
-    """Return the keyring of the operating system, if there is one and the extra is installed."""
+    """Return the system keyring, or None without the library or a secure backend."""
     try:
         import keyring
         from keyring.errors import KeyringError
@@ -437,7 +437,7 @@ def system_keyring() -> Keyring | None:
         return None
     try:
         found: Any = keyring.get_keyring()
-        backends = getattr(found, "backends", [found])  # of one that asks several in turn
+        backends = getattr(found, "backends", [found])  # a chained backend wraps several
         if any(
             type(b).__module__.startswith(_INSECURE_BACKENDS) or b.priority < 1 for b in backends
         ):
@@ -448,7 +448,9 @@ def system_keyring() -> Keyring | None:
 
 
 def _keyring_refused(failure: Exception) -> SecretStoreLocked:
-    return SecretStoreLocked(f"the keyring refused: {type(failure).__name__}", hint="unlock it")
+    return SecretStoreLocked(
+        f"could not access the keyring: {type(failure).__name__}", hint="unlock the keyring"
+    )
 
 
 def _text(key: bytes) -> str:
@@ -456,10 +458,10 @@ def _text(key: bytes) -> str:
 
 
 def _key(text: str | None, where: str) -> bytes:
-    """Decode a key in base64 or hex.
+    """Decode a key from base64 or hex.
 
     Raises:
-        SecretStoreLocked: there is none.
+        SecretStoreLocked: `text` is not a valid key.
     """
     written = (text or "").strip()
     for read in (bytes.fromhex, lambda t: base64.b64decode(t, validate=True)):
@@ -470,7 +472,7 @@ def _key(text: str | None, where: str) -> bytes:
         if len(key) == KEY_BYTES:
             return key
     raise SecretStoreLocked(
-        f"{where} holds no key of {KEY_BYTES} bytes in base64 or hex",
+        f"{where} does not contain a {KEY_BYTES}-byte key in base64 or hex",
         hint="restore the original key",
     )
 
@@ -478,7 +480,7 @@ def _key(text: str | None, where: str) -> bytes:
 def _stretched(passphrase: Callable[[], str] | None, salt: bytes) -> bytes:
     if passphrase is None:
         raise SecretStoreLocked(
-            "the secrets are sealed with a passphrase, and there is no terminal to ask for it",
+            "the secrets are encrypted with a passphrase, and there is no terminal to ask for it",
             hint="akshi-node stop, then the same command again",
         )
     typed = passphrase()
@@ -510,13 +512,13 @@ class Vault:
 
     @classmethod
     def open(cls, keys: KeySource) -> Self:
-        """Open the box, which may not exist yet. The caller holds the lock of the home.
+        """Open the vault, which may not exist yet. The caller must hold the home's lock.
 
-        A key that is not to be had leaves the box locked; that is not an error here.
+        If the key is unavailable, the vault is returned locked.
 
         Raises:
-            KeyFileError: others could read it.
-            Damaged: it is not a box, or an entry was changed or moved.
+            KeyFileError: other users can read the file.
+            Damaged: the file is not a vault, or an entry was tampered with.
         """
         vault = cls(keys.home.security / BOX_FILE, keys)
         try:
@@ -537,7 +539,7 @@ class Vault:
 
     @property
     def kind(self) -> KeyKind | None:
-        """Return the kind of the key, or None if there is no box."""
+        """Where the key is stored, or None if the vault does not exist yet."""
         return None if self._lock is None else self._lock.kind
 
     @property
@@ -551,10 +553,10 @@ class Vault:
         return self._entries[name]
 
     def make_key(self, kind: KeyKind | None) -> None:
-        """Make the key that the first `put` needs. Call it in a thread: a keyring may ask a person.
+        """Create the key for the first `put`. Call it in a thread, because a keyring may prompt.
 
         Raises:
-            SecretStoreLocked: that kind of key is not to be had.
+            SecretStoreLocked: that kind of key is unavailable.
         """
         with self._making:
             if self._key is None and not self.locked and kind not in self._made:
@@ -569,17 +571,12 @@ class Vault:
         now_ms: int,
         kind: KeyKind | None = None,
     ) -> None:
-        """Store `value` as `name` on the disk, and retire the old value.
+        """Store `value` as `name` on disk, and retire the old value.
 
-        Args:
-            name: of the secret; its bindings carry it, too.
-            bindings: all there will be.
-            value: checked here.
-            now_ms: the wall clock.
-            kind: of key, for a box that has none yet.
+        `bindings` replaces any existing bindings. `kind` selects the key source for a new vault.
 
         Raises:
-            MalformedInput: the value cannot be used.
+            MalformedInput: the value is invalid.
             SecretStoreLocked, Denied, BadRequest, Unavailable, KeyFileError: nothing has changed.
         """
         check_value(name, value)
@@ -587,7 +584,7 @@ class Vault:
         if not 0 < len(bindings) <= BINDINGS_MAX:
             raise Denied(f"expected 1 to {BINDINGS_MAX} endpoints for a secret", hint=LIST)
         if name not in self._entries and len(self._entries) >= NAMES_MAX:
-            raise Denied(f"the box holds {NAMES_MAX} secrets, its maximum", hint=LIST)
+            raise Denied(f"the vault already has the maximum of {NAMES_MAX} secrets", hint=LIST)
         retired = self._retired_of(name, value, now_ms)
         self._write({**self._entries, name: SecretEntry(name, bindings, now_ms, value, retired)})
 
@@ -599,7 +596,7 @@ class Vault:
         return entry
 
     def forget_retired(self, now_ms: int) -> None:
-        """Drop old values whose time is over, at the next change or now if there is one."""
+        """Delete expired old values, rewriting the file only if there are any."""
         kept = {
             name: replace(
                 entry, retired=tuple(old for old in entry.retired if old.until_ms > now_ms)
@@ -637,7 +634,7 @@ class Vault:
             self._lock, self._key = self._made.get(kind) or self._keys.make(kind)
             self._made.clear()
         elif kind is not None and self._lock is not None and kind is not self._lock.kind:
-            raise BadRequest(f"the key of the secrets is in the {self._lock.kind} already")
+            raise BadRequest(f"the vault already uses a {self._lock.kind} key; omit --key")
 
     def _write(self, entries: dict[str, SecretEntry]) -> None:
         assert self._lock is not None, "a key was made"

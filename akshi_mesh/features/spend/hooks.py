@@ -1,4 +1,4 @@
-"""Halt payments after a repair that has lost the kill switch or the counts of the day."""
+"""Halt payments if a database repair lost the kill switch or the daily totals."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 
 def fill(hooks: HomeHooks) -> None:
-    """Offer the function below."""
+    """Register this feature's hook."""
     hooks.on_loss.append(_halt)
 
 
@@ -23,4 +23,4 @@ def _halt(database: Database, tables: Set[str]) -> str:
     if tables.isdisjoint({"spend_switch", "spend_counts"}):
         return ""
     SpendStore(database).switch(is_on=True, at_ms=wall_ms())
-    return "paid actions are halted, until: akshi-node spend resume"
+    return "paid actions are halted; to allow them again: akshi-node spend resume"
