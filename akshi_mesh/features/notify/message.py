@@ -71,7 +71,7 @@ def notice_of(
 
     events = sorted(events, key=lambda event: event.kind != "approval")
     ids = tuple(event.id for event in events if event.kind == "approval")
-    title = f"{len(events)} {'approval requests' if len(ids) == len(events) else 'things for you'}"
+    title = f"{len(events)} {'approval requests' if len(ids) == len(events) else 'notifications'}"
     start = f"{node}: " if node else ""
     lines = [
         start + short(event.sentence, is_private=event.is_private) for event in events[:NAMED_MAX]
@@ -103,4 +103,4 @@ def _plain(text: str, *, is_private: bool) -> str:
     if is_private:
         shown = _LINK_SIGNS.sub(r"[\g<0>]", shown)
     shown = _MARKUP.sub(r"\g<0> ", shown).replace("<", "\u2039")  # Slack and HTML read `<`
-    return shown + "…" * (len(text) > TEXT_CHARS_MAX)
+    return shown + "…" if len(text) > TEXT_CHARS_MAX else shown

@@ -85,7 +85,7 @@ def set_secret(
         agent=agent,
         key=key,
     )
-    _answer(session, rows, "kept")
+    _answer(session, rows, "stored")
 
 
 def rotate(session: Session, name: Name, typed: Typed = None) -> None:
@@ -132,7 +132,7 @@ def _print_secret(rows: Sequence[SecretInfo], *, what: str) -> None:
         if row.state == "revoked" and what != "revoked":
             output.note(f"{row.name} is still revoked, so its requests are refused")
             output.hint(f"akshi-node secrets restore {row.name}")
-        if row.key == "file" and what == "kept":
+        if row.key == "file" and what == "stored":
             output.note(
                 "the vault's key is stored in a file, so anyone with a copy of the home can "
                 "read the secrets"
