@@ -20,7 +20,9 @@ import base64
 import binascii
 import os
 import secrets
+import shlex
 import stat
+import sys
 import threading
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
@@ -356,9 +358,11 @@ class KeySource:
     def _ring(self) -> Keyring:
         ring = self.keyring()
         if ring is None:
+            # Name the library, not our extra: anyone could register our name on an index.
+            install = f"{shlex.quote(sys.executable)} -m pip install 'keyring>=25'"
             raise SecretStoreLocked(
                 "the keyring for the vault's key is not available",
-                hint="pip install 'akshi-mesh[keyring]', and unlock it",
+                hint=f"unlock the keyring or, if its library is missing: {install}",
             )
         return ring
 

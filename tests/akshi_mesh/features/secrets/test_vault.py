@@ -395,3 +395,10 @@ def test_a_credential_of_another_user_is_refused(tmp_path: Path) -> None:
         keys_of(home, environ={"CREDENTIALS_DIRECTORY": str(directory)}).make(None)
     with pytest.raises(SecretStoreLocked, match="no credential"):
         keys_of(home, environ={"CREDENTIALS_DIRECTORY": "relative"}).find(Lock(KeyKind.SYSTEMD))
+
+
+def test_the_keyring_hint_installs_the_library_into_the_nodes_python(tmp_path):
+    with pytest.raises(SecretStoreLocked) as locked:
+        keys_of(new_home(tmp_path)).find(Lock(KeyKind.KEYRING))
+    assert sys.executable in locked.value.hint
+    assert locked.value.hint.endswith(" -m pip install 'keyring>=25'")
