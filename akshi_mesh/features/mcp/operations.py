@@ -107,6 +107,7 @@ class ServerTrial:
     tools: dict[str, str]
     refused: dict[str, str]
     why: str = ""
+    needs_login: bool = False  # the failure was HTTP status 401
 
 
 @dataclass(frozen=True, slots=True)

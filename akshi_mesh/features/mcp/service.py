@@ -98,6 +98,7 @@ class Server:
     refused: Mapping[str, str] = field(default_factory=dict)
     error: str | None = None  # why the last start or the last request has failed
     said: Sequence[str] = ()  # the last lines of its standard error; only for the owner
+    needs_login: bool = False  # the last rejection was HTTP status 401
     failures: int = 0
     not_before_s: float = -math.inf
     began_s: float = 0.0
@@ -411,6 +412,7 @@ class McpService:
         except NotServed as refused:
             is_answered = True
             server.error = self._failure_line(server, refused)
+            server.needs_login = refused.status == 401
             kind = _Expired if isinstance(refused, SessionExpired) else ActFailed
             raise kind(FaultCode.UNAVAILABLE, server.error) from refused
         except ToolRefused as refused:
@@ -518,7 +520,9 @@ class McpService:
                     error = f"{server.spec.name} {end.why}"
             # Catch everything: a broken or hostile server must never bring down the node.
             except* Exception as failures:
-                error = self._failure_line(server, first_of(failures))
+                failure = first_of(failures)
+                error = self._failure_line(server, failure)
+                server.needs_login = isinstance(failure, NotServed) and failure.status == 401
             finally:
                 server.session = None
                 server.tools = {}

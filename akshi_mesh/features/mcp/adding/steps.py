@@ -9,7 +9,6 @@ import getpass
 import hashlib
 import json
 import os
-import re
 import shutil
 import tempfile
 from collections.abc import Callable, Mapping, Sequence
@@ -28,7 +27,7 @@ from akshi_mesh.features.mcp import operations
 from akshi_mesh.features.mcp.adding import packages, permissions
 from akshi_mesh.features.mcp.adding.git_author import author_variables, is_git_server
 from akshi_mesh.features.mcp.adding.recipe import Package, Recipe, package_of
-from akshi_mesh.features.mcp.adding.trial import NotStarted, try_program
+from akshi_mesh.features.mcp.adding.trial import LoginRequired, NotStarted, try_program
 from akshi_mesh.features.mcp.operations import AddedServer, TrialHeader
 from akshi_mesh.features.mcp.setup import Dialog, ServerSetup
 from akshi_mesh.features.secrets import operations as secret_operations
@@ -52,7 +51,6 @@ SECRET_NAME_CHARS_MAX: Final = 64
 # Servers that store data next to their code by default, which is read-only in the jail. Each maps
 # to the environment variable that moves the data, and a file name.
 DATA_FILES: Final = {"@modelcontextprotocol/server-memory": ("MEMORY_FILE_PATH", "memory.jsonl")}
-_WANTS_LOGIN: Final = re.compile(r"\b401\b|mcp login")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -250,12 +248,11 @@ class _Entry:
         key_path = _known_key_path(edit, self._agent, new.name)
         config = edit.check()
         agent = next(spec for spec in config.agents if spec.name == self._agent)
-        is_remote = edit.get((*key_path, "url")) is not None
         try:
             with self._dialog.progress(f"starting {new.name}"):
                 texts, refused = self._try(config, agent, edit.get(key_path))
         except NotStarted as failure:
-            if is_remote and not self.secrets and _WANTS_LOGIN.search(str(failure)):
+            if not self.secrets and isinstance(failure, LoginRequired):
                 login = f"akshi-node mcp login {agent.name}/{new.name}"
                 self._dialog.note("the server requires a login", hint=login)
                 return None, []
@@ -291,6 +288,8 @@ class _Entry:
         ]
         given = {"url": table["url"], "tools": table["tools"], "headers": headers}
         found = self._setup.call(operations.try_url, agent.name, table["name"], **given)
+        if found.needs_login:
+            raise LoginRequired(found.why)
         if found.why:
             raise NotStarted(found.why)
         return found.tools, found.refused

@@ -38,6 +38,10 @@ class NotStarted(CommandFailed):
     """The server failed to list its tools. The message ends with its last output."""
 
 
+class LoginRequired(NotStarted):
+    """A remote server responded with HTTP status 401."""
+
+
 @dataclass(frozen=True, slots=True)
 class _GivenSecrets:
     """A `SecretsPort` with the values that will go into the vault if the server starts."""
@@ -136,4 +140,5 @@ async def _tried(
         return found
     stderr = [line for line in server.said if not line.startswith("    at ")]  # Node's stack
     lines = [why, *stderr[-SHOWN_LINES_MAX:]]
-    return ServerTrial({}, {}, given.redactor(agent.name).text("\n".join(lines)))
+    why = given.redactor(agent.name).text("\n".join(lines))
+    return ServerTrial({}, {}, why, needs_login=server.needs_login)
