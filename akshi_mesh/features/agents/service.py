@@ -69,7 +69,7 @@ CREATE TABLE IF NOT EXISTS agent_modules (
     "CREATE TABLE IF NOT EXISTS agent_features (agent TEXT PRIMARY KEY, names TEXT) STRICT",
 )
 TABLES: Final = (*_OWN_TABLES, *LABELS_SCHEMA, *CODE_TABLES, REQUESTS)
-LINES_A_TURN: Final = 16
+LINES_PER_STEP: Final = 16
 
 
 # --- permissions ----------------------------------------------------------------------------------
@@ -524,7 +524,7 @@ class AgentService(StoppedAgents):
                 LogLine(line.number, line.at_ms, task_id, line.kind, text, remedy, command)
             )
             # Redaction is slow, so yield to the event loop regularly.
-            if not len(lines) % LINES_A_TURN:
+            if not len(lines) % LINES_PER_STEP:
                 await trio.lowlevel.checkpoint()
         return lines
 

@@ -85,9 +85,9 @@ class TerminalChat:
         output.note(f"chat with {self._target}; /help shows more, Ctrl-D exits")
         with suppress(EOFError):
             if name is not None:
-                self._survive(partial(self._open, name))
+                self._handling_errors(partial(self._open, name))
             while True:
-                self._survive(partial(self._take_typed, self._keyboard))
+                self._handling_errors(partial(self._read_input, self._keyboard))
         if self._turn is not None:
             output.note(f"task {self._turn.task['id'][:8]} keeps running")
         if self._name:
@@ -109,18 +109,18 @@ class TerminalChat:
             hint = f"akshi-node task reply {task_id[:8]} TEXT"
             raise Unreachable(f"task {task_id} is waiting for your reply", hint=hint)
 
-    def _survive(self, act: Callable[[], None]) -> None:
+    def _handling_errors(self, act: Callable[[], None]) -> None:
         """Call `act`, handling errors and Ctrl-C so that the chat can continue."""
         try:
             act()
         except KeyboardInterrupt:
-            self._survive(self._cancel)
+            self._handling_errors(self._cancel)
         except OperatorError as failure:
             output.error(str(failure))
             if failure.hint:
                 output.hint(failure.hint)
 
-    def _take_typed(self, keyboard: "Keyboard") -> None:
+    def _read_input(self, keyboard: "Keyboard") -> None:
         is_asked = self._turn is not None and self._turn.task["question"]
         text = keyboard.message("reply> " if is_asked else "you> ")
         if text is None:
@@ -144,7 +144,7 @@ class TerminalChat:
             case "/resume":
                 self._resume(argument)
             case "/file":
-                self._take_file(argument)
+                self._attach_or_clear(argument)
             case "/save" if self._with_files is not None:
                 answers.save_files(self._session, self._with_files, _path(argument or "."))
             case "/save":
@@ -241,7 +241,7 @@ class TerminalChat:
             print(file=sys.stderr)  # end the line after the terminal's ^C
             output.note("cancelled")
 
-    def _take_file(self, argument: str) -> None:
+    def _attach_or_clear(self, argument: str) -> None:
         if argument:
             self.attach(_path(argument))
         else:
@@ -291,7 +291,7 @@ class TerminalChat:
             task = self._session.call(tasks.get, turns[-1]["task_id"])
             self._turn = ChatTurn(self._session, self._keyboard, task)
         if self._keyboard is not None and not self._session.as_json:
-            _repeat(turns[-REPEATED_MAX:])
+            _print_history(turns[-REPEATED_MAX:])
         if self._turn is None:
             return
         if turns[-1]["kind"] != "task":
@@ -307,7 +307,7 @@ def _is_own(turn: Turn) -> bool:
     return turn["kind"] in {"task", "reply"}
 
 
-def _repeat(turns: Sequence[Turn]) -> None:
+def _print_history(turns: Sequence[Turn]) -> None:
     for turn, end in zip(turns, answers.ends_without_answer(turns), strict=True):
         text = " ".join(
             (turn["text"], *(f"[{name}]" for name in _file_names(turn["message"]["parts"])))

@@ -39,7 +39,7 @@ _NO_SERVERS: Final = (
 
 
 @dataclass(slots=True)
-class _Talk:
+class _EditorSession:
     """An ACP session. `busy` is held while following a task, so that prompts run in order."""
 
     view: EditorView
@@ -57,7 +57,7 @@ class EditorAgent:
         self._session = session
         self._wire = wire
         self._find_target = find_target
-        self._talks: dict[str, _Talk] = {}
+        self._conversations: dict[str, _EditorSession] = {}
 
     @cached_property
     def _target(self) -> str:
@@ -67,12 +67,12 @@ class EditorAgent:
     def run(self) -> None:
         """Handle requests until the editor disconnects."""
         for call in self._wire.calls():
-            talk = self._talks.get(str(call["params"].get("sessionId")))
-            if call["method"] == "session/cancel" and talk is not None:
-                talk.cancelled.set()
-                talk.cancelled = threading.Event()  # for later prompts
+            chat = self._conversations.get(str(call["params"].get("sessionId")))
+            if call["method"] == "session/cancel" and chat is not None:
+                chat.cancelled.set()
+                chat.cancelled = threading.Event()  # for later prompts
             if "id" in call:
-                cancelled = threading.Event() if talk is None else talk.cancelled
+                cancelled = threading.Event() if chat is None else chat.cancelled
                 threading.Thread(target=self._answer, args=(call, cancelled), daemon=True).start()
 
     def _answer(self, call: Json, cancelled: threading.Event) -> None:
@@ -103,16 +103,18 @@ class EditorAgent:
         except OperatorError as failure:
             is_usage = isinstance(failure, UsageError)
             code = editor_wire.INVALID_PARAMS if is_usage else editor_wire.FAILED
-            self._wire.refuse(id, code, _words_of(failure))
+            self._wire.refuse(id, code, _error_message(failure))
         except Exception as failure:  # without a response, the editor would wait forever
             self._wire.refuse(id, editor_wire.FAILED, f"internal error: {failure!r}")
             raise
 
-    def _open(self, name: str, params: Json) -> _Talk:
+    def _open(self, name: str, params: Json) -> _EditorSession:
         note = _NO_SERVERS if params.get("mcpServers") else ""
-        talk = self._talks.setdefault(name, _Talk(EditorView(self._wire, name), note))
-        talk.cwd = str(params.get("cwd") or "")
-        return talk
+        chat = self._conversations.setdefault(
+            name, _EditorSession(EditorView(self._wire, name), note)
+        )
+        chat.cwd = str(params.get("cwd") or "")
+        return chat
 
     def _list(self, params: Json) -> Json:
         cursor = str(params.get("cursor") or "")
@@ -135,47 +137,47 @@ class EditorAgent:
     def _load(self, id: object, name: str, params: Json) -> None:
         """Replay a conversation, respond to the request, then follow any unfinished task."""
         turns = shown_turns(self._session.call(tasks.turns, self._target, name))
-        talk = self._open(name, params)
+        chat = self._open(name, params)
         is_open = bool(turns and turns[-1]["state"]) and not TaskState(turns[-1]["state"]).is_final
-        is_new = is_open and talk.turn is None and talk.busy.acquire(blocking=False)
+        is_new = is_open and chat.turn is None and chat.busy.acquire(blocking=False)
         for turn in turns[:-1] if is_new and turns[-1]["kind"] == "question" else turns:
             is_own = turn["kind"] in {"task", "reply"}
-            (talk.view.repeat_own if is_own else talk.view.write)(turn["text"])
-        talk.view.pause()
+            (chat.view.repeat_own if is_own else chat.view.write)(turn["text"])
+        chat.view.pause()
         self._wire.send(id=id, result={})
         if not is_new:
             return
         try:
-            turn_now = EditorTurn(self._session, talk.view, turns[-1]["task_id"])
-            self._follow(talk, turn_now, talk.cancelled)
+            turn_now = EditorTurn(self._session, chat.view, turns[-1]["task_id"])
+            self._follow(chat, turn_now, chat.cancelled)
         except OperatorError as failure:
-            talk.view.write(f"\n\n{_words_of(failure)}")
-            talk.view.pause()
+            chat.view.write(f"\n\n{_error_message(failure)}")
+            chat.view.pause()
         finally:
-            talk.busy.release()
+            chat.busy.release()
 
     def _prompt(self, name: str, blocks: list[object], cancelled: threading.Event) -> str:
-        if (talk := self._talks.get(name)) is None:
+        if (chat := self._conversations.get(name)) is None:
             raise UsageError(f"no session {name[:80]!r}: create or load it first")
         call = self._session.call
-        parts = self._parts(EditorPrompt.read(blocks, talk.cwd))
-        with talk.busy:
+        parts = self._parts(EditorPrompt.read(blocks, chat.cwd))
+        with chat.busy:
             if cancelled.is_set():
                 return "cancelled"
-            if talk.note:
-                talk.view.begin_step(talk.note)
-                talk.note = ""
-            turn = talk.turn
+            if chat.note:
+                chat.view.begin_step(chat.note)
+                chat.note = ""
+            turn = chat.turn
             if turn and turn.question and (now := call(tasks.get, turn.task_id))["question"]:
                 call(tasks.reply, now["id"], parts=parts, question_id=turn.question["id"])
             else:
                 task = call(tasks.send, self._target, parts=parts, context_id=name, is_lasting=True)
-                turn = EditorTurn(self._session, talk.view, task["id"])
-            return self._follow(talk, turn, cancelled)
+                turn = EditorTurn(self._session, chat.view, task["id"])
+            return self._follow(chat, turn, cancelled)
 
-    def _follow(self, talk: _Talk, turn: EditorTurn, cancelled: threading.Event) -> str:
+    def _follow(self, chat: _EditorSession, turn: EditorTurn, cancelled: threading.Event) -> str:
         stop = turn.follow(cancelled)
-        talk.turn = turn if turn.question else None
+        chat.turn = turn if turn.question else None
         return stop
 
     def _parts(self, prompt: EditorPrompt) -> list[dict[str, Any]]:
@@ -188,6 +190,6 @@ class EditorAgent:
         return parts
 
 
-def _words_of(failure: OperatorError) -> str:
+def _error_message(failure: OperatorError) -> str:
     hint = f"; try: {failure.hint}" if failure.hint else ""
     return without_images(output.for_this_node(f"{failure}{hint}"))

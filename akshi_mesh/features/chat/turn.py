@@ -45,7 +45,7 @@ class ChatTurn:
         self._answered_s = -ANSWERED_S
         self._status = ExitStack()  # the status line that shows the elapsed time
         self._show_status: output.Advance | None = None
-        self._steps = StepPrinter(session, self._make_room)
+        self._steps = StepPrinter(session, self._clear_line)
 
     def follow(self) -> None:
         """Wait indefinitely, then print the task's result or question, if any.
@@ -64,13 +64,13 @@ class ChatTurn:
                 except NoNode:
                     if self._keyboard is None and time.monotonic() - answered_s > PATIENCE_S:
                         raise
-                    self._say(
+                    self._show_reason(
                         "waiting: this node is not responding", hint="akshi-node run --detach"
                     )
                     time.sleep(POLL_S)
             self._print_answer()
         finally:
-            self._make_room()
+            self._clear_line()
 
     def skip_written(self) -> None:
         """Skip the output that the agent has streamed so far."""
@@ -128,9 +128,9 @@ class ChatTurn:
             pass
         elif self.task["why"]:
             prefix = "" if self.task.get("wait_reason") else "waiting: "
-            self._say(prefix + self.task["why"], hint=self.task["hint"])
+            self._show_reason(prefix + self.task["why"], hint=self.task["hint"])
         elif not self._steps.has_steps and (progress := self._progress()):
-            self._say(f"{self.task['agent']}: {progress}")
+            self._show_reason(f"{self.task['agent']}: {progress}")
         if self._has_preview and not self._printer.shown:
             if self._show_status is None:
                 status = output.progress(f"{self.task['agent']} is working")
@@ -143,15 +143,15 @@ class ChatTurn:
             step = next(steps, None)
         return "" if step is None or step.event["question"] else step.event["text"]
 
-    def _say(self, reason: str, *, hint: str = "") -> None:
+    def _show_reason(self, reason: str, *, hint: str = "") -> None:
         if reason != self._reason:
             self._reason = reason
-            self._make_room()
+            self._clear_line()
             output.note(reason)
             if hint:
                 output.hint(hint)
 
-    def _make_room(self) -> None:
+    def _clear_line(self) -> None:
         self._end_status()
         self._printer.end_line()
 
@@ -169,9 +169,9 @@ class ChatTurn:
         info = request.info
         if self._keyboard is None:
             hint = f"akshi-node approvals show {request.id}"
-            self._say(f"waiting: approval request {info['id']} needs an answer", hint=hint)
+            self._show_reason(f"waiting: approval request {info['id']} needs an answer", hint=hint)
             return
-        self._make_room()
+        self._clear_line()
         self._attendance.renew(info["task_id"])  # the request may belong to a subtask
         command_hooks().print_approval(info)
         yes = ""

@@ -157,7 +157,7 @@ class ClientService:
         }
         self._kept = KeptDefaults(database)
         self._callers: dict[bytes, tuple[_Client, Caller]] = {}
-        self._read()
+        self._reindex()
 
     async def run(
         self, api: Api, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
@@ -167,7 +167,7 @@ class ClientService:
         await self._wanted.wait()
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._end_tokens)
+                nursery.start_soon(self._expire_tokens)
                 self._url = await nursery.start(self._serve, self._config, api, self)
                 self._served.set()
         except* Unavailable as failures:  # the rest of the node should keep running
@@ -177,7 +177,7 @@ class ClientService:
         await trio.sleep_forever()
         raise AssertionError("unreachable: it runs until it is cancelled")
 
-    async def _end_tokens(self) -> NoReturn:
+    async def _expire_tokens(self) -> NoReturn:
         """Periodically cancel the requests and tasks of clients whose tokens have expired."""
         while True:
             await wait_tick()
@@ -185,16 +185,16 @@ class ClientService:
             for client in self._clients.values():
                 if is_correction(max(now_ms, self._settled_ms()), client.made_ms):
                     with contained("client.not_ended", client=client.name):
-                        self._date_back(client, now_ms)
+                        self._restart_lifetime(client, now_ms)
                 if client.has_ended(now_ms) and client.token_hash not in self._ended:
-                    self._cut(client.name)
+                    self._cancel_requests(client.name)
                     # Cancelling is irreversible, so wait until the clock has settled (ADR 0014).
                     if client.has_ended(self._settled_ms()):
                         with contained("client.not_ended", client=client.name):
-                            self._end_work(client.name)
+                            self._cancel_tasks(client.name)
                             self._ended.add(client.token_hash)
 
-    def _date_back(self, client: _Client, now_ms: int) -> None:
+    def _restart_lifetime(self, client: _Client, now_ms: int) -> None:
         """Restart the lifetime of a token that was issued while the clock was ahead."""
         until_ms = client.until_ms and client.until_ms - (client.made_ms - now_ms)
         with self._database.transaction():
@@ -203,20 +203,20 @@ class ClientService:
                 (now_ms, until_ms, client.name),
             )
         self._clients[client.name] = replace(client, made_ms=now_ms, until_ms=until_ms)
-        self._read()
+        self._reindex()
 
     def release_removed(self, senders: Iterable[str]) -> None:
         """Cancel the tasks of any `senders` that were removed while the node was stopped."""
         for name in set(senders) - self._clients.keys():
             with contained("client.not_ended", client=name):
-                self._end_work(name)
+                self._cancel_tasks(name)
 
-    def _cut(self, name: str) -> None:
+    def _cancel_requests(self, name: str) -> None:
         for scope, client in self._requests.items():
             if client == name:
                 scope.cancel()
 
-    def _end_work(self, name: str) -> None:
+    def _cancel_tasks(self, name: str) -> None:
         self.pushes.forget(name)
         self._release(name)
 
@@ -241,7 +241,7 @@ class ClientService:
             del self._requests[request]
             # The request may have submitted a task that only committed after the revocation.
             if token_hash is None or token_hash != self._token_hash(client):
-                self._end_work(client)
+                self._cancel_tasks(client)
 
     def _token_hash(self, name: str) -> bytes | None:
         client = self._clients.get(name)
@@ -334,7 +334,7 @@ class ClientService:
         self._note("client-added", name, rights)
         # Do this first, so that a crash cannot hand the old tasks to the new token.
         if name in self._clients:
-            self._end_work(name)
+            self._cancel_tasks(name)
         with self._database.transaction(fsync=True):
             self._database.execute(
                 "INSERT OR REPLACE INTO clients VALUES (?, ?, ?, ?, ?, ?, ?)",
@@ -349,8 +349,8 @@ class ClientService:
             self._without_images.discard(name)
         else:
             self._without_images.add(name)
-        self._cut(name)
-        self._read()
+        self._cancel_requests(name)
+        self._reindex()
         await self._served.wait()
         if self._error:
             raise Unavailable(self._error, hint="change `port` in [clients]")
@@ -373,14 +373,14 @@ class ClientService:
         if name not in self._clients:
             raise NotFound(f"no client {name[:80]!r}", hint="akshi-node client list")
         del self._clients[name]  # first, so that it takes effect even if the disk fails
-        self._read()
-        self._cut(name)
+        self._reindex()
+        self._cancel_requests(name)
         self._note("client-removed", name, ())
         with self._database.transaction(fsync=True):
             self._database.execute("DELETE FROM clients WHERE name = ?", (name,))
             self._store_images(name, gets_them=True)
         self._kept.keep(TOKEN, name, NEW_DEFAULTS)
-        self._end_work(name)
+        self._cancel_tasks(name)
         return f"removed: the token of {name} no longer works"
 
     def _rights(self, allow: Sequence[str]) -> list[str]:
@@ -426,7 +426,7 @@ class ClientService:
         (cap,) = read_scope([f"a2a:{node_and_agent}"], None, self._trust.store).caps
         return str(cap)
 
-    def _read(self) -> None:
+    def _reindex(self) -> None:
         """Rebuild the token index after a change, and start the gateway if it is needed."""
         self._callers = {
             client.token_hash: (client, self._caller(client)) for client in self._clients.values()

@@ -110,7 +110,7 @@ class PromptContext:
     asks_default_tier: bool = False
 
 
-class _NotPaidFor(Exception):
+class _OverReservation(Exception):
     """A request was not sent because it could have more tokens than were reserved."""
 
 
@@ -122,18 +122,18 @@ class Exchange:
         workarounds: the fields that the request drops or renames, plus RESPONSES or PLAIN.
     """
 
-    def __init__(self, inquiry: PromptContext, workarounds: Set[str], side: SideProcess) -> None:
-        self.received = PartialAnswer(vectors_wanted=len(inquiry.prompt.embed))
+    def __init__(self, context: PromptContext, workarounds: Set[str], side: SideProcess) -> None:
+        self.received = PartialAnswer(vectors_wanted=len(context.prompt.embed))
         self.workarounds = set(workarounds)
-        self._inquiry = inquiry
-        self._spec = inquiry.spec
+        self._context = context
+        self._spec = context.spec
         self._side = side
         self._fields: Set[str] = frozenset()  # top-level keys of the body that was sent
-        self._url = inquiry.spec.url
+        self._url = context.spec.url
         self._form = (
-            PASSED if inquiry.passage else form_for(inquiry.spec, inquiry.prompt, workarounds)
+            PASSED if context.passage else form_for(context.spec, context.prompt, workarounds)
         )
-        self.timeouts = Timeouts(inquiry.spec, inquiry.prompt, start_s=START_S)
+        self.timeouts = Timeouts(context.spec, context.prompt, start_s=START_S)
 
     @property
     def is_late(self) -> bool:
@@ -154,24 +154,24 @@ class Exchange:
                 await self._ask()
         except ExceptionGroup as group:
             raise first_of(group) from None
-        except _NotPaidFor:
-            self._inquiry.counted.clear()  # the next attempt then reserves one token per byte
+        except _OverReservation:
+            self._context.counted.clear()  # the next attempt then reserves one token per byte
             why = f"model {self._spec.name} needs the prompt in a form that may cost more"
             raise ActFailed(FaultCode.UNAVAILABLE, f"{why} than was reserved; try again") from None
         counts = self.received.counts
         is_final = self.received.is_complete and counts.tokens_out is not None
         # Ollama may omit cached tokens from its count.
         if is_final and counts.tokens_in and self._spec.price and self._spec.provider != "ollama":
-            self._inquiry.counted.note(self._form, self._size, counts.tokens_in)
+            self._context.counted.note(self._form, self._size, counts.tokens_in)
 
     async def _ask(self) -> None:
-        if self._inquiry.passage is not None:
-            return await self._pass(self._inquiry.passage)
+        if self._context.passage is not None:
+            return await self._pass(self._context.passage)
         if self._dialect != PLAIN:
             # pydantic-ai inlines every `$ref`, so its request can be far larger than the prompt. If
             # that exceeds the reservation, fall back to the plain format.
             with (
-                suppress(_NotPaidFor),
+                suppress(_OverReservation),
                 self._side.line(self._dialect, await self._work(self._question)) as line,
             ):
                 return await self._ask_through(line)
@@ -182,9 +182,9 @@ class Exchange:
         """Return another workaround that the provider may accept after `refusal`, or None."""
         spec = self._spec
         facts = refusal.facts
-        if self._inquiry.has_marks and MARK in refusal.words and MARK not in self.workarounds:
+        if self._context.has_marks and MARK in refusal.words and MARK not in self.workarounds:
             return MARK
-        if self._inquiry.passage is not None:
+        if self._context.passage is not None:
             return bodies.workaround_for(refusal, self._fields - STOPS, self.workarounds)
         may_change = spec.provider == "openai" and not self.workarounds & {RESPONSES, PLAIN}
         if may_change and self._url == spec.url and f"/{RESPONSES}" in refusal.words:
@@ -196,16 +196,16 @@ class Exchange:
 
     @property
     def _dialect(self) -> str:
-        return dialect_for(self._spec, self._inquiry.prompt, self.workarounds)
+        return dialect_for(self._spec, self._context.prompt, self.workarounds)
 
     @property
     def _size(self) -> RequestSize:
-        passage = self._inquiry.passage
-        return self._inquiry.prompt.size if passage is None else passage.request.size
+        passage = self._context.passage
+        return self._context.prompt.size if passage is None else passage.request.size
 
     async def _pass(self, passage: PassedExchange) -> None:
         spec = self._spec
-        route = self._inquiry.route
+        route = self._context.route
         request = passage.request
         is_openai = spec.dialect in {"openai", "openrouter"}
         body = body_for(request, route, effort=spec.reasoning_effort, is_openai=is_openai)
@@ -215,20 +215,20 @@ class Exchange:
 
     async def _ask_plainly(self) -> None:
         spec = self._spec
-        prompt = self._inquiry.prompt
-        body = await self._work(partial(body_of, spec.provider, self._inquiry.route, prompt))
+        prompt = self._context.prompt
+        body = await self._work(partial(body_of, spec.provider, self._context.route, prompt))
         if spec.num_ctx is not None:
             body = bodies.merged(body, {"options": {"num_ctx": spec.num_ctx}})
         url = (spec.embeddings_url if prompt.embed else None) or spec.url
         async with self._response(url, body, {}) as response:
-            await _read_answer(response, self.received, self._inquiry.listener)
+            await _read_answer(response, self.received, self._context.listener)
 
     @asynccontextmanager
     async def _response(
         self, url: Url, body: Table, headers: Mapping[str, str]
     ) -> AsyncIterator["_Body"]:
         """Send a request and yield the response body. Raises ProviderRefused unless it is a 200."""
-        inquiry = self._inquiry
+        context = self._context
         body = bodies.with_workarounds(body, self.workarounds | self._spec.omit_fields)
         self._url = url
         self._fields = body.keys()
@@ -240,22 +240,22 @@ class Exchange:
                 response = await connection.ask(
                     "POST",
                     url,
-                    tuple({**inquiry.headers, **headers}.items()),
+                    tuple({**context.headers, **headers}.items()),
                     data,
-                    context=inquiry.sent,
-                    bytes_max=max(STREAM_BYTES_MAX, TOKEN_BYTES * inquiry.route.max_tokens),
+                    context=context.sent,
+                    bytes_max=max(STREAM_BYTES_MAX, TOKEN_BYTES * context.route.max_tokens),
                 )
                 if response.status != HTTP_OK:
                     raise ProviderRefused(await refusal_in(response))
                 yield _Body(response, self.timeouts)
 
     async def _written(self, body: Table) -> bytes:
-        """Serialize the final request body. Raises _NotPaidFor if it exceeds the reservation."""
-        inquiry = self._inquiry
-        route = self._inquiry.route
-        passage = self._inquiry.passage
-        is_long = inquiry.prompt.is_long or (passage is not None and passage.request.is_long)
-        images = inquiry.images if passage is None else {}
+        """Serialize the final request body. Raises _OverReservation if it exceeds the reservation."""
+        context = self._context
+        route = self._context.route
+        passage = self._context.passage
+        is_long = context.prompt.is_long or (passage is not None and passage.request.is_long)
+        images = context.images if passage is None else {}
         data = await in_thread_if(
             lambda: bodies.written(self._finished(body), images, is_long=is_long), is_long=is_long
         )
@@ -263,26 +263,26 @@ class Exchange:
             in_base64 = images.values() if passage is None else passage.request.texts[1:]
             text_bytes = len(data) - sum(map(len, in_base64))
             tokens = max(text_bytes, tokens_for(self._spec, route, self._size))
-            if tokens - inquiry.counted.excess(self._form, self._size) > route.tokens_in:
-                raise _NotPaidFor
+            if tokens - context.counted.excess(self._form, self._size) > route.tokens_in:
+                raise _OverReservation
         return data
 
     def _finished(self, body: Table) -> Table:
-        inquiry = self._inquiry
-        if inquiry.prompt.embed:
+        context = self._context
+        if context.prompt.embed:
             return (
                 bodies.with_workarounds(body, {"truncate"}) if self._spec.cuts_embeddings else body
             )
-        if inquiry.has_marks and MARK not in self.workarounds:
-            body = with_marks(body, inquiry.prompt)
-        if inquiry.asks_default_tier and body.get("service_tier") in {None, "auto"}:
+        if context.has_marks and MARK not in self.workarounds:
+            body = with_marks(body, context.prompt)
+        if context.asks_default_tier and body.get("service_tier") in {None, "auto"}:
             body = {**body, "service_tier": "default"}
-        body = bodies.merged(body, inquiry.route.restrictions)
+        body = bodies.merged(body, context.route.restrictions)
         return bodies.merged(body, json.loads(self._spec.extra_body))
 
     async def _work(self, work: Callable[[], ResultT]) -> ResultT:
         """Call `work`, in a thread if the prompt is long enough to stall the event loop."""
-        return await in_thread_if(work, is_long=self._inquiry.prompt.is_long)
+        return await in_thread_if(work, is_long=self._context.prompt.is_long)
 
     def _question(self) -> bytes:
         spec = self._spec
@@ -290,19 +290,19 @@ class Exchange:
             "dialect": self._dialect,
             "base_url": str(spec.base_url),
             "model": spec.like or spec.model,
-            "max_tokens": self._inquiry.route.max_tokens,
+            "max_tokens": self._context.route.max_tokens,
             "needs_responses": RESPONSES in self.workarounds,
-            "prompt": replace(self._inquiry.prompt, counted_size=None),
+            "prompt": replace(self._context.prompt, counted_size=None),
         }
-        if self._inquiry.prompt.is_long:  # `iterencode` lets other threads take the GIL
+        if self._context.prompt.is_long:  # `iterencode` lets other threads take the GIL
             return b"".join(map(str.encode, _QUESTIONS.iterencode(question)))
         return _QUESTIONS.encode(question).encode()
 
     async def _ask_through(self, line: Line) -> None:
-        redactor = self._inquiry.secrets.redactor(self._spec.user, self._spec.url)
+        redactor = self._context.secrets.redactor(self._spec.user, self._spec.url)
         kind, data = await line.receive()
         if kind != SideFrame.REQUEST:
-            raise _not_asked(self._spec.name, await long_json.read(data))
+            raise _encoding_error(self._spec.name, await long_json.read(data))
         try:
             await self._relay(line, data, redactor)
         except ProviderRefused as refused:
@@ -312,7 +312,7 @@ class Exchange:
             status = refused.refusal.facts.status
             if status != HTTP_BAD_REQUEST or "thinking" not in words:
                 raise
-            self._inquiry.sent.has_left = False
+            self._context.sent.has_left = False
             error = {"type": "invalid_request_error", "message": redactor.text(words)}
             line.send(SideFrame.HEAD, b"400")
             line.send(SideFrame.BODY, json.dumps({"type": "error", "error": error}).encode())
@@ -330,11 +330,11 @@ class Exchange:
             self._response(*await self._checked(request)) as response,
             trio.open_nursery() as nursery,
         ):
-            nursery.start_soon(_pass_on, response, line, keep, counts, redactor)
+            nursery.start_soon(_forward, response, line, keep, counts, redactor)
             is_alive = True
             whole = None
             try:
-                whole = await self._hear(line)
+                whole = await self._receive_decoded(line)
             except SideProcessLost:
                 is_alive = False
             if whole is not None:
@@ -343,7 +343,7 @@ class Exchange:
             else:
                 # The helper failed, so decode the buffered bytes here, without streaming any text
                 # twice.
-                listener = None if self.received.parts else self._inquiry.listener
+                listener = None if self.received.parts else self._context.listener
                 self.received = PartialAnswer()
                 await _read_answer(kept, self.received, listener)
                 if is_alive and self._spec.is_guessed and RESPONSES not in self.workarounds:
@@ -358,7 +358,7 @@ class Exchange:
             head = await long_json.read(first)
             body = await long_json.read(rest, values_max=2 * LONG_VALUES_MAX)
             is_responses = head["api"] == RESPONSES and spec.provider == "openai"
-            check = partial(bodies.checked, body, self._inquiry.route, is_responses=is_responses)
+            check = partial(bodies.checked, body, self._context.route, is_responses=is_responses)
             body = await self._work(check)
             headers = {key: head["headers"][key] for key in _SIDE_HEADERS if key in head["headers"]}
             if not all(map(_HEADER_VALUE.fullmatch, headers.values())):
@@ -368,15 +368,15 @@ class Exchange:
             raise SideProcessLost(f"the helper process produced {why}") from failure
         return spec.below(f"/{RESPONSES}") if is_responses else spec.url, body, headers
 
-    async def _hear(self, line: Line) -> PartialAnswer | None:
+    async def _receive_decoded(self, line: Line) -> PartialAnswer | None:
         """Return the response as decoded by the helper process, or None if decoding failed."""
         while (received := await line.receive())[0] == SideFrame.TEXT:
             try:
                 self.received.feed_text(received[1].decode(errors="surrogatepass"))
             except UnicodeDecodeError:
                 return None
-            if self._inquiry.listener is not None:
-                await self._inquiry.listener.advance(self.received.parts)
+            if self._context.listener is not None:
+                await self._context.listener.advance(self.received.parts)
         with suppress(MalformedInput):
             answer = await long_json.read(received[1])
             if (
@@ -427,7 +427,7 @@ def _fields_of(value: Any) -> dict[str, object]:
 _QUESTIONS: Final = json.JSONEncoder(ensure_ascii=False, default=_fields_of)
 
 
-def _not_asked(name: str, answer: object) -> Exception:
+def _encoding_error(name: str, answer: object) -> Exception:
     """Return the error for a prompt that the helper process could not turn into a request.
 
     No provider was contacted, so the message cannot contain an API key.
@@ -444,7 +444,7 @@ def _not_asked(name: str, answer: object) -> Exception:
     return ModelRefused(FaultCode.INVALID, f"model {name}: {why}", facts)
 
 
-async def _pass_on(
+async def _forward(
     response: _Body,
     line: Line,
     keep: trio.MemorySendChannel[bytes],
@@ -456,7 +456,7 @@ async def _pass_on(
     has_begun = False
     line.send(SideFrame.HEAD, b"200")
     with keep, trio.CancelScope() as timeout:
-        while piece := await _next_piece(response):
+        while piece := await _next_chunk(response):
             keep.send_nowait(piece)
             try:
                 found = lines.feed(piece)
@@ -479,7 +479,7 @@ async def _pass_on(
     line.send(SideFrame.END)
 
 
-async def _next_piece(response: _Body) -> bytes:
+async def _next_chunk(response: _Body) -> bytes:
     """Return the next chunk, or b"" at EOF or on error. The decoder detects truncation."""
     try:
         return await anext(response, b"")

@@ -53,7 +53,7 @@ async def propose(
     Raises:
         UsageError, MalformedInput: there is no such provider, or its URL is invalid.
     """
-    provider, url, is_service = _place(given, given_url)
+    provider, url, is_service = _resolve_provider(given, given_url)
     is_unnamed = not name
     name = name or ("" if "/" in given or ":" in given else provider) or provider_at(url)
     name = name or ("local" if is_loopback(url) else url.host[:58].replace(":", "-"))
@@ -83,7 +83,7 @@ async def propose(
     )
 
 
-def _place(given: str, given_url: str | None) -> tuple[ProviderName, Url, bool]:
+def _resolve_provider(given: str, given_url: str | None) -> tuple[ProviderName, Url, bool]:
     """Return the provider, its base URL, and whether it is a hosted service that needs a key."""
     word = given.lower()
     named = _ALIASES.get(word) or next((name for name in PROVIDERS if name == word), None)
@@ -147,12 +147,12 @@ def price_notes(route: RouteConfig, today: date | None = None) -> list[str]:
     for day, prices in listed.items():
         if day > today:
             notes.append(f"from {day}, the list price is {_in_and_out(prices)}")
-        elif above := _first_dearer(prices, own):
+        elif above := _first_underpriced_tier(prices, own):
             notes.append(f"budgets undercount the cost: the list price is {_in_and_out(above)}")
     return notes
 
 
-def _first_dearer(listed: Mapping[str, Any], own: Price) -> Mapping[str, Any] | None:
+def _first_underpriced_tier(listed: Mapping[str, Any], own: Price) -> Mapping[str, Any] | None:
     tiers: list[Mapping[str, Any]] = [listed, *listed.get("price_tiers", ())]
     for tier in tiers:
         configured = own.at(tier.get("above_tokens", 0) + 1)

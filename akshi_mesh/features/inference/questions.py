@@ -60,7 +60,7 @@ def add(session: Session, new: NewRoute) -> None:
     if new.key_env:
         route["api_key"] = f"${{{new.key_env}}}"
     how = {"default": new.default, "replace": new.replace, "test": not new.no_test}
-    _tell(session, session.call(operations.add, route, key, **how))
+    _print_added(session, session.call(operations.add, route, key, **how))
 
 
 def _key(new: NewRoute, proposed: ProposedRoute) -> str | None:
@@ -133,7 +133,7 @@ def _priced(route: dict[str, Any], *, yes: bool) -> dict[str, Any]:
     return route
 
 
-def _tell(session: Session, added: AddedRoute) -> None:
+def _print_added(session: Session, added: AddedRoute) -> None:
     route = added.route
     test = added.test
     lines = [f"added {route['name']}: {route['model']} at {route['base_url']}"]

@@ -363,12 +363,12 @@ class Router:
         sent = RequestContext(allowed)
         halt = _Halt(allowed)
         received = None
-        _tell_limit(prompt.original, route)
+        _record_limit(prompt.original, route)
         if halt.why is None:
             async with halt.watched(), queued_for(state.turns):
                 with share.charged():
-                    inquiry = self._inquiry(agent, state, route, prompt, sent)
-                    attempts = _Attempts(inquiry, state, self.side, clean, prompt.original)
+                    context = self._context(agent, state, route, prompt, sent)
+                    attempts = _Attempts(context, state, self.side, clean, prompt.original)
                     received = await attempts.run()
                     route = attempts.route
         if received is None:
@@ -378,7 +378,7 @@ class Router:
             cost = state.billing.cost(state.spec, route, received.counts)
             return await _answer(route, prompt, received, cost, clean)
 
-    def _inquiry(
+    def _context(
         self, agent: str, state: RouteState, route: Route, prompt: Prompt, sent: RequestContext
     ) -> PromptContext:
         spec = state.spec
@@ -430,36 +430,36 @@ class _Attempts:
 
     def __init__(
         self,
-        inquiry: PromptContext,
+        context: PromptContext,
         state: RouteState,
         side: SideProcess,
         clean: Clean,
         original: Original | None,
     ) -> None:
-        self._first_route = inquiry.route
+        self._first_route = context.route
         self._original = original
-        self._inquiry = inquiry
+        self._context = context
         self._state = state
         self._side = side
         self._clean = clean
-        self._spec = inquiry.spec
+        self._spec = context.spec
         self._pauses: Iterator[float] = iter(PAUSES_S)
         is_limited = math.isfinite(self._spec.timeout_s)
         timeout_s = self._spec.timeout_s if is_limited else self._spec.silence_s or SILENCE_S
-        self._patient_until = trio.current_time() + timeout_s
+        self._retry_deadline = trio.current_time() + timeout_s
 
     @property
     def route(self) -> Route:
         """The last request's route, which may have a lower token limit than the first."""
-        return self._inquiry.route
+        return self._context.route
 
     async def run(self) -> PartialAnswer:
         """Return the complete response, retrying where that is safe. Raises ActFailed."""
         workarounds = set(self._state.workarounds)
         name = self._spec.name
-        sent = self._inquiry.sent
+        sent = self._context.sent
         while True:
-            exchange = Exchange(self._inquiry, workarounds, self._side)
+            exchange = Exchange(self._context, workarounds, self._side)
             try:
                 await exchange.run()
             except ProviderRefused as refused:
@@ -469,41 +469,41 @@ class _Attempts:
                 if not sent.has_left and (workaround := exchange.workaround_for(refused.refusal)):
                     workarounds.add(workaround)
                     continue
-                if other := self._in_another_way(refused.refusal):
-                    self._inquiry = other
+                if other := self._retry_context(refused.refusal):
+                    self._context = other
                     sent.has_left = False
-                    _tell_limit(self._original, other.route)
+                    _record_limit(self._original, other.route)
                     continue
                 if (pause_s := self._pause_after(refused.refusal)) is None:
                     raise await self._failure(refused.refusal) from None
             except RequestFailed as failure:
                 if isinstance(failure, AnswerFailed):
-                    await self._tell_owner("an error in the response", failure.words)
+                    await self._report_failure("an error in the response", failure.words)
                 if (stopped := sent.still_allowed()) or sent.has_left:
                     raise _lost(name, sent, stopped) from failure
                 if (pause_s := next(self._pauses, None)) is None:
                     is_own = isinstance(failure, SideProcessLost)
                     why = failure.why if is_own else "its provider cannot be reached"
-                    await self._tell_owner(why, "" if is_own else failure.why)
+                    await self._report_failure(why, "" if is_own else failure.why)
                     raise ActFailed(FaultCode.UNAVAILABLE, f"model {name}: {why}") from failure
             else:
                 return self._complete(exchange)
             await trio.sleep(pause_s)
 
-    def _in_another_way(self, refusal: ErrorBody) -> PromptContext | None:
+    def _retry_context(self, refusal: ErrorBody) -> PromptContext | None:
         """Return a context for a retry with a lower limit or a translated request, or None."""
-        inquiry = self._inquiry
-        passage = self._inquiry.passage
+        context = self._context
+        passage = self._context.passage
         if lower := lower_limit(self.route, refusal):
-            return replace(inquiry, route=lower)
+            return replace(context, route=lower)
         if passage is None or passage.original.problem or not may_take_prompt(self._spec, refusal):
             return None
         log.info("inference.translated", model=self._spec.name, param=refusal.facts.param)
-        return replace(inquiry, passage=None, route=self._first_route)
+        return replace(context, passage=None, route=self._first_route)
 
     def _complete(self, exchange: Exchange) -> PartialAnswer:
         spec = self._spec
-        sent = self._inquiry.sent
+        sent = self._context.sent
         if exchange.received.is_complete:
             if learned := exchange.workarounds - self._state.workarounds:
                 log.info("inference.mended", model=spec.name, mends=sorted(learned))
@@ -517,7 +517,7 @@ class _Attempts:
     def _pause_after(self, refusal: ErrorBody) -> float | None:
         """Return the delay before the next attempt, or None to give up."""
         facts = refusal.facts
-        left_s = self._patient_until - trio.current_time()
+        left_s = self._retry_deadline - trio.current_time()
         if facts.status not in _TRY_AGAIN or facts.code == "insufficient_quota":
             return None
         is_loading = facts.status == HTTP_LOADING and self._spec.is_local and left_s > 0
@@ -530,7 +530,7 @@ class _Attempts:
         facts = refusal.facts
         known = ", ".join(filter(None, (facts.code, facts.param)))
         outcome = f"returned {facts.status}"
-        words = cleaned = await self._tell_owner(
+        words = cleaned = await self._report_failure(
             f"{outcome} ({known})" if known else outcome,
             "" if facts.status == HTTP_WRONG_KEY else refusal.words,
         )
@@ -545,7 +545,7 @@ class _Attempts:
         if self._lacks_path(refusal) and self._original is not None:
             why = f"{self._original.problem}, and model {spec.name} does not support this API"
             return ActFailed(FaultCode.INVALID, why)
-        if self._inquiry.sent.has_left:  # the provider may have done billable work
+        if self._context.sent.has_left:  # the provider may have done billable work
             return ActFailed(FaultCode.UNKNOWN, why)
         code = FaultCode.INVALID if facts.status in _WRONG_PROMPT else FaultCode.UNAVAILABLE
         if says_too_long(cleaned):
@@ -554,12 +554,12 @@ class _Attempts:
 
     def _lacks_path(self, refusal: ErrorBody) -> bool:
         """Return whether a Responses API request was passed to a server without that endpoint."""
-        passage = self._inquiry.passage
+        passage = self._context.passage
         facts = refusal.facts
         is_responses = passage is not None and passage.request.api == RESPONSES
         return is_responses and facts.status in NO_SUCH_PATH and not facts.code
 
-    async def _tell_owner(self, what: str, words: str) -> str:
+    async def _report_failure(self, what: str, words: str) -> str:
         """Record and log a failure for the owner, and return `words` with secrets redacted."""
         try:
             # Truncate after redacting, so that no partial secret remains.
@@ -647,7 +647,7 @@ class _Halt:
         scope.cancel()
 
 
-def _tell_limit(original: Original | None, route: Route) -> None:
+def _record_limit(original: Original | None, route: Route) -> None:
     if original is not None:
         original.lowered_to = route.max_tokens if route.is_lowered else None
 

@@ -99,7 +99,7 @@ class SideProcess:
         self._changed = Signal()
         self._pong = trio.Event()
         self._has_answered = False
-        self._last_words = b""
+        self._stderr_tail = b""
 
     def need(self, dialects: Iterable[str]) -> None:
         """Preload `dialects`, so that prompts need not wait. With none, stop the process."""
@@ -145,7 +145,7 @@ class SideProcess:
     async def _serve(self) -> str:
         """Run the process once. Return why it ended, or "" if it was no longer needed."""
         self._has_answered = False
-        self._last_words = b""
+        self._stderr_tail = b""
         why = ""
         async with self._started() as program, trio.open_nursery() as nursery:
             self.pid = program.pid
@@ -201,7 +201,7 @@ class SideProcess:
         with LoopShare().charged():
             async for piece in stderr:
                 if not self._has_answered:
-                    self._last_words = (self._last_words + piece)[-300:]
+                    self._stderr_tail = (self._stderr_tail + piece)[-300:]
                 await settle()
 
     async def _read(self, stdout: trio.abc.ReceiveStream) -> str:
@@ -221,5 +221,5 @@ class SideProcess:
                     self._lines[number].deliver(kind, bytes(data[HEADER.size : end]))
                 del data[:end]
                 await settle()
-        last_line = self._last_words.decode(errors="replace").strip().rpartition("\n")[2]
+        last_line = self._stderr_tail.decode(errors="replace").strip().rpartition("\n")[2]
         return "it exited" if self._has_answered else f"it did not start: {last_line}"

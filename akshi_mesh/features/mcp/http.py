@@ -51,7 +51,7 @@ CONNECTIONS_MAX: Final = 16  # a server may send its own requests within each re
 GOODBYE_S: Final = 1.0  # for ending the session; a slower server will expire it anyway
 STREAM_S: Final = 0.5  # how long a call waits for the GET stream, whose headers may be late
 OLDER_S: Final = 5.0  # for the first event of the legacy transport
-_OLDER_STATUSES: Final = {400, 404, 405}  # MCP 2025-11-25, Transports, Backwards Compatibility
+_LEGACY_STATUSES: Final = {400, 404, 405}  # MCP 2025-11-25, Transports, Backwards Compatibility
 _EVENTS: Final = {"Accept": "text/event-stream"}
 _FORMS: Final = {
     "Accept": "application/json, text/event-stream",
@@ -83,9 +83,9 @@ async def over_http(
 class _GetStream:
     """The state of the GET stream that carries server-initiated messages."""
 
-    def __init__(self, headers: Mapping[str, str], *, is_older: bool) -> None:
+    def __init__(self, headers: Mapping[str, str], *, is_legacy: bool) -> None:
         self.headers = headers
-        self.is_older = is_older
+        self.is_legacy = is_legacy
         self.scope = trio.CancelScope()
         self.has_begun = trio.Event()  # also set on failure
         self.is_offered = True
@@ -164,20 +164,22 @@ class RemoteServer:
     async def _request(self, message: Message, body: bytes, headers: Mapping[str, str]) -> None:
         if message["method"] == "tools/call" and self._session_id:
             kept = {name: headers[name] for name in (SESSION_HEADER, VERSION_HEADER)}
-            await self._wait_stream(kept, is_older=False, wait_s=STREAM_S)
-        answer = _AnswerReader(self._session, message["id"])
+            await self._wait_stream(kept, is_legacy=False, wait_s=STREAM_S)
+        answer = _ResponseReader(self._session, message["id"])
         try:
             await self._post(body, headers, answer)
         except NotServed as refused:
-            if message["method"] != "initialize" or refused.status not in _OLDER_STATUSES:
+            if message["method"] != "initialize" or refused.status not in _LEGACY_STATUSES:
                 raise
-            stream = await self._wait_stream({}, is_older=True, wait_s=OLDER_S)
+            stream = await self._wait_stream({}, is_legacy=True, wait_s=OLDER_S)
             if self._post_to is None:
                 why = stream.error or f"{refused}; the url does not point to an MCP server"
                 raise NotServed(why) from refused
             await self._post(body, headers, answer)
 
-    async def _post(self, body: bytes, headers: Mapping[str, str], answer: "_AnswerReader") -> None:
+    async def _post(
+        self, body: bytes, headers: Mapping[str, str], answer: "_ResponseReader"
+    ) -> None:
         context = RequestContext()
         post_to = self._post_to
         try:
@@ -233,11 +235,11 @@ class RemoteServer:
     # --- the GET stream ------------------------------------------------------------------------
 
     async def _wait_stream(
-        self, headers: Mapping[str, str], *, is_older: bool, wait_s: float
+        self, headers: Mapping[str, str], *, is_legacy: bool, wait_s: float
     ) -> _GetStream:
         """Wait for the GET stream to open, because a server drops requests that it cannot send."""
         if self._stream is None:
-            self._stream = _GetStream(headers, is_older=is_older)
+            self._stream = _GetStream(headers, is_legacy=is_legacy)
             self._stream_wanted.notify()
         stream = self._stream
         with trio.move_on_after(wait_s):
@@ -264,9 +266,9 @@ class RemoteServer:
             except (AkshiError, LineTooLong):
                 pass  # a request will hit the same error and report it
             stream.has_begun.set()
-            if stream.is_older and self._post_to is not None:
+            if stream.is_legacy and self._post_to is not None:
                 self._session.expire("its response stream was closed")
-            if stream.is_older or not stream.is_offered:
+            if stream.is_legacy or not stream.is_offered:
                 return
             if not self._session.is_waiting:
                 self._stream = None
@@ -280,18 +282,18 @@ class RemoteServer:
                 # A 409 means that the server still considers the previous stream open.
                 stream.is_offered = response.status == 409
                 return
-            if not stream.is_older:
+            if not stream.is_legacy:
                 stream.has_begun.set()
             async with aclosing(events.events(response)) as found:
                 async for kind, data in found:
-                    if stream.is_older and kind == b"endpoint" and self._post_to is None:
+                    if stream.is_legacy and kind == b"endpoint" and self._post_to is None:
                         self._post_to = self._endpoint.beside(data[:4_096].decode("latin-1"))
                         stream.has_begun.set()
                     else:
-                        await _pass_on(data, self._session)
+                        await _dispatch(data, self._session)
 
 
-class _AnswerReader:
+class _ResponseReader:
     """Reads the response to one request, and any server messages that precede it."""
 
     def __init__(self, session: Listener, number: object) -> None:
@@ -314,12 +316,12 @@ class _AnswerReader:
     async def read(self, response: HttpResponse) -> None:
         """Read a JSON body or event stream until the JSON-RPC response arrives."""
         if not has_events(response):
-            await _pass_on(await whole_body(response), self)
+            await _dispatch(await whole_body(response), self)
             return
         try:
             async with aclosing(self.stream.events(response)) as events:
                 async for _, data in events:
-                    await _pass_on(data, self)
+                    await _dispatch(data, self)
                     if self.has_come:
                         return
         except RequestFailed:
@@ -327,7 +329,7 @@ class _AnswerReader:
                 raise
 
 
-async def _pass_on(text: bytes, listener: Listener | _AnswerReader) -> None:
+async def _dispatch(text: bytes, listener: Listener | _ResponseReader) -> None:
     messages = await messages_of(text)
     for message in messages:
         await listener.handle_message(message)

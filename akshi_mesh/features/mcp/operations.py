@@ -362,4 +362,4 @@ async def finish_login(
     """Store a login's tokens in the vault. The node refreshes them from then on."""
     found = mcp.find(agent, server)
     await mcp.login_of(found).keep(client, tokens)
-    found.begin_anew()
+    found.reset()

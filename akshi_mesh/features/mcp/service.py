@@ -130,7 +130,7 @@ class Server:
         if self.session is not None:
             self.session.forget_listing()
 
-    def begin_anew(self) -> None:
+    def reset(self) -> None:
         """After a new login, clear the error and backoff, and expire the current session."""
         self.error = None
         self.failures = 0
@@ -370,10 +370,10 @@ class McpService:
             async with server.listing:
                 if not session.is_expired and (lists or session.listing_is_old):
                     with suppress(SessionExpired):
-                        await self._judge(server, session)
+                        await self._check_tools(server, session)
                 if session.is_expired:
                     await session.reopen()
-                    await self._judge(server, session)
+                    await self._check_tools(server, session)
 
         if lists or session.is_expired or session.listing_is_old or server.listing.locked():
             await self._watched(server, refresh, still_allowed, FaultCode.UNAVAILABLE)
@@ -421,7 +421,7 @@ class McpService:
             raise ActFailed(FaultCode.UNAVAILABLE, f"the server says: {reason}") from refused
         except (AuditUnavailable, StoreError) as error:
             raise ActFailed(FaultCode.UNAVAILABLE, str(error)) from error
-        except Exception as failure:  # see `_live`
+        except Exception as failure:  # see `_run_session`
             server.error = self._failure_line(server, failure)
             raise ActFailed(lost, server.error) from failure
         finally:
@@ -442,7 +442,7 @@ class McpService:
         """
         await self._refresh(server, lambda: None, lists=True)
 
-    async def _judge(self, server: Server, session: McpSession) -> None:
+    async def _check_tools(self, server: Server, session: McpSession) -> None:
         tools, broken = await session.list_tools()
         cleaned = partial(self._redacted, server)
         listing = read_listing(tools, broken, cleaned=cleaned)
@@ -470,12 +470,12 @@ class McpService:
                 raise ActFailed(FaultCode.UNAVAILABLE, why)
             if not self._background.is_running:
                 raise ActFailed(FaultCode.CANCELLED, "the node is stopping")
-            session: McpSession | None = await self._background.start(self._keep, server)
+            session: McpSession | None = await self._background.start(self._run_server, server)
             if session is None:
                 raise ActFailed(FaultCode.UNAVAILABLE, server.error or "the server was stopped")
             return session
 
-    async def _keep(
+    async def _run_server(
         self,
         server: Server,
         *,
@@ -486,18 +486,18 @@ class McpService:
         server.share = server.share or LoopShare()
         try:
             with server.share.charged():
-                session = await self._live(server, task_status)
+                session = await self._run_session(server, task_status)
         finally:
             server.over = None
             over.set()
         if session is None:
             task_status.started(None)
 
-    async def _live(
+    async def _run_session(
         self, server: Server, task_status: trio.TaskStatus[McpSession | None]
     ) -> McpSession | None:
         who = {"agent": server.agent, "server": server.spec.name}
-        end = _End()
+        end = _ServerExit()
         error = ""
         session: McpSession | None = None
         with trio.CancelScope(deadline=trio.current_time() + START_S_MAX) as server.scope:
@@ -507,7 +507,7 @@ class McpService:
                     opened = await stack.enter_async_context(
                         open_session(server.spec.name, connect, end.come)
                     )
-                    await self._judge(server, opened)
+                    await self._check_tools(server, opened)
                     server.scope.deadline = math.inf
                     server.session = opened
                     server.error = None
@@ -571,7 +571,7 @@ class _Expired(ActFailed):
     """A call did not run because its session had expired on the server."""
 
 
-class _End:
+class _ServerExit:
     """Signals that a server has ended. The first reason given is kept."""
 
     def __init__(self) -> None:

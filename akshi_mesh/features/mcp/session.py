@@ -82,11 +82,11 @@ class McpSession:
         self.is_expired = False
         self.why_closed = ""
         self._openings = 0
-        self._error_of_all: object = None  # the last session-wide error, and its `_openings` count
+        self._session_error: object = None  # the last session-wide error, and its `_openings` count
         self._numbers = itertools.count(1)
-        self._waiting: dict[str, _Question] = {}
+        self._waiting: dict[str, _PendingRequest] = {}
         self._on_progress: dict[str, Callable[[], None]] = {}  # for pending calls, by token
-        self._unasked = TokenBucket(
+        self._unsolicited = TokenBucket(
             burst=UNASKED_AT_ONCE, per_s=UNASKED_PER_S, now_s=trio.current_time()
         )
         self._listing_is_old = False
@@ -126,7 +126,7 @@ class McpSession:
 
     def pass_over(self) -> None:
         """Count an unsolicited message, and stop a server that sends too many."""
-        if not self._waiting and not self._unasked.take(trio.current_time()):
+        if not self._waiting and not self._unsolicited.take(trio.current_time()):
             self.lose("was stopped: it sent too many messages without a request")
 
     def lose(self, why: str) -> None:
@@ -185,7 +185,7 @@ class McpSession:
         with trio.move_on_after(wait_s):
             for _ in range(2):
                 try:
-                    found = await self._ask("server/discover", {})
+                    found = await self._request("server/discover", {})
                 except ToolRefused as refused:
                     if isinstance(refused, NotServed) and refused.status in {0, 401}:
                         raise
@@ -204,7 +204,7 @@ class McpSession:
         assert self._link is not None, "the session is opening"
         self._version = OLDER[0]
         about = {"protocolVersion": OLDER[0], "capabilities": {}, "clientInfo": program_info()}
-        version = (await self._ask("initialize", about)).get("protocolVersion")
+        version = (await self._request("initialize", about)).get("protocolVersion")
         if version not in (NEWEST, *OLDER):
             named = repr(version[:40]) if isinstance(version, str) else "which it did not specify"
             raise server_failed(self._name, why=f"it uses an unsupported version of MCP, {named}")
@@ -237,7 +237,7 @@ class McpSession:
             found, refused = await self._listed()
             is_complete = True
         except ToolRefused as refusal:
-            if self._is_remote and self._may_be_forgotten(refusal):
+            if self._is_remote and self._may_be_expired(refusal):
                 raise self._expired(opening, refusal) from refusal
             raise
         finally:
@@ -250,7 +250,7 @@ class McpSession:
         params: Message = {}
         size = 0
         for _ in range(PAGES_MAX):
-            page = await self._ask("tools/list", params)
+            page = await self._request("tools/list", params)
             tools = page.get("tools")
             if not isinstance(tools, list):
                 raise server_failed(self._name, why="its tools/list response has no list of tools")
@@ -327,9 +327,9 @@ class McpSession:
         opening = self._openings
         self._on_progress[str(token)] = on_progress
         try:
-            reply = await self._ask("tools/call", params, headers)
+            reply = await self._request("tools/call", params, headers)
         except ToolRefused as refusal:
-            if self._is_remote and await self._was_not_known(opening, refusal):
+            if self._is_remote and await self._is_session_error(opening, refusal):
                 raise self._expired(opening, refusal) from refusal
             raise
         finally:
@@ -349,10 +349,10 @@ class McpSession:
         return self._link is not None and self._link.is_remote
 
     @staticmethod
-    def _may_be_forgotten(refusal: ToolRefused) -> bool:
+    def _may_be_expired(refusal: ToolRefused) -> bool:
         return refusal.status in _NO_SESSION or not isinstance(refusal, NotServed)
 
-    async def _was_not_known(self, opening: int, refusal: ToolRefused) -> bool:
+    async def _is_session_error(self, opening: int, refusal: ToolRefused) -> bool:
         """Return whether a call was rejected because of its session, so that the tool never ran.
 
         The error text proves nothing, because a tool may have its own sessions. But if `tools/list`
@@ -360,22 +360,22 @@ class McpSession:
         """
         if refusal.status in _NO_SESSION and (refusal.had_session or opening != self._openings):
             return True
-        if self._may_be_forgotten(refusal) and not self.is_expired and opening == self._openings:
+        if self._may_be_expired(refusal) and not self.is_expired and opening == self._openings:
             with suppress(AkshiError):
                 try:
-                    await self._ask("tools/list", {})
+                    await self._request("tools/list", {})
                 except ToolRefused as again:
                     self._expired(opening, again)
-        return self._error_of_all == (opening, refusal.code, str(refusal))
+        return self._session_error == (opening, refusal.code, str(refusal))
 
     def _expired(self, opening: int, refusal: ToolRefused) -> SessionExpired:
         """Mark session number `opening` as expired, unless it has already been replaced."""
         self.is_expired = self.is_expired or opening == self._openings
-        self._error_of_all = (opening, refusal.code, str(refusal))
+        self._session_error = (opening, refusal.code, str(refusal))
         what = "no longer knows the session" if refusal.had_session else "refused a request"
         return SessionExpired(f"it {what}: {refusal}")
 
-    async def _ask(
+    async def _request(
         self, method: str, params: Message, headers: Mapping[str, str] | None = None
     ) -> Message:
         """Send a request and return its result. Raises AkshiError or ToolRefused."""
@@ -385,7 +385,7 @@ class McpSession:
         if self._version == NEWEST:
             params = {**params, "_meta": params.get("_meta", {}) | request_meta()}
         number = next(self._numbers)
-        pending = self._waiting[str(number)] = _Question()
+        pending = self._waiting[str(number)] = _PendingRequest()
         try:
             await self._link.send(
                 {"jsonrpc": "2.0", "id": number, "method": method, "params": params},
@@ -402,7 +402,7 @@ class McpSession:
         return result
 
 
-class _Question:
+class _PendingRequest:
     """A request that is waiting for its response."""
 
     def __init__(self) -> None:

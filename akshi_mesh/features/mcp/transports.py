@@ -207,7 +207,7 @@ class _Pipes:
 
     def __init__(self, program: Program) -> None:
         self._program = program
-        self._turn = trio.Lock()
+        self._send_lock = trio.Lock()
 
     def forget_session(self) -> None:
         """Do nothing, because a stdio session lasts as long as its process."""
@@ -215,7 +215,7 @@ class _Pipes:
     async def send(self, message: Message, headers: Mapping[str, str]) -> None:
         del headers  # only used for HTTP
         line = json.dumps(message).encode() + b"\n"
-        async with self._turn:
+        async with self._send_lock:
             # If the server has exited, the reader detects and reports that.
             with suppress(trio.BrokenResourceError, trio.ClosedResourceError):
                 await self._program.stdin.send_all(line)
@@ -226,8 +226,8 @@ async def _read_messages(program: Program, session: Listener, stderr_log: Stderr
     lines = LineSplitter(bytes_max=LINE_BYTES_MAX)
     why = ENDED_BY_ITSELF
     try:
-        while piece := await _piece(program.stdout):
-            for line in lines.feed(piece):
+        while chunk := await _read_chunk(program.stdout):
+            for line in lines.feed(chunk):
                 try:
                     messages = await messages_in(json_in(line))
                 except MalformedInput as excess:
@@ -275,13 +275,13 @@ async def messages_in(text: bytes) -> list[Message]:
 
 async def _read_stderr(program: Program, stderr_log: StderrLog) -> None:
     lines = LineSplitter(bytes_max=_STDERR_LINE_BYTES_MAX)
-    piece = b"\n"
-    while piece:
-        piece = await _piece(program.stderr)
+    chunk = b"\n"
+    while chunk:
+        chunk = await _read_chunk(program.stderr)
         try:
-            found = lines.feed(piece or b"\n")  # the last line may have no newline
+            found = lines.feed(chunk or b"\n")  # the last line may have no newline
         except LineTooLong:
-            found = [piece]
+            found = [chunk]
             lines = LineSplitter(bytes_max=_STDERR_LINE_BYTES_MAX)
         for line in found:
             if line.strip():
@@ -290,7 +290,7 @@ async def _read_stderr(program: Program, stderr_log: StderrLog) -> None:
     stderr_log.is_over.set()
 
 
-async def _piece(stream: trio.abc.ReceiveStream) -> bytes:
+async def _read_chunk(stream: trio.abc.ReceiveStream) -> bytes:
     """Return the next chunk of a server's output, or b"" at EOF."""
     await settle()
     try:

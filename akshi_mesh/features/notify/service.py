@@ -141,7 +141,7 @@ class NotifyService:
         if not config.is_on:
             raise Denied("no notifications are set up", hint="akshi-node notify set --ntfy URL")
         text = f"{_name_of(config)}: notifications from this node will arrive here\n{link}".strip()
-        senders = self._ways(config)
+        senders = self._senders(config)
         for send in senders.values():
             await send(Notice("Test", text, (), link=link))
         return SentTest(tuple(senders), has_link=bool(link))
@@ -168,7 +168,7 @@ class NotifyService:
                 event = NotifyEvent(
                     "approval", request.id, request.who, sentence, path, parts, is_private
                 )
-                self._take(event, is_open=request.is_open, is_held=request.is_held)
+                self._enqueue(event, is_open=request.is_open, is_held=request.is_held)
 
     async def _watch_tasks(self, tasks: TaskEventPoller) -> NoReturn:
         while True:
@@ -177,12 +177,12 @@ class NotifyService:
                 details = self._config.details
                 for event, is_open in tasks.poll(long_s=long_s, details=details):
                     if event.kind in self._config.events:
-                        self._take(event, is_open=is_open)
+                        self._enqueue(event, is_open=is_open)
             for key in [key for key in self._events if key[0] == "end"][:-ENDS_MAX]:
                 del self._events[key]
             await wait_tick(POLL_S)
 
-    def _take(self, event: NotifyEvent, *, is_open: bool, is_held: bool = False) -> None:
+    def _enqueue(self, event: NotifyEvent, *, is_open: bool, is_held: bool = False) -> None:
         key = event.kind, f"{event.path} {event.id}"
         if not is_open:
             self._events.pop(key, None)
@@ -227,7 +227,7 @@ class NotifyService:
         node = _name_of(self._config)
         return notice_of(events, node=node, dashboard=self._dashboard(), cleaned=self._cleaned)
 
-    def _ways(self, config: NotifyConfig) -> dict[str, Callable[[Notice], Awaitable[None]]]:
+    def _senders(self, config: NotifyConfig) -> dict[str, Callable[[Notice], Awaitable[None]]]:
         """Return a delivery function for each configured destination, by display name."""
         senders: dict[str, Callable[[Notice], Awaitable[None]]] = {}
         if config.desktop:
@@ -238,7 +238,7 @@ class NotifyService:
 
     async def _send(self, message: Notice) -> None:
         """Send `message` to every destination. Raises Unreachable only if all of them fail."""
-        senders = self._ways(self._config).values()
+        senders = self._senders(self._config).values()
         failures: list[str] = []
         for send in senders:
             try:

@@ -135,7 +135,7 @@ class ScheduleService:
         wait_s = POLL_S_MAX
         for agent, schedule in self.schedules.items():
             try:
-                wait_s = min(wait_s, self._look_at(agent, schedule))
+                wait_s = min(wait_s, self._poll_schedule(agent, schedule))
             except (SubmitRefused, StorageUnavailable) as error:
                 log.warning("schedule.delayed", agent=agent, why=str(error))
                 wait_s = min(wait_s, ERROR_PAUSE_S)
@@ -189,16 +189,16 @@ class ScheduleService:
 
     # --- what is due ------------------------------------------------------------------------------
 
-    def _look_at(self, agent: str, schedule: ScheduleConfig) -> float:
+    def _poll_schedule(self, agent: str, schedule: ScheduleConfig) -> float:
         """Start the task of `agent` if it is due. Return the seconds until the next poll."""
         state = self._state(agent)
         if state is None or state.rule != str(schedule):
             state = self._begin(agent)
         if schedule.times is not None:
-            return self._look_at_clock(agent, schedule.times, state)
-        return self._look_at_journal(agent, state)
+            return self._poll_clock(agent, schedule.times, state)
+        return self._poll_journal(agent, state)
 
-    def _look_at_clock(self, agent: str, times: Times, state: ScheduleState) -> float:
+    def _poll_clock(self, agent: str, times: Times, state: ScheduleState) -> float:
         now_ms = self.settled_ms()
         done_ms = state.done_ms
         if is_correction(now_ms, done_ms):  # the clock was ahead
@@ -220,7 +220,7 @@ class ScheduleService:
                 self._start(agent, {}, done_ms=done_ms)
         return 0.0
 
-    def _look_at_journal(self, agent: str, state: ScheduleState) -> float:
+    def _poll_journal(self, agent: str, state: ScheduleState) -> float:
         now_s = self.clock().mono_s
         paused_s = self._paused_until_s.get(agent, now_s) - now_s
         if paused_s > 0:

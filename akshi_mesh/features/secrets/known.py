@@ -445,9 +445,9 @@ class Broker:
 
     def __post_init__(self) -> None:
         self.uses: dict[tuple[str, str, str], SecretUse] = {}
-        self._folding = AuditCoalescer()
-        self._finds: dict[str, TokenBucket] = {}
-        self._held_off: dict[str, int] = {}
+        self._coalescer = AuditCoalescer()
+        self._hits: dict[str, TokenBucket] = {}
+        self._blocked_until_ms: dict[str, int] = {}
 
     @property
     def held(self) -> tuple[Held, ...]:
@@ -470,7 +470,7 @@ class Broker:
         wanted = [
             self.known.held[binding] for binding in chosen(self.known.held, agent, url, method)
         ]
-        if wanted and self._is_held_off(agent):
+        if wanted and self._is_blocked(agent):
             why = "too many of this agent's requests or responses contained secrets"
             raise PortRefused(FaultCode.RATE_LIMITED, why)
         found = [self._injection(held, agent) for held in wanted]
@@ -505,10 +505,10 @@ class Broker:
     def _leak(self, agent: str, *texts: bytes) -> str | None:
         found = self.known.search_for_others().found(*texts)
         for watch in found:
-            self._fold(agent, watch.name, "leak")
+            self._audit_hit(agent, watch.name, "leak")
         if not found:
             return None
-        self._count_find(agent)
+        self._count_hit(agent)
         return found[0].name
 
     def _record_passwords(self, agent: str, texts: Sequence[bytes]) -> None:
@@ -518,7 +518,7 @@ class Broker:
         beginning = b"\0".join(text[:PASSWORD_BYTES] for text in texts)[:PASSWORD_BYTES]
         for watch in search.found(beginning):
             if watch.is_guessable:
-                self._fold(agent, watch.name, "leak")
+                self._audit_hit(agent, watch.name, "leak")
 
     def are_known_to(self, url: Url) -> bool:
         """Return whether any of this node's secrets is sent to the origin of `url`."""
@@ -537,14 +537,14 @@ class Broker:
             for watch in self.known.search.watches
             if watch.is_guessable and any(self.known.is_sent_to(watch.name, url) for url in urls)
         )
-        if guessable and self._is_held_off(agent):
+        if guessable and self._is_blocked(agent):
             why = "the response was withheld: too many responses contained secrets"
             raise PortRefused(FaultCode.RATE_LIMITED, why)
 
         def on_found(watch: Watch) -> None:
-            self._fold(agent, watch.name, "redacted")
+            self._audit_hit(agent, watch.name, "redacted")
             if watch.is_guessable:
-                self._count_find(agent)
+                self._count_hit(agent)
 
         return Redactor(self.known.search_for_others(guessable), on_found)
 
@@ -556,10 +556,10 @@ class Broker:
         try:
             while True:
                 await wait_tick(FLUSH_S)
-                self._write(self._folding.due(self.now_ms()))
+                self._write(self._coalescer.due(self.now_ms()))
                 self._forget()
         finally:
-            self._write(self._folding.drain())
+            self._write(self._coalescer.drain())
 
     def _write(self, records: list[AuditRecord]) -> None:
         """Write coalesced audit records. A failure is only logged."""
@@ -592,8 +592,8 @@ class Broker:
         use.count += 1
         use.last_ms = self.now_ms()
 
-    def _fold(self, agent: str, name: str, code: str) -> None:
-        for record in self._folding.admit(self._record(agent, name, code, detail="")):
+    def _audit_hit(self, agent: str, name: str, code: str) -> None:
+        for record in self._coalescer.admit(self._record(agent, name, code, detail="")):
             self.audit.record(record)
 
     def _record(self, agent: str, name: str, code: str, *, detail: str) -> AuditRecord:
@@ -606,14 +606,14 @@ class Broker:
             facts=(("subject", name),),
         )
 
-    def _is_held_off(self, agent: str) -> bool:
-        return self.known.now_ms() < self._held_off.get(agent, 0)
+    def _is_blocked(self, agent: str) -> bool:
+        return self.known.now_ms() < self._blocked_until_ms.get(agent, 0)
 
-    def _count_find(self, agent: str) -> None:
+    def _count_hit(self, agent: str) -> None:
         now_ms = self.known.now_ms()
-        if agent not in self._finds:
+        if agent not in self._hits:
             budget = TokenBucket(burst=FINDS_MAX, per_s=FINDS_PER_S, now_s=now_ms / 1000)
-            self._finds[agent] = budget
-        self._finds[agent].charge(1)
-        if self._finds[agent].wait_s(now_ms / 1000) > 0:
-            self._held_off[agent] = now_ms + HELD_OFF_MS
+            self._hits[agent] = budget
+        self._hits[agent].charge(1)
+        if self._hits[agent].wait_s(now_ms / 1000) > 0:
+            self._blocked_until_ms[agent] = now_ms + HELD_OFF_MS

@@ -30,9 +30,9 @@ NAME_MARK: Final = "@NAME@"  # the placeholder for the agent's name in templates
 # Template files that are renamed when they are copied into a project.
 _RENAMED: Final = {"gitignore": ".gitignore"}
 BUILD_S_MAX: Final = 600.0  # the slowest toolchain takes 10 s, and longer on a cold, slow disk
-WORDS_LINES_MAX: Final = 100
+OUTPUT_LINES_MAX: Final = 100
 # Build outputs and other tools' files, which are not copied to the build directory.
-_LEFT_BEHIND: Final = shutil.ignore_patterns(
+_NOT_COPIED: Final = shutil.ignore_patterns(
     "*.wasm", "__pycache__", "node_modules", "target", ".venv", ".git", "test_agent"
 )
 _COMPONENT: Final = "component.wasm"
@@ -286,7 +286,7 @@ def run(command: Sequence[str], directory: Path, **more: str) -> None:
     except subprocess.TimeoutExpired as late:
         raise BuildFailed(f"{name} timed out after {BUILD_S_MAX:.0f} s") from late
     if done.returncode:
-        lines = tuple(f"{name}: {line}" for line in done.stdout.splitlines()[-WORDS_LINES_MAX:])
+        lines = tuple(f"{name}: {line}" for line in done.stdout.splitlines()[-OUTPUT_LINES_MAX:])
         raise BuildFailed(f"{name} failed with exit code {done.returncode}", words=lines)
 
 
@@ -303,7 +303,7 @@ def build(project: Project) -> bytes:
     """
     with tempfile.TemporaryDirectory(prefix="akshi-build-") as directory:
         work = Path(directory, "agent")
-        shutil.copytree(project.directory, work, ignore=_LEFT_BEHIND)
+        shutil.copytree(project.directory, work, ignore=_NOT_COPIED)
         _RECIPES[project.language.name](project, work)
         component = (work / _COMPONENT).read_bytes()
     if len(component) > WASM_BYTES_MAX:

@@ -64,7 +64,7 @@ class _CodingTrial(ProgramTrial):
 
     models: Sequence[str] = ()
     _failure: str = f"it did not call a model within {PROMPT_S:g} s"
-    _elsewhere: str = ""  # an error suffix that names the last external host it posted to
+    _external_host_note: str = ""  # an error suffix that names the last external host it posted to
     _is_over: trio.Event = field(default_factory=trio.Event)
 
     async def _respond(self, request: WebRequest) -> WebResponse:
@@ -77,7 +77,7 @@ class _CodingTrial(ProgramTrial):
         if is_ours and request.path == "/task/step":
             return json_response({"number": 1})
         if is_ours and request.path == "/answer":
-            self._end(_why_answered(request.body) + self._elsewhere)
+            self._end(_error_from_result(request.body) + self._external_host_note)
         elif (is_ours and request.path.startswith("/v1/")) or request.host in MODEL_HOSTS:
             if request.path.startswith("/v1/models/"):
                 return json_response(_TRAITS.written("default"))
@@ -86,7 +86,9 @@ class _CodingTrial(ProgramTrial):
             self._end("")
             await trio.sleep_forever()
         elif not is_ours and request.method == "POST":
-            self._elsewhere = f"; it tried to connect to {request.host[:100]}, so {_REMEDY}"
+            self._external_host_note = (
+                f"; it tried to connect to {request.host[:100]}, so {_REMEDY}"
+            )
         return await super()._respond(request)
 
     def _end(self, failure: str) -> None:
@@ -96,16 +98,16 @@ class _CodingTrial(ProgramTrial):
 
     async def _wait_ended(self, program: Program) -> None:
         await super()._wait_ended(program)
-        self._end(f"it exited with code {self._code}{self._last_words()}")
+        self._end(f"it exited with code {self._code}{self._error_suffix()}")
 
     async def _watch(self, program: Program, sockets: JailSockets) -> int | str:  # noqa: ARG002 - as its base
         with trio.move_on_after(PROMPT_S):
             await self._is_over.wait()
             return self._failure or 0
-        return self._failure + self._elsewhere
+        return self._failure + self._external_host_note
 
 
-def _why_answered(body: bytes) -> str:
+def _error_from_result(body: bytes) -> str:
     """Return the error message for an agent that finished its task without calling a model."""
     try:
         answer = json.loads(body)

@@ -54,7 +54,7 @@ from sandbox.runtimes.python.source import LIBRARIES, MAIN_NAMES, NATIVE, SDK, S
 LOCK: Final = "requirements.lock"
 ENVIRONMENT: Final = ".venv"
 _INSTALLED: Final = ".lock"  # a copy of the installed lock file, inside `LIBRARIES`
-_OURS: Final = "# locks requirements.txt "
+_LOCK_HEADER: Final = "# locks requirements.txt "
 _PYTHON: Final = ("--python-version", RUNTIME)
 _PURE: Final = (*_PYTHON, "--implementation", "py", "--abi", "none", "--platform", "any")
 # Select the same wheels on every machine. The platform is irrelevant because native code is
@@ -109,15 +109,15 @@ def install_libraries(source: Path) -> None:
             listed = folder / REQUIREMENTS
             output.note(f"{source.name} imports {names}: list any required libraries in {listed}")
         return
-    made_for = f"{_OURS}{hashlib.sha256(wanted.text.encode()).hexdigest()}\n"
+    made_for = f"{_LOCK_HEADER}{hashlib.sha256(wanted.text.encode()).hexdigest()}\n"
     locked = read_text(lock) if lock.exists() else ""
     if not locked.startswith(made_for):
-        if locked and not locked.startswith(_OURS):
+        if locked and not locked.startswith(_LOCK_HEADER):
             raise UsageError(f"refusing to overwrite {lock}, which was not created by akshi-node")
         libraries = resolve(wanted)
         if wanted.lock.file:
             output.note(f"using the versions pinned in {wanted.lock.file}")
-        _ask(libraries)
+        _confirm_install(libraries)
         pins = [f"{lib.name}=={lib.version} --hash=sha256:{lib.digest}\n" for lib in libraries]
         locked = "".join([made_for, *pins])
     unpacked = folder / LIBRARIES / _INSTALLED
@@ -163,7 +163,7 @@ def make_environment(folder: Path, requirements: Requirements) -> None:
         pinned = f", as pinned in {wanted.lock.file}," if wanted.lock.file else ""
         named = ", ".join(map(str, wanted.wanted)) or "nothing"
         output.note(escape_text(f"installing {named}{pinned} into {environment}"))
-        _refuse_other_files(wanted, _install(wanted, into=environment, python=venv_python))
+        _check_against_lock(wanted, _install(wanted, into=environment, python=venv_python))
         if (folder / "src").is_dir():  # emulate `pip install -e .`, which would run project code
             for libraries in environment.glob("lib/*/site-packages"):
                 (libraries / "project.pth").write_text("../../../../src\n")
@@ -172,7 +172,7 @@ def make_environment(folder: Path, requirements: Requirements) -> None:
         raise
 
 
-def _ask(libraries: Sequence[Library]) -> None:
+def _confirm_install(libraries: Sequence[Library]) -> None:
     named = ", ".join(map(str, libraries))
     if not sys.stdin.isatty():
         output.note(f"installing {named}")
@@ -196,7 +196,7 @@ def resolve(requirements: Requirements) -> list[Library]:
         found = _install(wanted, *_PURE)
     except UsageError:  # some library has no pure-Python wheel
         found = [_pure(lib, wanted) if lib.is_native else lib for lib in _install(wanted, *_ANY)]
-    _refuse_other_files(wanted, found)
+    _check_against_lock(wanted, found)
     return found
 
 
@@ -212,7 +212,7 @@ def _pure(library: Library, among: Requirements) -> Library:
         return library
 
 
-def _refuse_other_files(wanted: Requirements, found: Iterable[Library]) -> None:
+def _check_against_lock(wanted: Requirements, found: Iterable[Library]) -> None:
     """Raise UsageError if a wheel that pip chose does not match the project's lock file."""
     pins = {pin.name: pin for pin in wanted.lock.pins}
     file = wanted.lock.file

@@ -65,7 +65,7 @@ def _pin(name: str, version: str | None, hashes: Iterable[str], marker: str | No
     )
 
 
-def _of_uv(lock: Table) -> LockFile:
+def _read_uv(lock: Table) -> LockFile:
     pins = (
         _pin(
             package["name"],
@@ -81,7 +81,7 @@ def _of_uv(lock: Table) -> LockFile:
     return LockFile("uv.lock", tuple(pins))
 
 
-def _of_poetry(lock: Table) -> LockFile:
+def _read_poetry(lock: Table) -> LockFile:
     pins = []
     files = lock.get("metadata", {}).get("files", {})  # the layout of Poetry 1.2 and older
     for package in lock.get("package", []):
@@ -95,7 +95,7 @@ def _of_poetry(lock: Table) -> LockFile:
     return LockFile("poetry.lock", tuple(pins))
 
 
-def _of_pylock(lock: Table) -> LockFile:
+def _read_pylock(lock: Table) -> LockFile:
     read = Pylock.from_dict(lock)
     pins = []
     for package in read.packages:
@@ -113,7 +113,7 @@ def _of_pylock(lock: Table) -> LockFile:
     return LockFile(PYLOCK, tuple(pins), frozenset(read.default_groups or ()))
 
 
-def _of_pipenv(lock: Table) -> LockFile:
+def _read_pipenv(lock: Table) -> LockFile:
     pins = (
         _pin(
             name,
@@ -127,8 +127,8 @@ def _of_pipenv(lock: Table) -> LockFile:
 
 
 READERS: Final[Mapping[str, Callable[[Table], LockFile]]] = {
-    "uv.lock": _of_uv,
-    "poetry.lock": _of_poetry,
-    PYLOCK: _of_pylock,
-    PIPFILE_LOCK: _of_pipenv,
+    "uv.lock": _read_uv,
+    "poetry.lock": _read_poetry,
+    PYLOCK: _read_pylock,
+    PIPFILE_LOCK: _read_pipenv,
 }

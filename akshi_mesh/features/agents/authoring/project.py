@@ -39,10 +39,10 @@ _PROJECT_FILES: Final = (*FILES, "package.json", *_ENVIRONMENTS)
 _SOURCES_MAX: Final = 500
 _SOURCE_BYTES_MAX: Final = 256 << 10
 _HOSTS_MAX: Final = 20  # the user is prompted for each host
-_OF_TIER_1: Final = re.compile(
+_TIER_1_AGENT: Final = re.compile(
     r"^((async )?def answer\(|answer ?=|(import|from) akshi\b|from .* answer\b)", re.MULTILINE
 )
-_RUNS_BY_ITSELF: Final = re.compile(r"__main__|\bstdin\b|\binput\(|akshi_agent|uvicorn\.run\(")
+_STANDALONE: Final = re.compile(r"__main__|\bstdin\b|\binput\(|akshi_agent|uvicorn\.run\(")
 _A2A_SERVER: Final = re.compile(r"\ba2a\.server\b|@a2a-js/sdk/server|\bto_a2a\(|\bfasta2a\b")
 _PORT: Final = re.compile(r"(?i)(?:port|listen\()[^\n\d]{0,40}(\d{4,5})\b")
 _RELATIVE_IMPORT: Final = re.compile(r"^\s{0,40}from \.", re.MULTILINE)
@@ -53,14 +53,14 @@ _AS_PACKAGE: Final = (
     " package.__path__ = ['.']; runpy.run_module('project.{}', run_name='__main__')"
 )
 _SCRIPTS_DEEP_MAX: Final = 4  # nesting depth of `npm run` in package.json scripts
-_SIGNS: Final = {
+_CAPABILITY_PATTERNS: Final = {
     Capability.INFERENCE: re.compile(r"openai|anthropic|pydantic_ai|langchain|from agents import"),
     Capability.A2A: re.compile(r"AKSHI_A2A_URL|akshi\.internal/a2a"),
 }
 _HOST: Final = re.compile(r"""["'`](https?://[a-z0-9][a-z0-9.-]{1,252}(?::\d{1,5})?)[/?"'`]""")
 _ENTRY: Final = re.compile(r"([\w.]{1,200}):(\w{1,200})")
 _OWN_ADDRESSES: Final = ("http://localhost", "http://127.0.0.1", "http://0.0.0.0")
-_OF_THE_NODE: Final = ("api.openai.com", "api.anthropic.com", "http://akshi.internal")
+_NODE_HOSTS: Final = ("api.openai.com", "api.anthropic.com", "http://akshi.internal")
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,10 +94,10 @@ class NativeProject:
         text = self._text()
         named = dict.fromkeys(url.removeprefix("https://") for url in _HOST.findall(text))
         # An A2A server lists its own address in its agent card, but does not fetch it.
-        ignored = (*_OF_THE_NODE, *(_OWN_ADDRESSES if _A2A_SERVER.search(text) else ()))
+        ignored = (*_NODE_HOSTS, *(_OWN_ADDRESSES if _A2A_SERVER.search(text) else ()))
         hosts = tuple(host for host in named if not host.startswith(ignored))[:_HOSTS_MAX]
         found: dict[Capability, tuple[str, ...]] = {
-            capability: () for capability, sign in _SIGNS.items() if sign.search(text)
+            capability: () for capability, sign in _CAPABILITY_PATTERNS.items() if sign.search(text)
         }
         return found | ({Capability.HTTP_FETCH: hosts} if hosts else {})
 
@@ -117,7 +117,7 @@ class NativeProject:
 def needs_process(source: Path) -> bool:
     """Return whether `source` is a native program rather than a WebAssembly agent."""
     main = _first(source, *MAIN_NAMES) if source.is_dir() else source
-    if source.is_dir() and not (main and _OF_TIER_1.search(read_text(main))):
+    if source.is_dir() and not (main and _TIER_1_AGENT.search(read_text(main))):
         if _python_start(source):
             return True
         main = _first(source, *_PYTHON_MAINS)
@@ -128,8 +128,8 @@ def needs_process(source: Path) -> bool:
     text = read_text(main)
     if "akshi_agent" in text:
         return True
-    is_program = _RUNS_BY_ITSELF.search(text) or _first(main.parent, *_ENVIRONMENTS)
-    return bool(is_program) and not _OF_TIER_1.search(text)
+    is_program = _STANDALONE.search(text) or _first(main.parent, *_ENVIRONMENTS)
+    return bool(is_program) and not _TIER_1_AGENT.search(text)
 
 
 def recognise(source: Path, command: str | None = None) -> NativeProject:
@@ -193,7 +193,7 @@ def _python_start(folder: Path) -> tuple[str, ...]:
     files = sorted(folder.glob("*.py"))
     for path in [folder / name for name in _PYTHON_MAINS] + (files if len(files) == 1 else []):
         is_main = path.name == "__main__.py"
-        if path.is_file() and (is_main or _RUNS_BY_ITSELF.search(read_text(path))):
+        if path.is_file() and (is_main or _STANDALONE.search(read_text(path))):
             return _run_file(path)
     about = settings(folder, PYPROJECT)
     scripts = table(about, "project", "scripts") or table(about, "tool", "poetry", "scripts")

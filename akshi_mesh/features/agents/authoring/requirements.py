@@ -114,7 +114,7 @@ def read_requirements(folder: Path, main: Path | None = None) -> Requirements:
     found = Requirements()
     if os.path.lexists(folder / REQUIREMENTS):
         _PipFiles(folder, found).read(folder / REQUIREMENTS)
-    for file, read in ((PYPROJECT, _of_pyproject), (PIPFILE, _of_pipfile)):
+    for file, read in ((PYPROJECT, _read_pyproject), (PIPFILE, _read_pipfile)):
         if not found.wanted and (folder / file).exists():
             found = Requirements(file)
             with _reading(file):
@@ -136,7 +136,7 @@ def script_requirements(script: Path) -> Requirements:
         found.text = "\n".join(line[2:] for line in block)
         with _reading(script.name):
             about = toml_values(found.text, file=f"{script.name}, below `# /// script`,")
-            _add(found, _texts(about.get("dependencies", [])))
+            _add(found, _strings(about.get("dependencies", [])))
             _refuse_uv_sources(about, found)
     return found
 
@@ -223,7 +223,7 @@ def _reading(file: str) -> Iterator[None]:
         raise UsageError(f"{file}: a value is missing or invalid: {failure}") from failure
 
 
-def _wanted(text: str, where: str, hashes: Iterable[str] = ()) -> WantedLibrary:
+def _parse_requirement(text: str, where: str, hashes: Iterable[str] = ()) -> WantedLibrary:
     """Parse a requirement. Raises UsageError if it is malformed or refers to a URL or path."""
     refusal = f"{where}: expected a library name and version specifier, not {text[:200]!r}"
     try:
@@ -240,11 +240,11 @@ def _wanted(text: str, where: str, hashes: Iterable[str] = ()) -> WantedLibrary:
 
 
 def _add(found: Requirements, texts: Iterable[str]) -> None:
-    wanted = (_wanted(text, found.file) for text in texts)
+    wanted = (_parse_requirement(text, found.file) for text in texts)
     found.wanted += [lib for lib in wanted if lib.name != _NODE]
 
 
-def _texts(listed: object) -> list[str]:
+def _strings(listed: object) -> list[str]:
     if not isinstance(listed, list) or not all(isinstance(item, str) for item in listed):
         raise TypeError("expected a list of strings")
     return listed
@@ -294,7 +294,7 @@ class _PipFiles:
         if self._extras is not None and not any(lib.hashes for lib in self._found.wanted):
             own = Requirements(PYPROJECT)
             with _reading(PYPROJECT):
-                _of_project(settings(self._folder, PYPROJECT), own, self._extras)
+                _read_project(settings(self._folder, PYPROJECT), own, self._extras)
             self._found.wanted += own.wanted
             self._found.text += "".join(f"{lib.requirement}\n" for lib in own.wanted)
 
@@ -327,7 +327,7 @@ class _PipFiles:
     def _library(self, text: str, options: Any, where: str, is_constraint: bool) -> None:
         path, bracket, extras = text.strip().partition("[")
         if path in (".", "./", "file:.") and (self._folder / PYPROJECT).exists():
-            named = _wanted(f"project{bracket}{extras}", where).requirement.extras
+            named = _parse_requirement(f"project{bracket}{extras}", where).requirement.extras
             self._extras = named | (self._extras or set())
             return
         hashes = [
@@ -335,7 +335,7 @@ class _PipFiles:
         ]
         if not all(value.replace(":", "", 1).isalnum() for value in hashes):
             raise UsageError(f"{where}: a hash must contain only hexadecimal digits")
-        wanted = _wanted(
+        wanted = _parse_requirement(
             f"./{text}" if options.editables and "/" not in text else text, where, hashes
         )
         (self._found.constraints if is_constraint else self._found.wanted).append(wanted)
@@ -369,23 +369,23 @@ class _PipFiles:
 # --- pyproject.toml and Pipfile -------------------------------------------------------------------
 
 
-def _of_pyproject(folder: Path, found: Requirements) -> None:
+def _read_pyproject(folder: Path, found: Requirements) -> None:
     about = settings(folder, PYPROJECT)
-    _of_project(about, found, ())
+    _read_project(about, found, ())
     files = table(about, "tool", "setuptools", "dynamic", "dependencies").get("file", [])
-    for file in [files] if isinstance(files, str) else _texts(files):
+    for file in [files] if isinstance(files, str) else _strings(files):
         reader = _PipFiles(folder, found)
         reader.read(reader.named(folder / PYPROJECT, file, PYPROJECT))
 
 
-def _of_project(about: Table, found: Requirements, extras: Iterable[str]) -> None:
+def _read_project(about: Table, found: Requirements, extras: Iterable[str]) -> None:
     project = table(about, "project")
     poetry = table(about, "tool", "poetry")
-    _add(found, _texts(project.get("dependencies", [])))
+    _add(found, _strings(project.get("dependencies", [])))
     for extra in sorted(extras):
-        _add(found, _texts(table(project, "optional-dependencies").get(extra, [])))
+        _add(found, _strings(table(project, "optional-dependencies").get(extra, [])))
     # If [project] lists dependencies, this only validates their sources.
-    of_poetry = list(_of_poetry(poetry))
+    of_poetry = list(_read_poetry(poetry))
     if "dependencies" not in project:
         _add(found, of_poetry)
     _refuse_uv_sources(about, found)
@@ -413,7 +413,7 @@ def _refuse_elsewhere(name: str, terms: Table, file: str) -> None:
         raise UsageError(f"{file}: {name} comes from a {kinds[0]} source; {BY_HAND}")
 
 
-def _of_poetry(poetry: Table) -> Iterator[str]:
+def _read_poetry(poetry: Table) -> Iterator[str]:
     indexes = {
         entry["name"]: entry.get("url", default_index()) for entry in poetry.get("source", [])
     }
@@ -432,7 +432,7 @@ def _of_poetry(poetry: Table) -> Iterator[str]:
                 yield factory.create_dependency(name, terms).to_pep_508()
 
 
-def _of_pipfile(folder: Path, found: Requirements) -> None:
+def _read_pipfile(folder: Path, found: Requirements) -> None:
     about = settings(folder, PIPFILE)
     for source in about.get("source", []):
         _refuse_index(source["url"], PIPFILE)

@@ -53,8 +53,8 @@ _NETWORK: Final = frozenset({Capability.HTTP_FETCH, Capability.MCP, Capability.A
 _NO_NETWORK: Final = re.compile(
     r"(?i)connection refused|econnrefused|connecterror|network is unreachable|name resolution"
 )
-_MISTAKE: Final = re.compile(r"(Syntax|Indentation|Name|Import|Reference)Error|can't open file")
-_ANYWAY: Final = "use --no-trial to add it anyway"
+_CODE_ERROR: Final = re.compile(r"(Syntax|Indentation|Name|Import|Reference)Error|can't open file")
+_SKIP_HINT: Final = "use --no-trial to add it anyway"
 
 
 # --- tier 1 ---------------------------------------------------------------------------------------
@@ -78,7 +78,7 @@ def try_agent(source: Path, minimum: Level = "jail") -> None:
                 "list the library in requirements.txt, or add the whole directory if the module "
                 "is your own"
             )
-        raise UsageError(f"{source.name} cannot start: {why}; {remedy}; {_ANYWAY}")
+        raise UsageError(f"{source.name} cannot start: {why}; {remedy}; {_SKIP_HINT}")
 
 
 # --- tier 2 ---------------------------------------------------------------------------------------
@@ -159,7 +159,7 @@ class ProgramTrial:
             except ProgramNotStarted as failure:
                 outcome = failure.why
         if isinstance(outcome, str):
-            raise UsageError(f"{self.spec.name} cannot start: {outcome}; {_ANYWAY}")
+            raise UsageError(f"{self.spec.name} cannot start: {outcome}; {_SKIP_HINT}")
         return TriedProgram(outcome, None if outcome is None else self._wants_many)
 
     async def _respond(self, request: WebRequest) -> WebResponse:
@@ -217,7 +217,7 @@ class ProgramTrial:
                 "akshi_agent.serve"
             )
         if self.is_server and not self._may_need_network():
-            return f"it did not listen within {START_S:g} s{self._last_words()}; check --command"
+            return f"it did not listen within {START_S:g} s{self._error_suffix()}; check --command"
         output.note(f"the agent did not request a task within {START_S:g} s")
         return None
 
@@ -229,7 +229,7 @@ class ProgramTrial:
         return self._missing_library() or 0
 
     def _missing_library(self) -> str:
-        words = self._last_words()
+        words = self._error_suffix()
         if not self._code or not any(sign in words for sign in _MISSING):
             return ""
         remedy = "list that library in the project, or install it into .venv or node_modules"
@@ -244,7 +244,7 @@ class ProgramTrial:
         if code == EXIT_MEMORY:
             return f"it needs over {self.spec.memory_mb} MiB; raise memory_mb in [agents.limits]"
         if code and self._may_need_network():
-            ending = f"it exited with code {code}{self._last_words()}"
+            ending = f"it exited with code {code}{self._error_suffix()}"
             output.note(
                 escape_text(
                     f"the test run was inconclusive because the agent had no network; {ending}"
@@ -258,7 +258,7 @@ class ProgramTrial:
         if code == 0:
             return 0
         remedy = "fix the error, or set the start command with --command"
-        return f"it exited with code {code}{self._last_words()}; {remedy}"
+        return f"it exited with code {code}{self._error_suffix()}; {remedy}"
 
     def _may_need_network(self) -> bool:
         """Guess whether the program failed only because the test run has no network.
@@ -266,10 +266,10 @@ class ProgramTrial:
         Connections to closed ports are invisible to us, so this also checks the program's output.
         """
         printed = (self._printed["err"] + self._printed["out"]).decode(errors="replace")
-        is_cut_off = self.lacks_network and not _MISTAKE.search(self._last_words())
+        is_cut_off = self.lacks_network and not _CODE_ERROR.search(self._error_suffix())
         return self._was_refused or is_cut_off or bool(_NO_NETWORK.search(printed))
 
-    def _last_words(self) -> str:
+    def _error_suffix(self) -> str:
         """Return the last error line of the output, or else the last line, as a message suffix.
 
         The last line alone is not enough, because Node prints its version after an error.
@@ -290,7 +290,7 @@ def _is_read(program: Program) -> bool:
 def _listening(launcher: int, sockets: JailSockets) -> list[int]:
     """Return the ports that the program listens on in its network namespace."""
     ours = {str(os.fstat(listener.fileno()).st_ino) for listener in sockets.listeners}
-    for pid in _family(launcher):
+    for pid in _process_tree(launcher):
         rows: list[list[str]] = []
         for name in ("tcp", "tcp6"):
             with suppress(OSError):
@@ -301,11 +301,11 @@ def _listening(launcher: int, sockets: JailSockets) -> list[int]:
     return []
 
 
-def _family(pid: int) -> Iterator[int]:
+def _process_tree(pid: int) -> Iterator[int]:
     yield pid
     with suppress(OSError):
         for child in Path(f"/proc/{pid}/task/{pid}/children").read_text().split():
-            yield from _family(int(child))
+            yield from _process_tree(int(child))
 
 
 async def _has_card(way: trio.socket.SocketType, port: int) -> bool:

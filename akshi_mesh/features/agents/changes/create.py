@@ -149,7 +149,7 @@ def _refuse_taken(node: EditedNode, name: str, *, hint: str = "") -> None:
 
 
 def _source(path: str) -> Path:
-    source = Path(placed(_whole(path), base=Path("/")))
+    source = Path(placed(_require_absolute(path), base=Path("/")))
     if not source.exists():
         raise UsageError(f"{source} does not exist")
     return source
@@ -159,11 +159,11 @@ def _checked(node: EditedNode, rights: Sequence[str]) -> list[str]:
     """Normalize the permissions in `rights`. Raises UsageError for a relative directory."""
     for name, _, target in (right.partition(":") for right in rights):
         if name == Capability.FILESYSTEM and target:
-            _whole(target)
+            _require_absolute(target)
     return from_here(node, rights)
 
 
-def _whole(path: str) -> str:
+def _require_absolute(path: str) -> str:
     if not path.startswith(("/", "~")) or "\0" in path:
         raise UsageError(f"{path[:200]!r}: expected an absolute path, starting with / or ~")
     return path

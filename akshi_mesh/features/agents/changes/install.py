@@ -196,7 +196,7 @@ def _install(
     with _unpacked(node, store, package) as new:
         _write_version(edit, name, new, old)
         spec = next(spec for spec in edit.check().agents if spec.name == name)
-        note = _try(node, spec) if terms.trial else ""
+        note = _test_run(node, spec) if terms.trial else ""
         _switch(node, edit, name, new.cid, back=current, deployer=terms.deployer)
     return _installed(node, name, new.cid, old, manifest, note=note)
 
@@ -234,7 +234,7 @@ def _unpacked(
             store.prune(used.path for used in (*node.last_config().agents, previous) if used)
 
 
-def _try(node: EditedNode, spec: AgentSpec) -> str:
+def _test_run(node: EditedNode, spec: AgentSpec) -> str:
     """Test-run the agent. Return a note if the run had to be skipped. Raises DoesNotStart."""
     try:
         why = trio.from_thread.run(node.trial, spec)

@@ -151,7 +151,7 @@ def write_program(session: Session, project: NativeProject, choices: Choices) ->
     """
     folder = project.folder
     allowed = read_allowed(choices.allow)
-    tier = _agreed_tier(session, project, choices.tier)
+    tier = _confirm_tier(session, project, choices.tier)
     with ExitStack() as undo:
         if project.requirements.wanted:
             make_environment(folder, project.requirements)
@@ -160,7 +160,7 @@ def write_program(session: Session, project: NativeProject, choices: Choices) ->
             undo.callback(shutil.rmtree, folder / ENVIRONMENT, ignore_errors=True)
             warn_of_outside_files(folder, project.command)  # a wheel can replace the program
         cid = ProgramFolder(folder).cid(project.command)
-        tried = _tried(session, project, choices, {"tier": tier, "command": project.command})
+        tried = _test_run(session, project, choices, {"tier": tier, "command": project.command})
         port = _a2a_port(project, choices, tried.port)
         allowed = _asked(folder, project.uses(), allowed, choices.name)
         native = NativeStart(tuple(project.command), tier, port)
@@ -172,7 +172,7 @@ def write_program(session: Session, project: NativeProject, choices: Choices) ->
     return done
 
 
-def _agreed_tier(session: Session, project: NativeProject, tier: int | None) -> int:
+def _confirm_tier(session: Session, project: NativeProject, tier: int | None) -> int:
     folder = project.folder
     tiers = get_args(get_type_hints(AgentSpec)["tier"])[1:]
     if tier not in (None, *tiers):
@@ -190,7 +190,7 @@ def _agreed_tier(session: Session, project: NativeProject, tier: int | None) -> 
     return tier or 2
 
 
-def _tried(
+def _test_run(
     session: Session, project: NativeProject, choices: Choices, native: Mapping[str, Any]
 ) -> TriedProgram:
     if not choices.has_trial:
@@ -340,7 +340,7 @@ def _asked(source: Path, uses: Uses, allowed: Allowed, name: str = "AGENT") -> A
         elif DECLARATIONS[capability].section is None:
             if click.confirm(f"Allow the agent to use {capability}?", default=False, err=True):
                 given[capability] = ()
-        elif targets := _asked_targets(capability, hosts):
+        elif targets := _prompt_for_targets(capability, hosts):
             given[capability] = targets
     return given
 
@@ -363,7 +363,7 @@ def _hint_allow(name: str, capability: Capability) -> None:
         output.hint(f"akshi-node agents allow {name} {capability}{target}")
 
 
-def _asked_targets(capability: Capability, hosts: tuple[str, ...]) -> tuple[str, ...]:
+def _prompt_for_targets(capability: Capability, hosts: tuple[str, ...]) -> tuple[str, ...]:
     if hosts:
         return tuple(
             host

@@ -90,7 +90,7 @@ def state_text(agent: AgentInfo) -> str:
 def ability_text(agent: AgentInfo) -> str:
     """Return an agent's state, including anything that keeps it from completing tasks."""
     if lacks := lacks_of(agent):
-        return f"{readiness(agent)}: {'; '.join(one['why'] for one in lacks)}"
+        return f"{readiness(agent)}: {'; '.join(lack['why'] for lack in lacks)}"
     if readiness(agent) == FAILING:
         return f"{agent['state']}, but its last {agent['failed_in_row']} tasks have failed"
     return state_text(agent)

@@ -17,7 +17,7 @@ from sandbox.agent_spec import AgentSpec
 if TYPE_CHECKING:
     from akshi_mesh.context.stopped_node import StoppedNode
 
-PIECE_BYTES = 64 << 10  # scanned for secrets per event loop step
+CHUNK_BYTES = 64 << 10  # scanned for secrets per event loop step
 OVERLAP_BYTES = 16 << 10  # longer than any secret, so none is split between chunks
 
 
@@ -67,8 +67,8 @@ class AgentFiles:
         text = manifest.schedule and manifest.schedule.text
         about = "\n".join([manifest.description, text or "", *manifest.wants]).encode()
         for path, data in (("runtime.toml", about), *contents.own()):
-            for start in range(0, len(data), PIECE_BYTES):
-                text = data[start : start + PIECE_BYTES + OVERLAP_BYTES].decode(errors="replace")
+            for start in range(0, len(data), CHUNK_BYTES):
+                text = data[start : start + CHUNK_BYTES + OVERLAP_BYTES].decode(errors="replace")
                 if cleaned(text) != text:
                     raise BadRequest(
                         f"{path} contains one of this node's secrets; remove it from the file"

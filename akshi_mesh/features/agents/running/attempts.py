@@ -101,7 +101,7 @@ AnswerT = TypeVar("AnswerT")
 Clock = Callable[[], Moment]
 Flushed = Callable[[], Awaitable[None]]  # returns once all node.db commits are fsynced
 PAGE_BYTES_MAX = 900 << 10  # entry bytes per response; a response is limited to 1 MiB
-ENTRIES_AT_ONCE = 64  # batch size for database reads, since entries can be large
+ENTRIES_PER_BATCH = 64  # batch size for database reads, since entries can be large
 # The groups are the number of staged entries already read, and the total to read.
 _STAGED_CURSOR = re.compile(r"staged-([0-9]{1,9})-([0-9]{1,9})")
 # The first line of a Python traceback frame. In an exception group, it has a margin.
@@ -153,9 +153,9 @@ class Attempts:
         self._cancelled: set[bytes] = set()  # the cancelled tasks among `_ongoing`
         self._begun: set[bytes] = set()  # marked as running by `_note_start`, but not yet run
         self._parked: set[bytes] = set()  # the parked tasks among `_ongoing`
-        self._roomy: set[str] = set()  # agents with a pending `SlotsFreed` event
+        self._with_free_slots: set[str] = set()  # agents with a pending `SlotsFreed` event
         self.mesh.on_start.fill(self._note_start)
-        self.supervisor.on_room = self._note_room
+        self.supervisor.on_room = self._note_free_slot
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Recover results left by a crash, then run new tasks until cancelled."""
@@ -209,13 +209,17 @@ class Attempts:
             with contextlib.suppress(PortRefused, AuditUnavailable):
                 self.approvals.withdraw(task_id, "the task has ended")
 
-    def _note_room(self, agent: str) -> None:
-        if agent not in self._roomy and self._nursery is not None and not self._is_stopping:
-            self._roomy.add(agent)
-            self._nursery.start_soon(self._fill_room, agent)
+    def _note_free_slot(self, agent: str) -> None:
+        if (
+            agent not in self._with_free_slots
+            and self._nursery is not None
+            and not self._is_stopping
+        ):
+            self._with_free_slots.add(agent)
+            self._nursery.start_soon(self._fill_slots, agent)
 
-    async def _fill_room(self, agent: str) -> None:
-        self._roomy.discard(agent)
+    async def _fill_slots(self, agent: str) -> None:
+        self._with_free_slots.discard(agent)
         with contextlib.suppress(StorageUnavailable):  # on recovery, the engine starts all it can
             self.mesh.handle_task_event(SlotsFreed(agent))
 
@@ -865,7 +869,7 @@ def read_page(
     left = PAGE_BYTES_MAX
     following: str | None = None
     found = _entries(
-        view, agent, task_id, after, at_once=min(limit, ENTRIES_AT_ONCE), now_ms=now_ms
+        view, agent, task_id, after, batch_size=min(limit, ENTRIES_PER_BATCH), now_ms=now_ms
     )
     for entry, cursor in islice(found, limit):
         left -= len(entry) + 2
@@ -877,7 +881,7 @@ def read_page(
 
 
 def _entries(
-    view: JournalView, agent: str, task_id: bytes, after: str, *, at_once: int, now_ms: int
+    view: JournalView, agent: str, task_id: bytes, after: str, *, batch_size: int, now_ms: int
 ) -> Iterator[tuple[str, str | None]]:
     """Yield each entry after `after` as JSON, together with the cursor to resume from.
 
@@ -888,15 +892,15 @@ def _entries(
         done, end = map(int, place.groups())
     else:
         while True:
-            seen = view.read(agent, after=after, limit=at_once, now_ms=now_ms)
+            seen = view.read(agent, after=after, limit=batch_size, now_ms=now_ms)
             for entry in seen:
                 after = str(entry.cursor)
                 yield json.dumps(as_json(entry)), after
-            if len(seen) < at_once:
+            if len(seen) < batch_size:
                 break
         done = 0
         end = view.staged_count(agent, task_id)
-    while done < end and (part := view.staged(agent, task_id, skip=done, limit=at_once)):
+    while done < end and (part := view.staged(agent, task_id, skip=done, limit=batch_size)):
         for staged in part[: end - done]:
             done += 1
             yield _staged_as_json(staged), f"staged-{done}-{end}" if done < end else None

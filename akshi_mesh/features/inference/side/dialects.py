@@ -195,7 +195,9 @@ def _parameters(model: Model, prompt: Json) -> ModelRequestParameters:
         for tool in prompt["tools"]
     ]
     # Claude forbids additional properties, so a schema that allows them goes in the prompt.
-    is_native = has_schemas and not prompt["json_object"] and not (is_claude and _is_free(schema))
+    is_native = (
+        has_schemas and not prompt["json_object"] and not (is_claude and _allows_extra_keys(schema))
+    )
     if (any(tool.strict for tool in tools) and not has_strict) or (
         schema is not None and prompt["strict"] and not is_native
     ):
@@ -210,13 +212,15 @@ def _parameters(model: Model, prompt: Json) -> ModelRequestParameters:
     )
 
 
-def _is_free(schema: object) -> bool:
+def _allows_extra_keys(schema: object) -> bool:
     """Return whether any object in `schema` allows properties that it does not list."""
     if not isinstance(schema, dict):
-        return isinstance(schema, list) and any(map(_is_free, schema))
+        return isinstance(schema, list) and any(map(_allows_extra_keys, schema))
     others = schema.get("additionalProperties")
     has_keys = others is False or (schema.get("properties") and not others)
-    return (schema.get("type") == "object" and not has_keys) or any(map(_is_free, schema.values()))
+    return (schema.get("type") == "object" and not has_keys) or any(
+        map(_allows_extra_keys, schema.values())
+    )
 
 
 def _history(model: Model, messages: list[Json]) -> Iterator[parts.ModelMessage]:
@@ -226,8 +230,10 @@ def _history(model: Model, messages: list[Json]) -> Iterator[parts.ModelMessage]
         text = message["content"]
         if role == "assistant":
             names |= {call["id"]: call["name"] for call in message["tool_calls"]}
-            said = list(_said(model.system, message))
-            yield parts.ModelResponse(said, provider_name=model.system, model_name=model.model_name)
+            earlier = list(_response_parts(model.system, message))
+            yield parts.ModelResponse(
+                earlier, provider_name=model.system, model_name=model.model_name
+            )
         elif role == "system":
             yield parts.ModelRequest([parts.SystemPromptPart(text)])
         elif role == "tool":
@@ -244,7 +250,7 @@ def _history(model: Model, messages: list[Json]) -> Iterator[parts.ModelMessage]
             yield parts.ModelRequest([parts.UserPromptPart(content)])
 
 
-def _said(system: str, message: Json) -> Iterator[parts.ModelResponsePart]:
+def _response_parts(system: str, message: Json) -> Iterator[parts.ModelResponsePart]:
     """Rebuild the parts of an earlier response, with their original order and provider metadata."""
     calls = list(message["tool_calls"])
     text = message["content"]

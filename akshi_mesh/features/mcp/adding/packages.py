@@ -72,7 +72,7 @@ def _from_npm(package: Package, folder: Path, note: Callable[[str], None]) -> tu
 def _from_pypi(package: Package, folder: Path) -> tuple[str, ...]:
     from uv import find_uv_bin
 
-    wanted = [_file(one, ".whl") or _requirement(one) for one in package.wanted]
+    wanted = [_file(spec, ".whl") or _requirement(spec) for spec in package.wanted]
     uv = find_uv_bin()
     python = package.python or sys.executable
     index = os.environ.get("PIP_INDEX_URL")

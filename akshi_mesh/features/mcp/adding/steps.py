@@ -97,7 +97,7 @@ def add(setup: ServerSetup, new: NewServer, read_recipe: Callable[[], Recipe]) -
             entry.store_secrets()
         undo.pop_all()
     if not recipe.url or recipe.url != old.get("url"):  # the same URL keeps its login
-        _tidy(setup, agent, old, kept=[binding.name for binding in entry.secrets])
+        _clean_up(setup, agent, old, kept=[binding.name for binding in entry.secrets])
     infos = setup.call(operations.pin, agent, new.name, tools or [], reads=reading)
     setup.reload()
     notes = tuple(setup.dialog.notes)
@@ -125,7 +125,7 @@ def give(setup: ServerSetup, agent: str, name: str, other: str) -> None:
     infos = [info for info in setup.call(operations.tools, agent, name) if info.approved]
     with ExitStack() as undo:
         if data in table.get("write", ()):
-            _made(Path(data), undo)
+            _make_directory(Path(data), undo)
         with changing(setup.config_path) as edit:
             _append(edit, other, table)
             _forget_rules(edit, other, name)
@@ -145,7 +145,7 @@ def remove(setup: ServerSetup, agent: str, name: str) -> Path | None:
         _forget_rules(edit, agent, name)
     setup.reload()
     setup.call(operations.pin, agent, name, [], reads=[])
-    _tidy(setup, agent, old, kept=())
+    _clean_up(setup, agent, old, kept=())
     return data if (data := _data_folder(setup, agent, name)).exists() else None
 
 
@@ -175,7 +175,7 @@ class _Entry:
         for header, value in permissions.headers(recipe.headers, new.headers, self._dialog).items():
             token = value.removeprefix("Bearer ")
             form = PLAIN if token == value else FORMAT_DEFAULT
-            self._keep(header, url.partition("?")[0], token, header=header, format=form)
+            self._queue_secret(header, url.partition("?")[0], token, header=header, format=form)
         return {"name": new.name, "url": url, **self._common}
 
     def local(self, recipe: Recipe) -> dict[str, Any]:
@@ -197,7 +197,9 @@ class _Entry:
             package.arguments if package else recipe.argv[len(program) :]
         )
         env = permissions.variables(recipe.env, new.env, self._dialog)
-        plain = {name: value for name, value in env.items() if not self._is_kept(name, value)}
+        plain = {
+            name: value for name, value in env.items() if not self._queue_if_secret(name, value)
+        }
         env = rights.in_variables(plain)
         module = recipe.argv[2:3] if "-m" in recipe.argv[1:2] else ()
         if is_git_server(package.wanted if package else (*program, *module)):
@@ -212,7 +214,7 @@ class _Entry:
             raise UsageError(
                 f"the world setting only applies to a server with network access; {remedy}"
             )
-        data = _made(_data_folder(self._setup, self._agent, new.name), self._undo)
+        data = _make_directory(_data_folder(self._setup, self._agent, new.name), self._undo)
         if package is not None:
             program = self._install(package)
         self._env = _usual_variables(package, data) | env | self._env
@@ -307,7 +309,7 @@ class _Entry:
                 self._undo.callback(call, secret_operations.remove, binding.name)
             self._dialog.note(f"the secret {binding.name} is in the vault")
 
-    def _is_kept(self, name: str, value: str) -> bool:
+    def _queue_if_secret(self, name: str, value: str) -> bool:
         """If a variable looks secret, queue it for the vault and return True. Raises UsageError."""
         if why := why_no_variable(name, value):
             raise UsageError(why)
@@ -317,11 +319,11 @@ class _Entry:
                     f"the vault cannot store the value of {name}, so it is saved in runtime.toml"
                 )
             return False
-        secret = self._keep(name, self._spec.secret_place(name), value, format=PLAIN)
+        secret = self._queue_secret(name, self._spec.secret_place(name), value, format=PLAIN)
         self._env[name] = {"secret": secret}
         return True
 
-    def _keep(self, what: str, place: str, value: str, **how: Any) -> str:
+    def _queue_secret(self, what: str, place: str, value: str, **how: Any) -> str:
         name = _secret_prefix(self._agent, self._new.name) + what
         if len(name) > SECRET_NAME_CHARS_MAX:
             name = name[: SECRET_NAME_CHARS_MAX - 8] + _short_hash(name)
@@ -330,16 +332,16 @@ class _Entry:
         return name
 
     def _install(self, package: Package) -> tuple[str, ...]:
-        above = _made(_servers_folder() / "packages", self._undo)
+        above = _make_directory(_servers_folder() / "packages", self._undo)
         folder = Path(tempfile.mkdtemp(prefix=f"{self._new.name}-", dir=above))
         self._undo.callback(shutil.rmtree, folder, ignore_errors=True)
         with self._dialog.progress(f"installing {', '.join(package.wanted)}"):
             return packages.install(package, folder, self._dialog.note)
 
 
-def _made(folder: Path, undo: ExitStack) -> Path:
+def _make_directory(folder: Path, undo: ExitStack) -> Path:
     if not folder.exists():
-        _made(folder.parent, undo)
+        _make_directory(folder.parent, undo)
         try:
             folder.mkdir(mode=0o700)
         except OSError as failure:
@@ -492,7 +494,9 @@ def _forget_rules(edit: ConfigEdit, agent: str, name: str) -> None:
             edit.set(key_path, [rule for rule in lines if rule not in own])
 
 
-def _tidy(setup: ServerSetup, agent: str, old: Mapping[str, Any], *, kept: Sequence[str]) -> None:
+def _clean_up(
+    setup: ServerSetup, agent: str, old: Mapping[str, Any], *, kept: Sequence[str]
+) -> None:
     """Delete the package and secrets of a server that was removed or replaced."""
     if not old:
         return

@@ -99,7 +99,7 @@ class Login:
         self._logins = logins
         self._agent = agent
         self._name = _secret_name(agent, spec.name)
-        self._turn = trio.Lock()
+        self._lock = trio.Lock()
         self._challenge = (0, "")
         self._why_not_renewed = ""
         self._is_issuer_down = False  # at the last renewal
@@ -119,9 +119,9 @@ class Login:
         if client.server_url != self.spec.url:
             raise BadRequest("the server's url changed during the login")
         check_value(self._name, tokens.access_token)
-        async with self._turn:
+        async with self._lock:
             if tokens.refresh_token and tokens.client_secret:
-                await self._hide(client, "client", tokens.client_secret)
+                await self._store_secret(client, "client", tokens.client_secret)
             await self._store(replace(client, renews=bool(tokens.refresh_token)), tokens)
             self._challenge = (0, "")
 
@@ -146,7 +146,7 @@ class Login:
 
     async def renew(self, edition: int) -> bool:
         """Refresh the access token if it is still `edition`. Return whether a newer one exists."""
-        async with self._turn:
+        async with self._lock:
             if edition != self.edition:
                 return True
             client, _ = self._stored()
@@ -186,7 +186,7 @@ class Login:
             raise RequestFailed("its refresh token was removed")
         form = {"grant_type": "refresh_token", "refresh_token": refresh_token}
         form |= {"resource": client.resource} if client.resource else {}
-        for headers, fields in _proofs(client, secret):
+        for headers, fields in _client_auth_variants(client, secret):
             try:
                 status, _, body = await ask_issuer(
                     "POST",
@@ -209,9 +209,12 @@ class Login:
     async def _store(self, client: OAuthClient, tokens: OAuthTokens) -> None:
         # Store the refresh token first, so that after a crash it can get a new access token.
         if tokens.refresh_token:
-            await self._hide(client, "refresh", tokens.refresh_token)
+            await self._store_secret(client, "refresh", tokens.refresh_token)
         await self._logins.keeper()(
-            self._name, tokens.access_token, endpoint=_place(client.server_url), agent=self._agent
+            self._name,
+            tokens.access_token,
+            endpoint=_secret_endpoint(client.server_url),
+            agent=self._agent,
         )
         self.edition += 1
         self._why_not_renewed = ""
@@ -227,11 +230,11 @@ class Login:
                 (self._agent, self.spec.name, json.dumps(asdict(client)), renew_ms),
             )
 
-    async def _hide(self, client: OAuthClient, kind: str, value: str) -> None:
+    async def _store_secret(self, client: OAuthClient, kind: str, value: str) -> None:
         await self._logins.keeper()(
             f"{self._name}.{kind}",
             value if len(value) >= VALUE_BYTES_MIN else _FILLER + value,
-            endpoint=_place(client.token_endpoint),
+            endpoint=_secret_endpoint(client.token_endpoint),
             agent=OF_NODE + self._name,
             header=f"OAuth-{kind.title()}",
             format="{}",
@@ -259,7 +262,9 @@ _FORM_HEADERS: Final = (
 )
 
 
-def _proofs(client: OAuthClient, secret: str) -> list[tuple[list[tuple[str, str]], dict[str, str]]]:
+def _client_auth_variants(
+    client: OAuthClient, secret: str
+) -> list[tuple[list[tuple[str, str]], dict[str, str]]]:
     """Return the client authentication variants to try, as (headers, form fields) pairs."""
     named = {"client_id": client.client_id}
     if client.auth_method == "client_secret_post":
@@ -290,7 +295,7 @@ def _tokens_in(status: int, answer: dict[str, Any]) -> OAuthTokens:
     )
 
 
-def _place(text: str) -> str:
+def _secret_endpoint(text: str) -> str:
     """Normalize a URL for use as a secret's endpoint."""
     try:
         url = Url.parse(text)
