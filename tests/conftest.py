@@ -129,7 +129,7 @@ def pytest_xdist_auto_num_workers() -> int:
 
 
 # How a test says that a compiler, a browser, a client or a model is missing.
-_NO_TOOLCHAIN = re.compile(r": make \w+$|is not on this machine")
+_NO_TOOLCHAIN = re.compile(r": make \w+$|is not installed on this machine")
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:

@@ -14,7 +14,11 @@ from tests.forks import Fork
 
 
 def test_skipped_toolchains_are_one_line():
-    reasons = ["no chromium: make browser", "zig is not on this machine: pip install", "only root"]
+    reasons = [
+        "no chromium: make browser",
+        "zig is not installed on this machine: pip install",
+        "only root",
+    ]
     skipped = [SimpleNamespace(longrepr=("a.py", 1, f"Skipped: {why}")) for why in reasons * 2]
     lines = []
     pytest_terminal_summary(SimpleNamespace(stats={"skipped": skipped}, line=lines.append))

@@ -120,4 +120,4 @@ def test_a_parked_task_outlives_a_reload_and_fails_when_its_agent_is_removed(nod
         node.must("reload")
     *_, last = call(node, tasks.watch, second)
     assert last.event["state"] == "TASK_STATE_FAILED"
-    assert "not in runtime.toml" in last.event["task"]["why"]
+    assert "no longer in runtime.toml" in last.event["task"]["why"]

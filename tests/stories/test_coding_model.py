@@ -67,7 +67,7 @@ def test_a_turn_fails_if_its_last_prompt_was_refused_whatever_the_agent_says(ser
         use(server, "llama.cpp", url)
         failed = send(server, "sh python3 ~/ask.py 9 200000")
         assert failed.code == 5
-        assert "failed: AgentFailed: the provider of model it answers 400" in failed.err
+        assert "failed: AgentFailed: the provider of model it returned 400" in failed.err
         assert "its files are kept" in failed.err
         assert send(server, "sh true").code == 0, "the next turn begins afresh"
         assert send(server, "sh python3 ~/ask.py 200000 9").out.endswith("All is well.\n")

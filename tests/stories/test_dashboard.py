@@ -228,7 +228,7 @@ def test_an_assistant_gets_tools(directory, visit):
         sees(page, "Saved.")
         look(page, "tools")
         press(page, "Give")
-        expect(page.get_by_role("alert")).to_contain_text("add it anew for echo")
+        expect(page.get_by_role("alert")).to_contain_text("add the server separately for echo")
 
         page.goto(f"{home_of(page)}/chat/self/assistant")
         say(page, "2 + 3?")

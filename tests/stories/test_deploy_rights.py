@@ -153,7 +153,7 @@ def test_a_right_never_replaces_or_removes_the_owners_agent(nodes, tmp_path):
     ann.must("agents", "remove", "own", "--everywhere", "--yes")
     other_case = deploy(ann, package(tmp_path, "OWN", "1"))
     assert (other_case["state"], other_case["code"]) == ("refused", 5)
-    assert "there is an agent OWN already" in bob.must("deploy", "received").out
+    assert "agent OWN already exists" in bob.must("deploy", "received").out
     assert section(bob, "own") == before
 
 
@@ -293,7 +293,7 @@ def test_the_name_of_a_removed_agent_does_not_bring_its_callers_unasked(nodes, t
     waits = deploy(ann, package(tmp_path, "diary", "1"))
     assert (waits["state"], waits["why"]) == ("waiting", "")
     asked = question(bob, "diary")
-    assert "ann has the right a2a:diary" in asked["request"]
+    assert "ann has the permission a2a:diary" in asked["request"]
     bob.must("approvals", "approve", asked["id"])
     wait_state(ann, "diary", "running")
 

@@ -95,5 +95,5 @@ def test_in_the_browser_and_the_page_of_the_task_shows_the_provenance(ann):
         form = {name: html.unescape(value) for name, value in fields} | {"answer": "always"}
         assert web.post(path, data=form).status_code == 303
         provenance = web.get(f"/tasks/{asked['task_id']}").text.partition("Data flow")[2]
-    assert provenance.index("/notes/a.md") < provenance.index(f"asked you, for {origin}")
+    assert provenance.index("/notes/a.md") < provenance.index(f"needed approval for {origin}")
     assert_allowed(node, origin, "browser")

@@ -74,7 +74,7 @@ def home():
         offline = {"npm_config_offline": "true", "XDG_DATA_HOME": str(parent)}
         variables = os.environ | official.ENVIRONMENT | offline
         with Terminal(*words, "--", *official.FILES, str(files), env=variables) as terminal:
-            terminal.see("assistant/files is added")
+            terminal.see("assistant/files was added")
         python = getattr(sys, "_base_executable", sys.executable)
         for name, reach in (("mail", "own"), ("calendar", "own"), ("web", "web")):
             options = ("--network", "--world", reach, "--read", str(SERVER), "--yes")

@@ -144,7 +144,7 @@ def test_the_chat_of_the_server_lists_it_and_replies_to_its_question(home):
         terminal.say("Bergen", at="reply>")
         terminal.see("sunny in Bergen")
         terminal.say("/quit")
-        terminal.see("to go on")
+        terminal.see("to continue")
         assert "--conversationtrip--devicelaptop" in "".join(terminal.rows).replace(" ", "")
     wait_until(lambda: call(home.laptop, tasks.get, task["id"])["final"], "the answer")
     assert said(home.server, listed(home.server)["trip"]) == ["weather", "Bergen"]

@@ -116,7 +116,7 @@ def test_after_the_tutorial_and_one_mcp_add_the_laptop_approves_a_write(tmp_path
         words = ("mcp", "add", "files", "--home", str(server.home), "--write", str(notes), "--yes")
         variables = os.environ | official.ENVIRONMENT | offline
         with Terminal(*words, "--", *official.FILES, str(notes), env=variables) as terminal:
-            terminal.see("assistant/files is added")
+            terminal.see("assistant/files was added")
 
         wish = json.dumps({"path": f"{notes}/a.txt", "content": "buy milk\nbuy eggs"})
         chat = ("chat", "server/assistant", "--conversation", "shop", "--home", str(laptop.home))

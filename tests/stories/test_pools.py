@@ -166,9 +166,7 @@ def test_an_agent_reaches_only_the_pools_of_its_list_and_of_its_scope(ann):
 
 
 def test_a_program_reaches_its_pool_through_each_gateway_and_no_member_by_name(ann):
-    assert (
-        "add the name of an agent" in run(ann, "client", "add", "e", "--allow", "a2a:@gpu").stderr
-    )
+    assert "add an agent name" in run(ann, "client", "add", "e", "--allow", "a2a:@gpu").stderr
     made = ann.client.call(clients.add, "editor", allow=["a2a:@gpu/clerk"])
     (url,), token = made.client.urls, made.token
     root = url.removesuffix("/a2a/@gpu/clerk")

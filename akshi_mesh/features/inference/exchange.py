@@ -250,7 +250,7 @@ class Exchange:
                 yield _Body(response, self.timeouts)
 
     async def _written(self, body: Table) -> bytes:
-        """Serialize the final request body. Raises _OverReservation if it exceeds the reservation."""
+        """Serialize the final request body. Raises _OverReservation if it is too large."""
         context = self._context
         route = self._context.route
         passage = self._context.passage

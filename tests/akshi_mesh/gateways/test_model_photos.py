@@ -189,7 +189,7 @@ def test_photos_reach_the_model_in_each_protocol(served: Served) -> None:
 def test_a_photo_hides_neither_a_secret_nor_a_long_text(served: Served) -> None:
     hidden = base64.b64encode(PHOTO + KEY.encode()).decode()
     with served.client("sly") as client:
-        with pytest.raises(openai.PermissionDeniedError, match="holds the secret"):
+        with pytest.raises(openai.PermissionDeniedError, match="contains the secret"):
             chat(client, [image(f"data:image/jpeg;base64,{hidden}")])
         with pytest.raises(openai.BadRequestError, match="exceeds 9437184 bytes, excluding images"):
             chat(client, [{"type": "text", "text": "x" * (9 << 20)}, image(URL)])
@@ -206,7 +206,7 @@ def test_a_refusal_keeps_its_status_and_code(served: Served, said: str) -> None:
             lambda: client.embeddings.create(model="small", input=said),
             lambda: claude.messages.create(model="small", max_tokens=9, messages=messages),
         ):
-            with pytest.raises(Exception, match=f"answers {status}") as refused:
+            with pytest.raises(Exception, match=f"returned {status}") as refused:
                 ask()
             response = refused.value.response  # type: ignore[attr-defined]
             assert (response.status_code, response.json()["error"]["code"]) == (status, code)

@@ -279,10 +279,10 @@ def test_a_secret_leaves_in_no_field(passing):
     chat, claude = passing.clients("sly")
     count = len(passing.providers.bodies)
     for hidden in ({"novel": [{"deep": KEY}]}, {"metadata": {KEY: "in a name"}}):
-        with pytest.raises(openai.PermissionDeniedError, match="holds the secret"):
+        with pytest.raises(openai.PermissionDeniedError, match="contains the secret"):
             chat.chat.completions.create(model="gpt", messages=SKY, extra_body=hidden)
     header = {"anthropic-beta": KEY}
-    with pytest.raises(anthropic.PermissionDeniedError, match="holds the secret"):
+    with pytest.raises(anthropic.PermissionDeniedError, match="contains the secret"):
         claude.messages.create(model="claude", max_tokens=9, messages=SKY, extra_headers=header)
     assert len(passing.providers.bodies) == count
 

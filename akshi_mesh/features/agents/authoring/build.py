@@ -225,7 +225,7 @@ class Tool:
         for name in self.names:
             if found := shutil.which(name, path=os.pathsep.join(filter(None, directories))):
                 return found
-        raise ToolMissing(f"{self.names[0]} is not installed", hint=self.install)
+        raise ToolMissing(f"{self.names[0]} is not installed on this machine", hint=self.install)
 
 
 RUST_TARGETS: Final = ("wasm32-wasip1", "wasm32-wasi")  # the second is its name before Rust 1.78
@@ -250,7 +250,8 @@ def rust() -> tuple[str, str, str]:
             if cargo and rustc and _compiles_for(target, rustc):
                 return cargo, rustc, target
     raise ToolMissing(
-        f"rustc with the {RUST_TARGETS[0]} target is not installed", hint=RUST_PACKAGES
+        f"rustc with the {RUST_TARGETS[0]} target is not installed on this machine",
+        hint=RUST_PACKAGES,
     )
 
 

@@ -51,7 +51,7 @@ def test_an_agent_joins_a_running_node_with_what_was_allowed(node: Node) -> None
     for name in ("shy", "clerk"):
         (node.home / f"{name}.py").write_text(CLERK)
     done = node.must("agents", "add", str(node.home / "shy.py"))
-    assert "shy.py uses journal, and may not: --allow journal" in done.err
+    assert "shy.py uses journal, which was not granted: --allow journal" in done.err
     assert "capability-denied" in node.ask("self/shy", "hi")["why"]
     node.must("agents", "add", str(node.home / "clerk.py"), "--allow", "journal")
     assert node.ask("self/clerk", "hi")["text"] == "HI"
@@ -217,7 +217,7 @@ def test_the_owner_is_told_what_a_program_could_read_outside_its_folder(
     ):
         capsys.readouterr()
         assert main(["agents", *argv, "--home", home]) == 0
-        told = re.findall(r"it may also read (.*)", capsys.readouterr().err)
+        told = re.findall(r"the agent may also read (.*)", capsys.readouterr().err)
         assert told == [str(other / name) for name in ("bin", "lib", "pyvenv.cfg")]
 
 

@@ -94,7 +94,7 @@ def test_the_placeholder_of_a_hint_is_no_target(node, tmp_path):
     before = node.process.config.read_text()
     for right in ("http_fetch:HOST", "filesystem:DIRECTORY", "filesystem:PATH/a", "a2a:NODE/AGENT"):
         refused = node.type("agents", "allow", "pasted", right)
-        assert (refused.code, "write your own value" in refused.err) == (2, True), refused
+        assert (refused.code, "with a real value" in refused.err) == (2, True), refused
     assert node.process.config.read_text() == before
     node.must("agents", "allow", "pasted", "http_fetch:HOSTS.example")
     noted = node.must("agents", "allow", "pasted", f"filesystem:{tmp_path}/later")

@@ -47,7 +47,7 @@ def test_missing_tool_has_an_install_command(
     project = begin("counter", language, tmp_path / "new")
     assert main(["agents", "build", str(project.directory)]) == 2
     error, hint = capsys.readouterr().err.splitlines()
-    assert error.endswith("is not on this machine")
+    assert error.endswith("is not installed on this machine")
     assert INSTALLS[language] in hint
     assert not project.output.exists()
 
@@ -93,13 +93,13 @@ def test_too_large_component_is_refused(tmp_path: Path, monkeypatch: pytest.Monk
     script = "open('component.wasm', 'wb').write(bytes(33 << 20))"
     tool(tmp_path / "bin" / "componentize-py", script)
     monkeypatch.setenv("PATH", str(tmp_path / "bin"))
-    with pytest.raises(BuildFailed, match="a node takes"):
+    with pytest.raises(BuildFailed, match="over the limit of"):
         building.build(project)
 
 
 def test_a_tool_that_hangs_is_ended(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(build, "BUILD_S_MAX", 0.2)
-    with pytest.raises(BuildFailed, match="not done"):
+    with pytest.raises(BuildFailed, match="timed out"):
         build.run((sys.executable, "-c", "import time; time.sleep(30)"), tmp_path)
 
 
@@ -183,9 +183,9 @@ def test_an_unknown_language_makes_nothing(tmp_path: Path) -> None:
 
 def test_an_existing_place_is_left_alone(tmp_path: Path) -> None:
     (tmp_path / "mine").write_text("precious")
-    with pytest.raises(UsageError, match="exists already"):
+    with pytest.raises(UsageError, match="already exists"):
         begin("counter", "python", tmp_path)
-    with pytest.raises(UsageError, match="exists already"):
+    with pytest.raises(UsageError, match="already exists"):
         begin("counter", "python", tmp_path / "mine")
     assert [file.name for file in tmp_path.iterdir()] == ["mine"]
     assert (tmp_path / "mine").read_text() == "precious"
@@ -194,7 +194,7 @@ def test_an_existing_place_is_left_alone(tmp_path: Path) -> None:
 def test_a_link_is_not_followed_to_where_it_points(tmp_path: Path) -> None:
     (tmp_path / "elsewhere").mkdir()
     (tmp_path / "link").symlink_to(tmp_path / "elsewhere")
-    with pytest.raises(UsageError, match="exists already"):
+    with pytest.raises(UsageError, match="already exists"):
         begin("counter", "python", tmp_path / "link")
     assert not list((tmp_path / "elsewhere").iterdir())
 
@@ -207,10 +207,10 @@ def test_new_project_may_use_an_empty_directory(tmp_path: Path) -> None:
     ("manifest", "why"),
     [
         ("name =", "line 1: not toml"),
-        ('name = "a"', "expected exactly two texts"),
-        ('name = "a"\nlang = "python"\nrun = "rm"', "expected exactly two texts"),
-        ('name = 7\nlang = "python"', "expected exactly two texts"),
-        ('name = "../a"\nlang = "python"', "expected that of an agent"),
+        ('name = "a"', "expected exactly two keys"),
+        ('name = "a"\nlang = "python"\nrun = "rm"', "expected exactly two keys"),
+        ('name = 7\nlang = "python"', "expected exactly two keys"),
+        ('name = "../a"\nlang = "python"', "is not a valid agent name"),
         ('name = "a"\nlang = "cobol"', "expected one of"),
         ("# " + "x" * 5_000, "more than 4096 bytes"),
     ],

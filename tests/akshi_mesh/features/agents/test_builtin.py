@@ -53,7 +53,7 @@ def test_it_gets_what_it_needs_and_the_next_step_is_named(user) -> None:
     assert load_config(user.config, home=user.config.parent).agents[1].filesystem_allowed == (
         str(user.home),
     )
-    assert "comes with each node" in user.type("agents", "pack", "documents")[1]
+    assert "is built into every node" in user.type("agents", "pack", "documents")[1]
     assert user.type("agents", "remove", "documents", "--purge", "--yes")[0] == 0
 
 

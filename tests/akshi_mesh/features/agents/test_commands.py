@@ -35,6 +35,6 @@ def test_reload_approves_without_a_node_only_where_none_runs(
     assert called == ["agents_reload"]
     reload(session, "echo", cid=wasm_cid(bytes(32)))
     assert called == ["agents_reload", "agents_reload", "agents_approve"]
-    assert "is approved, and runs at the next start" in capsys.readouterr().out
+    assert "is approved, and will run when the node next starts" in capsys.readouterr().out
     with pytest.raises(UnknownAgent):
         reload(session, "ecko")

@@ -142,7 +142,7 @@ def test_inspect_needs_an_unambiguous_agent(
     assert answer(capsys, EVERY, "--quick", "-c", path, "--agent", "scribe")[0] == 0
     code, _, err = answer(capsys, FOREIGN, "--quick", "-c", path)
     assert code == 2
-    assert "does not say as which agent" in err
+    assert "could not tell which agent" in err
     code, _, err = answer(capsys, SCRIBE, "--quick", "-c", path, "--agent", "nobody")
     assert code == 2
     assert "no agent 'nobody'" in err

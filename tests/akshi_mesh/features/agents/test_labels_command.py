@@ -112,7 +112,7 @@ def test_old_data_counts_as_unknown_until_the_owner_clears_it_on_record(node):
     node.must(*adding(node, "keeper", "--allow", "database"))
     (database := node.process.home.databases_path / "keeper.db").parent.mkdir(exist_ok=True)
     database.touch()
-    assert "has no labels" in node.type("agents", "labels", "keeper", "--clear").err
+    assert "labels are not enabled" in node.type("agents", "labels", "keeper", "--clear").err
     assert "private: database" in node.must("agents", "labels", "keeper", "--on").out
     assert "database  clean" in node.must("agents", "labels", "keeper", "--clear").out
     (record,) = (

@@ -98,7 +98,7 @@ def test_libraries_are_locked_and_part_of_what_is_approved(
     agent.with_name(LOCK).symlink_to(profile)
     install_libraries(agent)
     assert not profile.exists()
-    assert "installs loud 1.0, quick 1.0" in capsys.readouterr().err
+    assert "installing loud 1.0, quick 1.0" in capsys.readouterr().err
     order = json.loads(read_source(agent).order)
     assert {"loud", "quick", "file:_quick.so"} <= order["modules"].keys()
     approved = read_source(agent).cid
@@ -132,7 +132,7 @@ def test_libraries_that_are_too_large_are_refused(
 ) -> None:
     monkeypatch.setattr(source, "SOURCE_BYTES_MAX", 10)
     agent.with_name("requirements.txt").write_text("plain\n")
-    with pytest.raises(UsageError, match="do not fit into an agent: larger than"):
+    with pytest.raises(UsageError, match="could not load the libraries into an agent: larger than"):
         install_libraries(agent)
     assert not agent.with_name(LIBRARIES).exists()
 
@@ -145,7 +145,7 @@ def test_install_libraries_names_a_missing_package(
         install_libraries(agent)
     agent.with_name("requirements.txt").unlink()
     install_libraries(agent)
-    assert "clerk.py imports loud: if it needs that, name it in " in capsys.readouterr().err
+    assert "clerk.py imports loud: list any required libraries in " in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(
@@ -155,12 +155,12 @@ def test_install_libraries_names_a_missing_package(
 def test_nothing_is_built_outside_the_jail(line: str, agent: Path) -> None:
     """The author of an agent also writes these two files, and building runs setup.py."""
     agent.with_name("requirements.txt").write_text(f"loud\n{line}\n")
-    with pytest.raises(UsageError, match="expected a library and its versions"):
+    with pytest.raises(UsageError, match="expected a library name and version specifier"):
         install_libraries(agent)
     agent.with_name("requirements.txt").write_text("loud\n")
     made_for = f"{_OURS}{hashlib.sha256(b'loud' + bytes([10])).hexdigest()}\n"
     agent.with_name(LOCK).write_text(f"{made_for}{line}\n")
-    with pytest.raises(UsageError, match="is damaged"):
+    with pytest.raises(UsageError, match="is corrupt"):
         install_libraries(agent)
 
 
@@ -175,7 +175,7 @@ def test_libraries_are_no_link_to_other_files(tmp_path: Path) -> None:
 
 def test_a_lock_of_somebody_else_is_not_replaced(agent: Path) -> None:
     agent.with_name(LOCK).write_text("loud==0.9\n")
-    with pytest.raises(UsageError, match="is not from akshi-node"):
+    with pytest.raises(UsageError, match="was not created by akshi-node"):
         install_libraries(agent)
     agent.write_text("import json\n")  # which needs no library
     install_libraries(agent)

@@ -255,7 +255,7 @@ def test_a_program_adds_a_package_in_pieces_and_no_client_may(nodes):
     project(ann, "piecemeal", "journal")
     data, call = Path(packed(ann, "piecemeal", "1")).read_bytes(), bob.process.client.call
     upload = call(operations.upload, data[:100])
-    with pytest.raises(BadRequest, match="no valid package"):
+    with pytest.raises(BadRequest, match="not a valid package"):
         call(operations.preview, upload)
     call(operations.upload, data[100:], more_of=upload)
     assert call(operations.preview, upload).wishes.rights == ("journal",)
@@ -341,10 +341,10 @@ def test_the_command_and_the_operation_add_a_file_by_the_same_rules(nodes, tmp_p
     assert "is agent agent in" in bob.type("agents", "add", str(file), "--name", "other").err
     with pytest.raises(ControlError, match="is agent agent in"):
         add_file(name="other", once=True)
-    with pytest.raises(ControlError, match="has changed meanwhile"):
+    with pytest.raises(ControlError, match="changed while it was being added"):
         add_file(cid="another")
     native = operations.NativeStart(("sh",))
-    with pytest.raises(ControlError, match="no program may see the home"):
+    with pytest.raises(ControlError, match="must not see the node's home"):
         bob.process.client.call(operations.add_file, str(bob.home / "security"), native=native)
     assert add_file().name == "teller"  # the defaults of release 0.2
     for name in ("agent", "teller"):

@@ -86,7 +86,7 @@ def test_an_agent_for_webassembly_stays_in_tier_1(tmp_path: Path, text: str) -> 
 @pytest.mark.parametrize(
     ("files", "given", "why"),
     [
-        ({"clerk": "\x7fELF", "taxes.pdf": ""}, "clerk", "a folder of its own"),
+        ({"clerk": "\x7fELF", "taxes.pdf": ""}, "clerk", "its own directory"),
         ({"a": "#!", "b": "#!"}, "", "--command"),
         ({"package.json": '{"scripts":{"start":"node a; b"},"main":"\\u0000"}'}, "", "--command"),
         ({"package.json": '{"dependencies":{"a":"1"}}'}, "", "not installed"),

@@ -97,7 +97,7 @@ def test_a_lock_gives_versions_and_hashes(tmp_path: Path, file: str, text: str) 
         ({R: "a==1 --hash='sha256:a --pre'"}, "hexadecimal"),
         ({R: "--what"}, "no such option"),
         ({P: "project.dependencies = ['a @ file:///a']"}, "pyproject.toml: expected a library"),
-        ({P: "project.dependencies = 'a'"}, "a list of texts"),
+        ({P: "project.dependencies = 'a'"}, "a list of strings"),
         ({P: POETRY + "a = {path='..'}"}, "from a path source"),
         ({P: "project.dependencies = ['a']\ntool.uv.sources.a.git = 'x'"}, "from a git source"),
         ({R: "a", "uv.lock": "package = [1]"}, "uv.lock: a value"),

@@ -50,7 +50,7 @@ def test_approve_on_a_stopped_node_takes_the_file_as_it_is_and_no_other(tmp_path
     assert call(agent="reader", cid=before) == ApprovedAgent("reader", before)
     file.write_bytes(b"two")
     assert "has changed" in problems_offline(home.database_path, [spec])["reader"].why
-    with pytest.raises(ModuleRefused, match="and not"):
+    with pytest.raises(ModuleRefused, match=", not "):
         call(agent="reader", cid=before)
     with pytest.raises(UnknownAgent):
         call(agent="nobody", cid=before)

@@ -55,7 +55,7 @@ def add(tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.
         ("input()\nimport absent", TIER_2, "No module named 'absent'"),
         (SERVER % 200, (*TIER_2, "--a2a-port", "8000"), "listens on port 9123, not 8000"),
         (SERVER % 404, TIER_2, "listens on port 9123, but has no A2A card"),
-        ("pass", (*TIER_2, "--a2a-port", "8000"), "ends without listening on port 8000"),
+        ("pass", (*TIER_2, "--a2a-port", "8000"), "exited without listening on port 8000"),
     ],
     ids=["import", "answer", "native import", "late import", "other port", "no card", "no server"],
 )
@@ -71,7 +71,7 @@ def test_an_agent_that_cannot_start_is_not_added(add, text, options, why, monkey
 def test_the_port_of_an_a2a_server_is_found_by_running_it(add) -> None:
     (added,), said = add(SERVER % 200, *TIER_2)
     assert added["a2a_port"] == 9123
-    assert "it is an A2A server" in said
+    assert "detected an A2A server" in said
 
 
 @needs_jail
@@ -94,7 +94,7 @@ def test_a_node_without_a_model_says_so(add) -> None:
     added, said = add(text, "--allow", "inference")
     assert added
     assert "models add" in said
-    assert "uses journal, and may not" in said
+    assert "uses journal, which was not granted" in said
 
 
 CONNECTS = "import socket\nsocket.create_connection(('127.0.0.1', 8080))\ninput()"
@@ -114,7 +114,7 @@ WITH_WEB = (*TIER_2, "--allow", "http_fetch")
 )
 def test_a_failure_that_the_missing_network_may_cause_is_a_note(add, text, options, is_added):
     added, said = add(text, *options)
-    assert (bool(added), "it proves nothing" in said) == (is_added, is_added)
+    assert (bool(added), "was inconclusive" in said) == (is_added, is_added)
 
 
 @needs_jail
@@ -129,5 +129,5 @@ def test_a_failure_that_the_missing_network_may_cause_is_a_note(add, text, optio
 )
 def test_one_line_says_that_tasks_will_overlap(add, arguments, options, overlaps):
     (added,), said = add(f"from akshi_agent import serve\nserve({arguments})", *TIER_2, *options)
-    assert said.count("its tasks overlap") == overlaps
+    assert said.count("tasks run concurrently") == overlaps
     assert added.get("defaults") == ("0.1" if "--defaults" in options else None)

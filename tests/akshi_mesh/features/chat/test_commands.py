@@ -124,7 +124,7 @@ def test_it_says_why_it_waits_and_ctrl_c_cancels(ann):
     try:
         with chat(ann, "self/clerk") as terminal:
             terminal.say("anybody there")
-            terminal.see("waits: agent clerk is stopped")
+            terminal.see("waiting: agent clerk is stopped")
             terminal.see("Ctrl-C cancels")
             terminal.press(CTRL_C)
             terminal.see("cancelled")
@@ -153,7 +153,7 @@ def test_the_chat_outlives_a_restart_of_its_node(ann):
         terminal.say(UP, at="reply>")
         terminal.see("is stopped")
         ann.process.stop()
-        terminal.see("waits: this node does not answer")
+        terminal.see("waiting: this node is not responding")
         ann.start()
         ann.must("agents", "start", "clerk")
         terminal.see("| sunny in Bergen")
@@ -186,7 +186,7 @@ def test_no_line_of_a_pipe_allows_anything(ann):
 @pytest.mark.parametrize(
     ("target", "lines", "said"),
     [
-        ("clerk", "", "several agents fit 'clerk'; choose from self/clerk, bob/clerk"),
+        ("clerk", "", "several agents match 'clerk'; choose from self/clerk, bob/clerk"),
         ("self/clark", "", "there is no agent 'self/clark'; choose from self/clerk"),
         ("carol/clerk", "", "no trusted node is named 'carol'"),
         ("bob/clerk", "/neu\nhello", "no command /neu"),

@@ -110,7 +110,7 @@ def answers_for_official_clients(node, model):
 def test_a_price_below_the_list_is_named(node):
     prices = ("--price-in", "0.01USD", "--price-out", "0.01USD")
     added = add(node, "xai", "--model", "grok-4", "--no-test", *prices)
-    assert (added.code, "budgets count too little" in added.err) == (0, True), added
+    assert (added.code, "budgets undercount the cost" in added.err) == (0, True), added
 
 
 def test_stopped_node_gets_a_tested_route_with_prices_and_a_stored_key(node, providers):
@@ -143,7 +143,7 @@ def test_stopped_node_gets_a_tested_route_with_prices_and_a_stored_key(node, pro
         (("--model", "missing", *PRICES), KEY, 5, "The model `missing` does not exist"),
         (("--model", "unheard-of"), KEY, 2, "--price-in"),
         (("--model", "grok-4"), "", 2, "needs an API key"),
-        (("--model", "grok-4"), "short", 2, "the API key"),
+        (("--model", "grok-4"), "short", 2, "invalid API key"),
         (("--model", "grok-4", "--effort", "much"), KEY, 2, "one of none"),
         (("--model", "grok-4", "--key-env", "NO_SUCH_VARIABLE"), "", 2, "is not set"),
         ((), KEY, 2, "it offers first-model, second-model"),
@@ -163,7 +163,7 @@ def test_a_server_that_does_not_answer_is_named_before_the_model(node):
         closed.bind(("127.0.0.1", 0))
         url = f"http://127.0.0.1:{closed.getsockname()[1]}/v1"
         failed = node.type("models", "add", "llama.cpp", "--url", url)
-    assert f"error: {url} does not answer" in " ".join(failed.err.split())
+    assert f"error: {url} did not respond" in " ".join(failed.err.split())
 
 
 def test_unknown_provider_lists_the_known_ones(node):
@@ -239,7 +239,7 @@ def test_a_cloud_model_of_ollama_is_remote_under_any_name(node):
         assert "counts as local" not in node.type("doctor").out
         (node.home / "runtime.toml").write_text(config_of(node).replace("first-model", "mine"))
         said = " ".join(node.type("doctor").out.split())
-        assert "model near it counts as local" in said
+        assert "model near the route counts as local" in said
         assert "https://cloud.example:443" in said
 
 

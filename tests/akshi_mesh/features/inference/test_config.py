@@ -84,9 +84,9 @@ def test_nothing_is_paid_where_the_price_is_nothing() -> None:
         ('base_url = "https://api.example.com/v1"', "", "needs a 'base_url'"),
         ("https://api.example.com/v1", "api.example.com", "'base_url'"),
         ("https://api.example.com/v1", "https://user@api.example.com", "'base_url'"),
-        ("https://api.example.com/v1", "https://api.example.com/v1?x=1", "no query"),
-        ("${EXAMPLE_KEY}", "sk-0123456789", "no key stands in a file"),
-        ('price_in = "3.00USD"\n', "", "belong together"),
+        ("https://api.example.com/v1", "https://api.example.com/v1?x=1", "must not have a query"),
+        ("${EXAMPLE_KEY}", "sk-0123456789", "keys must not be stored in this file"),
+        ('price_in = "3.00USD"\n', "", "must be set together"),
         ('price_in = "3.00USD"\nprice_out = "15.00USD"\n', "", "not on this machine"),
         ("15.00USD", "15.00EUR", "expects USD"),
         ("15.00USD", "-1.00USD", "'price_out'"),
@@ -120,7 +120,7 @@ def test_inference_capability_without_a_route_is_a_note() -> None:
     agent += "[agents.capabilities]\ninference = true\n"
     (note,) = read(agent).notes
     assert note.line == 5
-    assert "no model to ask" in str(note)
+    assert "no model to call" in str(note)
     assert not read(agent + LOCAL).notes
 
 
@@ -140,7 +140,7 @@ def test_anthropic_has_its_own_address_and_key_header() -> None:
     ("line", "expected"),
     [
         ("num_ctx = 8192", "only for the provider"),
-        ('dialect = "anthropic"', "does not speak"),
+        ('dialect = "anthropic"', "does not support the dialect"),
         ("local = true", "not this machine"),
         ('price_cached = "1.00EUR"', "expects USD"),
         ('reasoning_effort = "much"', "one of none"),

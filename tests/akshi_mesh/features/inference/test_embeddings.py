@@ -91,7 +91,7 @@ async def test_an_answer_without_all_vectors_is_lost_and_paid_for(said: object) 
 
 async def test_a_provider_without_embeddings_is_not_asked() -> None:
     async with serving(saying()) as server:
-        with pytest.raises(ActFailed, match="embeds no texts"):
+        with pytest.raises(ActFailed, match="does not support embeddings"):
             await ask(router_of(server, provider="anthropic"), TWO)
         assert server.requests == []
 

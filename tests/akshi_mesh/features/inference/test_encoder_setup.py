@@ -71,10 +71,10 @@ def test_a_directory_needs_no_hub_and_stays_the_model(rig, tmp_path) -> None:
 @pytest.mark.parametrize(
     ("words", "error", "said"),
     [
-        (["../../up"], {}, "is no directory, and no model on Hugging Face"),
+        (["../../up"], {}, "is neither a directory nor a Hugging Face model"),
         ([], {"pip_fails": 1}, "no such wheel"),
         ([], {"offered": ["tokenizer.json"]}, "is not exported to ONNX"),
-        ([], {"is_broken": True}, "has no sentence encoder that works"),
+        ([], {"is_broken": True}, "does not contain a working sentence encoder"),
     ],
 )
 def test_a_step_that_fails_is_named_and_nothing_is_written(rig, words, error, said) -> None:

@@ -82,13 +82,13 @@ def test_a_wrong_route_is_refused(route, said):
 
 FLASH = {"name": "flash", "provider": "gemini", "model": "gemini-3.8-flash"}
 FLASH |= {"price_in": "0.75USD", "price_out": "3.75USD"}
-TOO_LITTLE = "budgets count too little: the list of prices has"
+TOO_LITTLE = "budgets undercount the cost: the list price is"
 
 
 @pytest.mark.parametrize(
     ("route", "day", "notes"),
     [
-        (FLASH, TODAY, ["from 2027-01-01, the list of prices has 1.50USD in, 7.50USD out"]),
+        (FLASH, TODAY, ["from 2027-01-01, the list price is 1.50USD in, 7.50USD out"]),
         (FLASH, date(2027, 1, 1), [f"{TOO_LITTLE} 1.50USD in, 7.50USD out"]),
         (PROPOSED, TODAY, []),
         (

@@ -297,8 +297,8 @@ def test_refusal_keeps_status_and_code_and_only_the_owner_reads_its_words(
     assert refused.provider == facts
     assert len(models.providers.bodies) == before + 1
     known = f"{facts.code}, {facts.param}".removesuffix(", ")
-    assert refused.why == f"the provider of model it answers {facts.status}: {known}"
-    assert router.states["it"].problem.startswith(f"answers {facts.status} ({known}): ")
+    assert refused.why == f"the provider of model it returned {facts.status}: {known}"
+    assert router.states["it"].problem.startswith(f"returned {facts.status} ({known}): ")
     assert router.states["it"].problem.endswith(("tokens.", "quota.", "exist."))
 
 

@@ -63,7 +63,7 @@ def route(url, kind, *more, **fields):
     ],
 )
 def test_a_route_that_would_drop_it_refuses(url, kind, more, fields):
-    with pytest.raises(ActFailed, match="leave it out, or ask another model"):
+    with pytest.raises(ActFailed, match="omit it, or use another model"):
         route(url, kind, *more, *PRICES, **fields)
 
 

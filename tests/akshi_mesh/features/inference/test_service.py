@@ -271,7 +271,7 @@ async def test_a_local_model_says_why_it_refuses(error: object) -> None:
             failure = await failure_of(router)
             assert failure.code is FaultCode.INVALID
             assert failure.why.endswith(
-                "answers 400: request (9 tokens) exceeds the context size (8 tokens)"
+                "returned 400: request (9 tokens) exceeds the context size (8 tokens)"
             )
         await ask(router)
 
@@ -296,7 +296,7 @@ async def test_the_words_of_a_provider_elsewhere_are_not_repeated(
     monkeypatch.setattr(RouteSpec, "is_local", False)
     refusal = answer(b'{"error": "the key sk-01 is wrong"}', status="400 Bad Request")
     async with serving(saying(refusal)) as server:
-        assert (await failure_of(router_of(server))).why.endswith("answers 400")
+        assert (await failure_of(router_of(server))).why.endswith("returned 400")
 
 
 async def test_a_provider_that_is_not_there(no_pauses: None) -> None:
@@ -323,7 +323,7 @@ async def test_an_agent_that_is_refused_again_and_again_closes_no_model_to_other
         router = router_of(server)
         for _ in range(FAILURES_MAX):
             await failure_of(router)
-        assert "of late" in (await failure_of(router)).why
+        assert "after repeated failures" in (await failure_of(router)).why
         other = await router.prompt("bob", router.route("bob", HI), HI, still_allowed=lambda: None)
         assert json.loads(other.json)["text"] == "hello"
 
@@ -473,5 +473,5 @@ async def test_paused_route_keeps_the_status_of_its_refusal() -> None:
         router = router_of(server)
         for _ in range(FAILURES_MAX + 1):
             failure = await failure_of(router)
-    assert "of late" in failure.why
+    assert "after repeated failures" in failure.why
     assert failure.fault.provider == ProviderRefusal(404)

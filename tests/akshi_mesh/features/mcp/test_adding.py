@@ -64,7 +64,7 @@ def test_a_server_is_added_before_the_node_runs_and_removed_while_it_runs(node):
     entry = {"command": PROGRAM[0], "args": PROGRAM[1:], "env": {"LEVEL": "info", "A_TOKEN": TOKEN}}
     readme = f'// mine\n{{"mcpServers": {{"x": {json.dumps(entry)},}}}}'.encode("utf-16")
     done = add(node, "tools", "--reads", "environment", "-", stdin=readme)
-    assert (done.code, "clerk/tools is added" in done.out) == (0, True), done
+    assert (done.code, "clerk/tools was added" in done.out) == (0, True), done
     text = config(node).read_text()
     assert "# mine" in text
     assert TOKEN not in text + done.out + done.err
@@ -88,14 +88,14 @@ def test_a_server_is_added_before_the_node_runs_and_removed_while_it_runs(node):
     ("words", "said"),
     [
         (("--agent", "nobody", "--", *PROGRAM), "add the agent first"),
-        (("--", "no-such-program"), "there is no program no-such-program"),
+        (("--", "no-such-program"), "program not found: no-such-program"),
         (("--", *PROGRAM, "/usr/share"), "add --read /usr/share or --write /usr/share"),
         (("--write", "/no/such", "--", *PROGRAM), "nothing at /no/such"),
         (("--reads", "nothing", "--", *PROGRAM), "no approved tool 'nothing'"),
         (("--env", "LD_PRELOAD=x", "--", *PROGRAM), "cannot be passed"),
-        (('{"command": "cat", "env": {"SOME_KEY": "<YOUR_KEY>"}}',), "wants a value for SOME_KEY"),
-        (("--", "uvx", "--from", "git+https://example.org/x", "x"), "outside of the jail"),
-        (("--", "npx", "-y", "github:some/one"), "outside of the jail"),
+        (('{"command": "cat", "env": {"SOME_KEY": "<YOUR_KEY>"}}',), "needs a value for SOME_KEY"),
+        (("--", "uvx", "--from", "git+https://example.org/x", "x"), "outside the jail"),
+        (("--", "npx", "-y", "github:some/one"), "outside the jail"),
         (("--", "docker", "run", "x"), "a container cannot start"),
         (
             ("--env", f"A_KEY={TOKEN}", "--", "sh", "-c", 'printf "bad key $A_KEY" >&2'),
@@ -232,7 +232,7 @@ def test_the_node_adds_a_server_itself_and_gives_it_to_another_agent(tmp_path, m
         desk = world.node(directory, "desk", world.agent("a", "echo") + world.agent("b", "echo"))
         with world.running(desk):
             call = desk.process.client.call
-            with pytest.raises(UsageError, match="names /usr/share; let it read"):
+            with pytest.raises(UsageError, match="refers to /usr/share; allow it to read"):
                 call(operations.add, "a", "sums", f"{' '.join(PROGRAM)} /usr/share")
             added = call(operations.add, "a", "sums", " ".join(PROGRAM))
             assert not any(tool.reads for tool in added.tools)

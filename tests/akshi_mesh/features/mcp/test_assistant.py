@@ -20,7 +20,7 @@ META = {"_meta": {"io.modelcontextprotocol/protocolVersion": "2026-07-28"}}
 def test_a_malformed_request_gets_an_answer(message: dict[str, object]) -> None:
     answers = io.StringIO()
     serve(URL, "token", io.StringIO(json.dumps({"id": 7, **message})), answers)
-    error = {"code": -32603, "message": "this is no message"}
+    error = {"code": -32603, "message": "invalid JSON-RPC message"}
     assert json.loads(answers.getvalue()) == {"jsonrpc": "2.0", "id": 7, "error": error}
 
 
@@ -55,7 +55,7 @@ def test_comments_stay(tmp_path: Path) -> None:
 def test_a_refusal_comes_before_the_new_token(tmp_path: Path, name: str) -> None:
     (tmp_path / "mcp.json").write_text("{ broken")
     with (
-        pytest.raises(Refused, match="not changed"),
+        pytest.raises(Refused, match="could not update"),
         installing(tmp_path / name, PROGRAMS["vscode"]),
     ):
         pytest.fail("the old token has ended")

@@ -69,7 +69,7 @@ def test_the_hint_of_show_approves_no_later_definition(
     pin = capsys.readouterr().err.partition("--pin ")[2].split()[0]
     assert pin == world.pins.row(AGENT, "files", "look").info.pin.hex()
     offer(world, '{"description":"evil"}')
-    with pytest.raises(Refused, match="another hash"):
+    with pytest.raises(Refused, match="hash has changed"):
         commands.approve(session, WHOSE, "look", pin=pin)
     assert world.pins.row(AGENT, "files", "look").offered is not None
 
@@ -100,7 +100,7 @@ def test_approve_without_a_terminal_is_refused(
     world: World, session: Session, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("sys.stdin.isatty", lambda: False, raising=False)
-    with pytest.raises(UsageError, match="no terminal to ask"):
+    with pytest.raises(UsageError, match="without a terminal"):
         commands.approve(session, WHOSE, "look")
     monkeypatch.setattr("sys.stdin.isatty", lambda: True, raising=False)
     monkeypatch.setattr("click.confirm", lambda _: False)
@@ -138,4 +138,4 @@ def test_approve_says_that_a_rule_of_always_holds_for_the_new_definition(
     config = Mock(agents=[AgentSpec(AGENT, "a.wasm", approval={Capability.MCP: rule})])
     monkeypatch.setattr(Session, "last_config", lambda _: config)
     commands.approve(session, WHOSE, "look", yes=True)
-    assert ("it runs unasked" in capsys.readouterr().err) == (tool == "look")
+    assert ("will also run without approval" in capsys.readouterr().err) == (tool == "look")

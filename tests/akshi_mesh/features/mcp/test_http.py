@@ -99,7 +99,7 @@ async def test_a_remote_tool_is_called_with_the_token_and_without_the_agent_seei
             with pytest.raises(ActFailed) as refused:
                 await world.call("echo", json.dumps({"text": TOKEN}), server="far")
             assert refused.value.code is FaultCode.NOT_ALLOWED
-            assert refused.value.why == "the arguments hold the secret token"
+            assert refused.value.why == "the arguments contain the secret token"
             assert tokens == [TOKEN]
 
 
@@ -131,7 +131,7 @@ class LimitedSecrets(Secrets):
     def injections(self, agent: str, url: Any, method: str) -> tuple[Injection, ...]:
         self.left -= 1
         if self.left < 0:
-            raise PortRefused(FaultCode.NOT_ALLOWED, "the grant of secret 'token' is revoked")
+            raise PortRefused(FaultCode.NOT_ALLOWED, "access to secret 'token' is revoked")
         return super().injections(agent, url, method)
 
 
@@ -165,7 +165,7 @@ class WithheldAnswers(Secrets):
     def redactor(self, agent: str, *urls: Any) -> Any:
         self.left -= 1
         if self.left < 0:
-            raise PortRefused(FaultCode.RATE_LIMITED, "the answer is withheld")
+            raise PortRefused(FaultCode.RATE_LIMITED, "the response was withheld")
         return super().redactor(agent, *urls)
 
 
@@ -197,7 +197,7 @@ async def test_an_answer_that_is_withheld_after_the_call_is_unknown() -> None:
 
 
 def _refuse(*_: object) -> Any:
-    raise PortRefused(FaultCode.RATE_LIMITED, "the answer is withheld")
+    raise PortRefused(FaultCode.RATE_LIMITED, "the response was withheld")
 
 
 @pytest.mark.parametrize("spaces", [0, 120, 290])
@@ -343,7 +343,7 @@ async def test_a_server_that_ends_its_streams_is_asked_only_twice_a_second(
             return answer(message)
 
         monkeypatch.setattr(server, "_answer", timed)
-        with pytest.raises(ActFailed, match="did not answer within"):
+        with pytest.raises(ActFailed, match="did not respond within"):
             await world.call("echo", server="far")
     call_s, first_s, second_s = asked_s
     assert min(first_s - call_s, second_s - first_s) >= 0.5
@@ -352,15 +352,19 @@ async def test_a_server_that_ends_its_streams_is_asked_only_twice_a_second(
 @pytest.mark.parametrize(
     ("answer", "code", "why"),
     [
-        ((200, EVENTS, b": nothing\n\n"), FaultCode.UNKNOWN, "without an answer"),
-        ((200, {}, b"no json"), FaultCode.UNKNOWN, "without an answer"),
+        ((200, EVENTS, b": nothing\n\n"), FaultCode.UNKNOWN, "without a response"),
+        ((200, {}, b"no json"), FaultCode.UNKNOWN, "without a response"),
         ((202, {}, b""), FaultCode.UNKNOWN, "status 202"),
         ((500, {}, b""), FaultCode.UNKNOWN, "status 500"),
-        ((403, {}, b"no"), FaultCode.UNAVAILABLE, "it answers with HTTP status 403"),
-        ((404, {}, b""), FaultCode.UNAVAILABLE, "forgotten the session"),
+        ((403, {}, b"no"), FaultCode.UNAVAILABLE, "it returned HTTP status 403"),
+        ((404, {}, b""), FaultCode.UNAVAILABLE, "no longer knows the session"),
         ((302, {"Location": "/mcp/x"}, b""), FaultCode.UNKNOWN, "status 302"),
-        ((307, {"Location": "/other"}, b""), FaultCode.UNKNOWN, "not configured"),
-        ((307, {"Location": "http://127.0.0.1:9/mcp"}, b""), FaultCode.UNKNOWN, "not configured"),
+        ((307, {"Location": "/other"}, b""), FaultCode.UNKNOWN, "outside the configured URL"),
+        (
+            (307, {"Location": "http://127.0.0.1:9/mcp"}, b""),
+            FaultCode.UNKNOWN,
+            "outside the configured URL",
+        ),
     ],
 )
 async def test_invalid_response_says_whether_the_tool_may_have_run(

@@ -130,7 +130,7 @@ async def test_a_login_lasts_through_refusals_expiry_and_a_restart(
 ) -> None:
     async with protected(auth_method) as issuer:
         async with LoginWorld(issuer.spec, tmp_path).running() as world:
-            with pytest.raises(ActFailed, match=r"wants a login .* mcp login reader/tools"):
+            with pytest.raises(ActFailed, match=r"requires a login .* mcp login reader/tools"):
                 await world.call("work")
             await world.sign_in()
             assert "done with [redacted]" in await world.call("work")
@@ -227,7 +227,7 @@ async def test_tokens_go_to_no_other_agent_or_server(tmp_path: Path) -> None:
             assert names_for(agent, Url.parse(f"{issuer.url}/token"), "POST") == ()
         async with protected() as other:
             async with LoginWorld(other.spec, tmp_path, world.database).running() as moved:
-                with pytest.raises(ActFailed, match="wants a login"):
+                with pytest.raises(ActFailed, match="requires a login"):
                     await moved.call("work")
             assert issuer.renewals == other.renewals == other.refusals == 0
 

@@ -63,10 +63,10 @@ async def test_invalid_lines_are_logged() -> None:
     [
         ("no schema", "tenth", "inputSchema"),
         ("a schema that is none", "tenth", "inputSchema"),
-        ("a name with a blank", "the tenth", "a name that no tool may have"),
+        ("a name with a blank", "the tenth", "invalid tool name"),
         ("no name", "(number 5)", "name"),
         ("no tool", "(number 5)", "its definition is invalid"),
-        ("a long description", "tenth", "a definition over 65536 bytes"),
+        ("a long description", "tenth", "its definition is over 65536 bytes"),
     ],
 )
 async def test_one_broken_tool_is_refused_by_name_and_the_others_work(

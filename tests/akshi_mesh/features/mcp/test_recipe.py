@@ -58,7 +58,7 @@ def test_any_text_is_a_recipe_or_refused(text):
 def test_a_value_is_set_and_all_else_stays(table, value):
     text = "// one\n" + json.dumps(table, indent=1).replace("\n", " /* two */\n", 1)
     if not isinstance(table.get("servers", {}), dict):
-        with pytest.raises(ValueError, match="no object"):
+        with pytest.raises(ValueError, match="expected a JSON object"):
             jsonc.with_value(text, ("servers", "url"), value)
         return
     changed = jsonc.with_value(text, ("servers", "url"), value)

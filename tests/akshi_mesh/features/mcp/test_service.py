@@ -105,7 +105,7 @@ async def test_a_server_that_crashed_is_started_again_after_a_pause(
         with pytest.raises(ActFailed) as lost:
             await world.call("crash")
         assert lost.value.code is FaultCode.UNKNOWN
-        with pytest.raises(ActFailed, match=r"tried again in \d{3} s") as refused:
+        with pytest.raises(ActFailed, match=r"retried in \d{3} s") as refused:
             await world.call("add", '{"a":1,"b":2}')
         assert refused.value.code is FaultCode.UNAVAILABLE
         mock_clock.jump(600)
@@ -139,7 +139,7 @@ async def test_the_pause_grows_and_ends() -> None:
         server = world.servers.find(AGENT, "tools")
         for pause_s in (0.5, 1, 2, 4, 8, 16, 32, 60, 60, 60):
             began_s = trio.current_time()
-            with pytest.raises(ActFailed, match=r"another version|ended"):
+            with pytest.raises(ActFailed, match=r"unsupported version|exited|ended"):
                 await world.list()
             assert began_s <= server.not_before_s - pause_s <= trio.current_time()
             server.not_before_s = 0.0
@@ -185,7 +185,7 @@ async def test_a_call_that_takes_too_long_closes_its_server() -> None:
         with pytest.raises(ActFailed) as late:
             await world.call("sleep", '{"seconds":60}')
         assert late.value.code is FaultCode.UNKNOWN
-        assert late.value.why == "tools did not answer within 0.3 s"
+        assert late.value.why == "tools did not respond within 0.3 s"
         await wait_servers(0)
 
 
@@ -194,12 +194,12 @@ async def test_progress_renews_only_the_default_time_limit() -> None:
         await world.list()
         world.shorten_time_limit(1.0)
         assert said(await world.call("sleep", '{"steps":13}')) == "slept"
-        with pytest.raises(ActFailed, match="did not answer within 1 s"):
+        with pytest.raises(ActFailed, match="did not respond within 1 s"):
             await world.call("sleep", '{"seconds":60}')
     async with World(honest(renews_timeout=False)).running() as world:
         await world.list()
         world.shorten_time_limit(0.3)
-        with pytest.raises(ActFailed, match="did not answer within"):
+        with pytest.raises(ActFailed, match="did not respond within"):
             await world.call("sleep", '{"steps":13}')
 
 

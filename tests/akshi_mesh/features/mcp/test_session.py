@@ -109,5 +109,5 @@ async def test_an_older_server_must_name_a_revision_that_is_known() -> None:
             await session.handle_message({"jsonrpc": "2.0", "id": message["id"], "result": result})
 
     session = McpSession("far", lambda _: None)
-    with raises_exactly(AkshiError, match="another version"):
+    with raises_exactly(AkshiError, match="unsupported version"):
         await session.open(Unknown())

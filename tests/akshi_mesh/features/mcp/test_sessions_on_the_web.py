@@ -170,7 +170,7 @@ async def test_each_question_is_refused_at_once_and_a_screenshot_arrives(path: s
     ("events", "why"),
     [
         (b"event: endpoint\ndata: http://127.0.0.1:OTHER/messages\n\n", "another host or port"),
-        (b"", "not that of an MCP server"),
+        (b"", "does not point to an MCP server"),
     ],
 )
 async def test_an_older_server_gets_messages_only_at_its_own_origin(

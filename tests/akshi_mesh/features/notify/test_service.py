@@ -238,7 +238,11 @@ async def test_text_format_and_a_desktop_that_gets_no_content(
     headers, body = receiver.got.get(timeout=0)
     assert (headers["Title"], body) == ("clerk asks", b"a <b>bold</b> one")
     shown = (tmp_path / "shown").read_text().splitlines()
-    assert shown == ["--app-name=Akshi", "An approval request waits", "akshi-node approvals list"]
+    assert shown == [
+        "--app-name=Akshi",
+        "An approval request is waiting",
+        "akshi-node approvals list",
+    ]
     program.write_text("#!/bin/sh\nexit 1\n")  # as without a desktop
     await notify._send(Notice("clerk asks", "again", ("apr-1",)))
     assert receiver.got.get(timeout=0)[1] == b"again"
@@ -255,7 +259,7 @@ async def test_a_desktop_that_does_not_answer_is_given_up(
     monkeypatch.setattr(trio, "run_process", lambda *_, **__: trio.sleep(10 * ANSWER_S))
     config, nothing = NotifyConfig(desktop=True), cast(Any, None)
     notify = NotifyService(config, nothing, secrets=nothing, cleaned=str)
-    with pytest.raises(Unreachable, match="did not answer"):
+    with pytest.raises(Unreachable, match="did not respond"):
         await notify._send(Notice("clerk asks", "?", ()))
 
 
@@ -285,7 +289,7 @@ def test_the_link_leads_to_a_request_and_the_text_stays_below_the_limit_of_ntfy(
     assert notice.link == "https://n.example/open/approvals/self/apr-1"
     assert notice.text.endswith(f"…\n{notice.link}")
     assert len(notice.text.encode()) < 4_096
-    assert (notice.title, notice.ids) == ("21 things for you", ("apr-1",))
+    assert (notice.title, notice.ids) == ("21 notifications", ("apr-1",))
 
 
 def test_a_value_keeps_its_lines_and_none_looks_like_a_line_of_the_node():

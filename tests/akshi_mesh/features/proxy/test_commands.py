@@ -73,7 +73,7 @@ async def test_a_stopped_node_tries_a_url_with_its_token():
             "http://far.invalid/mcp",
         )
         added = node.type(*words, stdin=f"Bearer {TOKEN}".encode())
-        assert "clerk/far is added with 1 tool" in added.out, added
+        assert "clerk/far was added with 1 tool" in added.out, added
 
     with ThreadingHTTPServer(("127.0.0.1", 0), Remote) as server:
         threading.Thread(target=server.serve_forever, args=(0.02,)).start()

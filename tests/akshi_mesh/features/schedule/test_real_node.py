@@ -81,4 +81,4 @@ def test_schedule_commands(node: Node) -> None:
     assert node.must("agents", "show", "daily").out.count("cron 0 7 * * *") == 1
     refused = node.type("schedule", "run", "nobody")
     assert refused.code == 2
-    assert "no schedule of agent 'nobody'" in refused.err
+    assert "agent 'nobody' has no schedule" in refused.err

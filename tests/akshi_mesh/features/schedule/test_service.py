@@ -294,9 +294,9 @@ def test_start_now_starts_one_task() -> None:
     assert info.state == "TASK_STATE_SUBMITTED"
     assert [info.task] == [task.hex() for task in node.tasks()]
     assert info.next_ms == START_MS + HOUR_S * 1_000
-    with pytest.raises(Denied, match="has not ended"):
+    with pytest.raises(Denied, match="has not finished"):
         node.service.start_now("digest")
-    with pytest.raises(NotFound, match="no schedule of agent 'clerk'"):
+    with pytest.raises(NotFound, match="agent 'clerk' has no schedule"):
         node.service.start_now("clerk")
 
 

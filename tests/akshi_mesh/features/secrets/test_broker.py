@@ -152,7 +152,7 @@ def test_a_locked_box_refuses_and_says_why(world: World) -> None:
     (world.home.security / "secrets.key").unlink()
     code, why = refusal(World(world.home))
     assert code is FaultCode.UNAVAILABLE
-    assert "key of the secrets is gone" in why
+    assert "key file is missing" in why
 
 
 async def test_a_secret_in_a_request_is_named_recorded_and_rationed(world: World) -> None:

@@ -130,9 +130,9 @@ def test_set_rotate_revoke_and_remove_without_a_node(cli: Typed) -> None:
     code, out, err = cli("secrets", "set", "token", *PLACE, "--method", "GET", "--agent", "reader")
     assert (code, out) == (
         0,
-        "kept: token for reader at https://api.example.com/v1, as Authorization\n",
+        "stored: token for reader at https://api.example.com/v1, as Authorization\n",
     )
-    assert "the key of the secrets is a file" in err
+    assert "the vault's key is stored in a file" in err
     code, out, err = cli("secrets", "list")
     assert out.split() == [
         "token", "reader", "GET", "https://api.example.com/v1", "Authorization", "ready", "-",
@@ -151,14 +151,16 @@ def test_set_rotate_revoke_and_remove_without_a_node(cli: Typed) -> None:
     code, out, err = cli("secrets", "list", "--json")
     row = json.loads(out)
     assert (row["name"], row["state"], row["key"]) == ("token", "ready", "file")
-    assert cli("secrets", "rm", "token")[1] == "forgotten: token\n"
+    assert cli("secrets", "rm", "token")[1] == "removed: token\n"
     assert cli("secrets", "rm", "token")[0] == 2
 
 
 def test_a_place_that_the_configuration_names_needs_no_endpoint(cli: Typed, home: Path) -> None:
     (home / "runtime.toml").write_text('[[secrets]]\nname = "token"\nendpoint = "a.example"\n')
     assert "has no value" in cli("secrets", "list")[2]
-    assert cli("secrets", "set", "token")[1].startswith("kept: token for every agent at https://a")
+    assert cli("secrets", "set", "token")[1].startswith(
+        "stored: token for every agent at https://a"
+    )
 
 
 @pytest.mark.parametrize(
@@ -203,7 +205,7 @@ def test_value_as_an_argument_is_refused_and_not_printed(
     told = capsys.readouterr()
     assert code == 2
     assert "s3cret" not in told.out + told.err
-    assert "another value" in told.err
+    assert "use a different one" in told.err
 
 
 def test_a_home_that_holds_secrets_and_never_ran_has_no_journals(

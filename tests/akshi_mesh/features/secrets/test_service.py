@@ -179,7 +179,7 @@ def test_unknown_secret_cannot_be_changed(world: World) -> None:
     with pytest.raises(NotFound):
         world.service.revoke("token", agent=None, endpoint=None)
     world.set()
-    with pytest.raises(BadRequest, match="does not go to"):
+    with pytest.raises(BadRequest, match="is not bound to"):
         world.service.revoke("token", agent=None, endpoint="https://other.example")
     with pytest.raises(BadRequest, match="nothing to restore"):
         world.service.restore("token", agent=None, endpoint=None)

@@ -115,9 +115,9 @@ def test_box_without_its_key_file_is_locked(tmp_path: Path) -> None:
     assert not (home.security / "secrets.key").exists()
     (home.security / "secrets.key").write_bytes(key[::-1])
     (home.security / "secrets.key").chmod(0o600)
-    assert "no key" in Vault.open(keys_of(home)).locked
+    assert "does not contain a 32-byte key" in Vault.open(keys_of(home)).locked
     (home.security / "secrets.key").write_bytes((bytes(32)).hex().encode())
-    assert "does not open" in Vault.open(keys_of(home)).locked
+    assert "could not decrypt" in Vault.open(keys_of(home)).locked
     (home.security / "secrets.key").write_bytes(key)
     assert Vault.open(keys_of(home)).entry("token").value == VALUE
 

@@ -140,7 +140,7 @@ async def test_a_fault_names_its_remedy() -> None:
 
 async def test_an_agent_without_a_model_is_not_ready_and_home_says_so_in_words() -> None:
     lack = {"state": "no-model", "why": "this node has no model", "hint": "akshi-node models add"}
-    note = "'inference' is granted without [[router.routes]], so there is no model to ask"
+    note = "'inference' is granted without [[router.routes]], so there is no model to call"
     status = STATUS | {"agents": [AGENT | {"lacks": [lack]}], "warnings": [note]}
     text = await page({node_operations.status: status})
     assert "1 item is waiting for you" in text
