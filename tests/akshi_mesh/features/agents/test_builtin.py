@@ -105,8 +105,8 @@ def test_its_code_changes_without_an_approval(user) -> None:
     ("lines", "why"),
     [
         ('builtin = "../sdk"', "expected one of"),
-        ('builtin = "documents"\nsource = "mine.py"', "write one of them"),
-        ('builtin = "documents"\nurl = "https://example.org"', "write one of them"),
+        ('builtin = "documents"\nsource = "mine.py"', "mutually exclusive"),
+        ('builtin = "documents"\nurl = "https://example.org"', "mutually exclusive"),
     ],
 )
 def test_no_other_code_passes_for_the_nodes(user, lines, why) -> None:

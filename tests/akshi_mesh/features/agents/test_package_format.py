@@ -94,7 +94,7 @@ def test_a_manifest_with_a_wrong_field_is_refused(wrong):
 
 def test_a_package_that_is_too_large_is_refused_by_its_manifest():
     files = tuple(PackedFile(name, CONTENT_BYTES_MAX, bytes(32)) for name in "ab")
-    with pytest.raises(Malformed, match="over 32 MiB"):
+    with pytest.raises(Malformed, match="exceed 32 MiB"):
         read_package(signed(replace(MANIFEST, main="", files=files).encode()))
 
 

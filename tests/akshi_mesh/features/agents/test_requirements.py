@@ -90,7 +90,7 @@ def test_a_lock_gives_versions_and_hashes(tmp_path: Path, file: str, text: str) 
         ({R: "-f ./wheels"}, "PIP_FIND_LINKS"),
         ({R: "-r ../other.txt"}, "outside of"),
         ({R: "-c https://x.example/c.txt"}, "outside of"),
-        ({R: "-r absent.txt"}, "no file 'absent.txt'"),
+        ({R: "-r absent.txt"}, "file 'absent.txt' not found"),
         ({R: "git+https://x.example/a.git"}, "if you trust the project"),
         ({R: "${HOME}"}, r"not '\$\{HOME\}'"),
         ({R: "a===../b"}, "expected a library"),

@@ -27,14 +27,14 @@ def test_schedule_rules_are_read() -> None:
 @pytest.mark.parametrize(
     ("text", "told"),
     [
-        ("", 'a schedule needs exactly one rule: write every = "15m", or cron, or on_journal'),
+        ("", 'a schedule needs exactly one rule: every = "15m", cron or on_journal'),
         ('every = "1h"\ncron = "0 7 * * *"\n', "a schedule needs exactly one rule"),
         ('every = "soon"\n', "expected 30s, 5m, 2h, 7d, 2w or 1h30m"),
         ("every = 15\n", "expects text in quotes"),
         ('every = "0.1s"\n', "expected 1s to 366d"),
         ('cron = "0 7 * *"\n', "expected five fields"),
         ('cron = "0 0 7 * * *"\n', "expected five fields"),
-        ('cron = "0 25 * * *"\n', 'bad hour; write minute hour day month weekday, such as "0 7'),
+        ('cron = "0 25 * * *"\n', 'bad hour; use minute hour day month weekday, such as "0 7'),
         ('cron = "0 0 30 2 *"\n', "bad day-of-month"),
         ('cron = "0 0 */31 * mon#5"\n', "there is no such day"),
         ('on_journal = "nots"\n', "no journal 'nots'; add [[journals]] name = \"nots\""),

@@ -177,7 +177,7 @@ def test_the_owner_may_choose_the_kind_of_key_once(tmp_path: Path) -> None:
     vault.put("token", BOUND, VALUE, now_ms=5, kind=KeyKind.FILE)
     assert vault.kind is KeyKind.FILE
     vault.put("token", BOUND, OTHER, now_ms=5, kind=KeyKind.FILE)
-    with pytest.raises(BadRequest, match="file already"):
+    with pytest.raises(BadRequest, match="already uses a file key"):
         vault.put("token", BOUND, OTHER, now_ms=5, kind=KeyKind.KEYRING)
     with pytest.raises(SecretStoreLocked):
         Vault.open(keys_of(new_home(tmp_path / "b"))).put(
@@ -343,7 +343,7 @@ def test_a_keyring_that_is_locked_locks_the_box_and_repeats_nothing(
     installed(monkeypatch, ring("real", 5, get_password=refuse, set_password=refuse))
     locked = system_keyring()
     assert locked is not None
-    with pytest.raises(SecretStoreLocked, match="keyring refused: KeyringError"):
+    with pytest.raises(SecretStoreLocked, match="access the keyring: KeyringError"):
         keys_of(new_home(tmp_path), ring=locked).find(Lock(KeyKind.KEYRING))
     with pytest.raises(SecretStoreLocked) as refused:
         locked.set_password("a", "b", "planted")
