@@ -35,7 +35,8 @@ filesystem = {{ allowed = ["{folder}"] }}
 
 def main() -> None:
     with tempfile.TemporaryDirectory(prefix="akshi") as name:
-        (folder := Path(name, "files")).mkdir()
+        folder = Path(name, "files")
+        folder.mkdir()
         (folder / "hello.py").write_text("def answer(task):\n    return task.text\n")
         with contextlib.closing(pypdfium2.PdfDocument.new()) as pdf:
             pdf.new_page(595, 842)

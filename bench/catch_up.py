@@ -34,7 +34,7 @@ ENTRIES = 20_000
 TEXT = "x" * 100
 ENTRY_BYTES = 100  # Size of an entry without its text.
 CATCH_UP_S = 120.0  # Timeout.
-A_COMMIT = 256  # The number of entries in one sync message.
+ENTRIES_PER_COMMIT = 256  # The number of entries in one sync message.
 JOURNAL = "notes"
 ALLOW = (f"journal:{JOURNAL}",)
 
@@ -77,11 +77,14 @@ def _store_plainly(path: Path) -> float:
     connection.execute("PRAGMA synchronous = OFF")
     connection.execute("CREATE TABLE entries (seq INTEGER PRIMARY KEY, hash BLOB, data BLOB)")
     began = time.process_time()
-    for first in range(0, ENTRIES, A_COMMIT):
+    for first in range(0, ENTRIES, ENTRIES_PER_COMMIT):
         with connection:
             connection.executemany(
                 "INSERT INTO entries (hash, data) VALUES (?, ?)",
-                [(hashlib.sha256(data).digest(), data) for data in entries[first:][:A_COMMIT]],
+                [
+                    (hashlib.sha256(data).digest(), data)
+                    for data in entries[first:][:ENTRIES_PER_COMMIT]
+                ],
             )
     took_s = time.process_time() - began
     connection.close()

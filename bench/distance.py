@@ -49,7 +49,7 @@ class _Times(NamedTuple):
 class _Delay:
     """The proxy's one-way delay, which can be changed while it runs."""
 
-    way_s: float
+    one_way_s: float
 
 
 async def _carry(source: trio.SocketStream, sink: trio.SocketStream, delay: _Delay) -> None:
@@ -63,11 +63,11 @@ async def _carry(source: trio.SocketStream, sink: trio.SocketStream, delay: _Del
     async with trio.open_nursery() as nursery, sent:
         nursery.start_soon(arrive)
         while data := await source.receive_some(1 << 20):
-            sent.send_nowait((trio.current_time() + delay.way_s, bytes(data)))
+            sent.send_nowait((trio.current_time() + delay.one_way_s, bytes(data)))
 
 
 @contextlib.asynccontextmanager
-async def _line(address: str, delay: _Delay) -> AsyncIterator[str]:
+async def _delaying_proxy(address: str, delay: _Delay) -> AsyncIterator[str]:
     """Run a delaying proxy to `address`, and yield the proxy's own address."""
     host, _, port = address.rpartition(":")
 
@@ -165,14 +165,15 @@ def _nodes(entries: int) -> Iterator[tuple[NodeProcess, NodeProcess]]:
         for node in (here, there):
             node.launch()
             running.callback(node.stop)
-        here.wait_ready(), there.wait_ready()
+        here.wait_ready()
+        there.wait_ready()
         yield here, there
 
 
 @cache
 def _times(scale: float, delay_s: float) -> _Times:
     async def measure(here: NodeProcess, there: NodeProcess) -> _Times:
-        async with _line(there.address, _Delay(delay_s)) as address:
+        async with _delaying_proxy(there.address, _Delay(delay_s)) as address:
             times = await trio.to_thread.run_sync(_transfer, here, there, address, scale)
         return times
 
@@ -197,14 +198,15 @@ def _longer_way_trips(scale: float) -> Sample:
         near_s = statistics.median(_sender(here, size)() for _ in range(3))
         far_s = []
         for _ in range(LONGER_RUNS):
-            delay.way_s, send_file = 0.0, _sender(here, size)
+            delay.one_way_s = 0.0
+            send_file = _sender(here, size)
             _wait(lambda: _sender(here, size // 24)() and _round_trip_s(here) < LONGER_TRIP_S / 2)
-            delay.way_s = LONGER_TRIP_S / 2
+            delay.one_way_s = LONGER_TRIP_S / 2
             far_s.append(send_file())
         return [round((elapsed_s - near_s) / LONGER_TRIP_S, 1) for elapsed_s in far_s]
 
     async def measure(here: NodeProcess, there: NodeProcess) -> list[float]:
-        async with _line(there.address, delay) as address:
+        async with _delaying_proxy(there.address, delay) as address:
             trips = await trio.to_thread.run_sync(run, here, there, address)
         return trips
 

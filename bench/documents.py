@@ -35,18 +35,18 @@ class MadeUpLanguage:
     """Generates text from random words, with short words being the most frequent."""
 
     def __init__(self) -> None:
-        self._chance = chance = random.Random(1)
+        self._rng = rng = random.Random(1)
         syllables = [
             consonant + ending
             for consonant in "bdfghklmnprstvw"
             for ending in ("a", "e", "i", "o", "un")
         ]
         lengths = (1 + min(rank.bit_length() // 4, 3) for rank in range(VOCABULARY))
-        self._words = ["".join(chance.choices(syllables, k=length)) for length in lengths]
+        self._words = ["".join(rng.choices(syllables, k=length)) for length in lengths]
         self._weights = list(accumulate(1 / rank for rank in range(1, VOCABULARY + 1)))
 
     def words(self, count: int) -> list[str]:
-        return self._chance.choices(self._words, cum_weights=self._weights, k=count)
+        return self._rng.choices(self._words, cum_weights=self._weights, k=count)
 
     def text(self, sentences: int) -> str:
         return " ".join(f"{' '.join(self.words(15))}." for _ in range(sentences))
@@ -80,11 +80,13 @@ class RunningAssistant:
 @contextmanager
 def assistant() -> Iterator[RunningAssistant]:
     with temporary_directory() as path:
-        (folder := path / "papers").mkdir()
+        folder = path / "papers"
+        folder.mkdir()
         (folder / "first.pdf").write_bytes(pdf(MadeUpLanguage(), pages=1))
         node = NodeProcess.create("a", path / "a", AGENT.format(folder=folder))
         with Testnet([node]).running():
-            (running := RunningAssistant(node, folder)).read(1)
+            running = RunningAssistant(node, folder)
+            running.read(1)
             yield running
 
 
@@ -132,7 +134,8 @@ def measure_question(files: int) -> Sample:
             for number in range(first, last):
                 note = running.folder / f"month {number // 100}" / f"note {number}.txt"
                 note.parent.mkdir(exist_ok=True)
-                note.write_text(text := language.text(7))
+                text = language.text(7)
+                note.write_text(text)
                 asked.append(f"What is {' '.join(text.split()[:8])}?")
             running.read(last + 1)
             answers = [running.ask(question) for question in asked[:QUESTIONS]]
@@ -145,12 +148,12 @@ def measure_size(megabytes: int) -> Sample:
     """Measure the index size in MB, with the size of the indexed text as the baseline."""
     language = MadeUpLanguage()
     paragraphs = [language.text(6) for _ in range(20_000)]
-    chance = random.Random(2)
+    rng = random.Random(2)
     size = 0
     with assistant() as running:
         files = 1
         while size < megabytes * 1e6:
-            text = "\n\n".join([*chance.choices(paragraphs, k=1_500), f"Parcel code{files}."])
+            text = "\n\n".join([*rng.choices(paragraphs, k=1_500), f"Parcel code{files}."])
             size += (running.folder / f"volume {files}.txt").write_text(text)
             files += 1
         running.read(files)

@@ -124,7 +124,7 @@ class DojoTask:
         state = NodeState(
             "me",
             lambda _: None,
-            fields=(READS,) * is_reading,
+            fields=(READS,) if is_reading else (),
             risks=RISKS,
             label=tracker.label,
             exit=flow.exit,

@@ -27,7 +27,7 @@ from identity.keys import SigningKey
 
 SIZE = 200
 TURNS = 12
-TRIPS_A_TURN = 150
+TRIPS_PER_TURN = 150
 WARM_UP = 50
 DIALS = 25  # The peer would reject a larger burst as "busy".
 
@@ -56,8 +56,8 @@ async def _medians_us(
         await _over_tcp(stream, WARM_UP)
         await _over_link(links, sink, peer, WARM_UP)
         for _ in range(TURNS):
-            over_tcp += await _over_tcp(stream, TRIPS_A_TURN)
-            over_link += await _over_link(links, sink, peer, TRIPS_A_TURN)
+            over_tcp += await _over_tcp(stream, TRIPS_PER_TURN)
+            over_link += await _over_link(links, sink, peer, TRIPS_PER_TURN)
         await stream.aclose()
     return statistics.median(over_link) * 1e6, statistics.median(over_tcp) * 1e6
 

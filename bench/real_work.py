@@ -82,7 +82,7 @@ class Rig:
                 time.sleep(0.1)
         self.sleeps: Callable[[], Sample] | None = None
         if not only or "sleeps_100" in only:
-            self.sleeps = running.enter_context(sleeps.under_way(routes, int(100 * scale)))
+            self.sleeps = running.enter_context(sleeps.in_background(routes, int(100 * scale)))
         self.many = cache(self._many)
         self.of_others = cache(self._of_others)
 

@@ -17,7 +17,7 @@ SHORT_TASKS = 10
 
 
 @contextmanager
-def under_way(routes: str, count: int) -> Iterator[Callable[[], Sample]]:
+def in_background(routes: str, count: int) -> Iterator[Callable[[], Sample]]:
     """Start the benchmark with `count` sleeps, and yield a function that waits for its result.
 
     `routes` is the model configuration for runtime.toml.

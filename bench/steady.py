@@ -38,7 +38,7 @@ STEPS = 10
 EXPIRES_S = 10
 WAIT_S = 30.0
 SHORT_RETENTION = '[tasks]\nkeep = "10s"\n[audit]\nkeep = "{}B"\n'
-AUDIT_BYTES_A_TASK = 50  # so the log keeps about a tenth of the run
+AUDIT_BYTES_PER_TASK = 50  # so the log keeps about a tenth of the run
 
 
 class _Tenth(NamedTuple):
@@ -109,7 +109,7 @@ def _export(node: NodeProcess) -> float:
 def _steps(scale: float) -> list[_Tenth]:
     count = round(scale * TASKS / STEPS)
     steps = []
-    with _nodes(SHORT_RETENTION.format(STEPS * count * AUDIT_BYTES_A_TASK)) as nodes:
+    with _nodes(SHORT_RETENTION.format(STEPS * count * AUDIT_BYTES_PER_TASK)) as nodes:
         for step in range(1, STEPS + 1):
             began_s = _cpu_s(nodes)
             began = time.monotonic()

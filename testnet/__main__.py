@@ -10,7 +10,7 @@ from testnet.world.faults import Plan
 from testnet.world.oracle import PromiseBroken
 from testnet.world.world import World
 
-BAD_NEWS = 5
+EXIT_VIOLATION = 5
 LINES = 60
 
 
@@ -49,21 +49,21 @@ def simulate(arguments: Sequence[str]) -> int:
     parser.add_argument(
         "--about", default="", metavar="TEXT", help="print only trace lines that contain TEXT"
     )
-    typed = parser.parse_args(arguments)
-    for seed in range(typed.seed, typed.seed + typed.seeds):
-        plan = replace(Plan.of(seed), forked=typed.forked, shares_commits=typed.shared)
-        world = World(seed, nodes=typed.nodes, plan=plan)
+    options = parser.parse_args(arguments)
+    for seed in range(options.seed, options.seed + options.seeds):
+        plan = replace(Plan.of(seed), forked=options.forked, shares_commits=options.shared)
+        world = World(seed, nodes=options.nodes, plan=plan)
         began_s = time.perf_counter()
         try:
             report = world.run()
         except (PromiseBroken, AssertionError) as broken:
-            print("\n".join(world.trace.last(typed.trace or LINES, about=typed.about)))
+            print("\n".join(world.trace.last(options.trace or LINES, about=options.about)))
             print(f"broken: {broken}")
-            again = replay(seed, typed.nodes, forked=typed.forked, shared=typed.shared)
+            again = replay(seed, options.nodes, forked=options.forked, shared=options.shared)
             print(f"replay: {again}")
-            return BAD_NEWS
-        if typed.trace:
-            print("\n".join(world.trace.last(typed.trace, about=typed.about)))
+            return EXIT_VIOLATION
+        if options.trace:
+            print("\n".join(world.trace.last(options.trace, about=options.about)))
         facts = " ".join(f"{name}={value}" for name, value in asdict(report).items())
         print(f"kept: {facts} took={time.perf_counter() - began_s:.2f}s")
     return 0
@@ -71,8 +71,12 @@ def simulate(arguments: Sequence[str]) -> int:
 
 def replay(seed: int, nodes: int, *, forked: bool = False, shared: bool = False) -> str:
     """Return the shell command that reproduces a simulation."""
-    options = " --forked" * forked + " --shared" * shared
-    return f"python -m testnet sim --seed {seed} --nodes {nodes}{options}"
+    command = f"python -m testnet sim --seed {seed} --nodes {nodes}"
+    if forked:
+        command += " --forked"
+    if shared:
+        command += " --shared"
+    return command
 
 
 if __name__ == "__main__":

@@ -16,7 +16,7 @@ from testnet.fleet import RunningFleet, running_fleet
 from testnet.processes import LINKED_S, POLL_S, agent
 
 IN_FLIGHT: Final = 8
-TASKS_A_PHASE: Final = 100  # before, between and after the two failures
+TASKS_PER_PHASE: Final = 100  # before, between and after the two failures
 
 
 @contextmanager
@@ -67,7 +67,7 @@ def work_through_failures(fleet: RunningFleet, prefix: str) -> dict[str, float]:
 
 
 def _wait_more(answered: dict[str, float], working: list[Future[None]]) -> None:
-    wanted = len(answered) + TASKS_A_PHASE
+    wanted = len(answered) + TASKS_PER_PHASE
     # This cannot hang, because a task that times out raises its error below.
     while len(answered) < wanted:
         for future in filter(Future.done, working):

@@ -92,7 +92,7 @@ def _serve(mesh: LocalMesh, connection: socket.socket) -> object:
     return command
 
 
-def _dispatch(mesh: LocalMesh, message: object) -> object:
+def _dispatch(mesh: LocalMesh, message: Any) -> object:
     match message:
         case ["list"]:
             return mesh.status()

@@ -30,8 +30,8 @@ from testnet.broker import BrokerProcess, configured_broker, running_broker
 from testnet.processes import LINKED_S, POLL_S, NodeProcess, running_nodes
 
 BrokerKind = Literal["accounts", "cluster", "stock", "none"]
-LINE_MS: Final = 86_400_000
-JOINS_AT_ONCE: Final = 16
+INVITATION_MS: Final = 86_400_000
+CONCURRENT_JOINS: Final = 16
 
 
 @dataclass(slots=True)
@@ -51,7 +51,7 @@ class RunningFleet:
 
     def invite(self, *tags: str, uses: int = 1) -> str:
         """Create a fleet invitation that assigns `tags` and is valid for a day."""
-        until_ms = wall_ms() + LINE_MS
+        until_ms = wall_ms() + INVITATION_MS
         made = self.registrar.client.call(
             operations.invite, tags=tags, uses=uses, until_ms=until_ms
         )
@@ -92,7 +92,7 @@ def running_fleet(
     )
     listen = "127.0.0.1:0" if broker == "none" else "off"
     with contextlib.ExitStack() as servers, running_nodes([first, *others], listen=listen):
-        fleet = _found(first, members.get(registrar, ()), broker, directory, servers)
+        fleet = _create_fleet(first, members.get(registrar, ()), broker, directory, servers)
         lines = {
             tags: fleet.invite(*tags, uses=len(names)) for tags in map(tuple, members.values())
         }
@@ -101,7 +101,7 @@ def running_fleet(
         yield fleet
 
 
-def _found(
+def _create_fleet(
     node: NodeProcess,
     tags: Sequence[str],
     kind: BrokerKind,
@@ -226,6 +226,6 @@ async def enrol(text: str, keys: Sequence[SigningKey], *, prefix: str = "key") -
             session = await stack.enter_async_context(own_session(access, line.id))
             sessions.append((session, line.id))
         async with trio.open_nursery() as nursery:
-            for _ in range(JOINS_AT_ONCE):
+            for _ in range(CONCURRENT_JOINS):
                 nursery.start_soon(work)
     return [done[number] for number in range(len(keys))]

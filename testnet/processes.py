@@ -190,7 +190,7 @@ def running_nodes(
             on_step(f"{node.name} is ready")
         yield
     finally:
-        with _undisturbed():
+        with _ignoring_sigint():
             for node in nodes:
                 node.terminate()
             for node in nodes:
@@ -319,18 +319,18 @@ def ended_by_signals() -> Iterator[None]:
     Later signals are ignored, so that cleanup can stop all nodes and delete their keys. SIGINT and
     SIGHUP stay ignored if they already were, for example under nohup.
     """
-    heard = [
+    handled = [
         number
         for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
         if number == signal.SIGTERM or signal.getsignal(number) is not signal.SIG_IGN
     ]
 
     def end(number: int, frame: FrameType | None) -> None:  # noqa: ARG001 - fixed signature
-        for later in heard:
+        for later in handled:
             signal.signal(later, signal.SIG_IGN)
         raise KeyboardInterrupt
 
-    before = {number: signal.signal(number, end) for number in heard}
+    before = {number: signal.signal(number, end) for number in handled}
     try:
         yield
     finally:
@@ -339,7 +339,7 @@ def ended_by_signals() -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def _undisturbed() -> Iterator[None]:
+def _ignoring_sigint() -> Iterator[None]:
     """Ignore Ctrl-C within the block, so that the cleanup stops all nodes."""
     if threading.current_thread() is not threading.main_thread():
         yield

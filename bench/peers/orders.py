@@ -15,7 +15,7 @@ IN_FLIGHT = 16
 Call = Callable[[str], Awaitable[str]]
 
 
-async def take_orders(call: Call) -> None:
+async def run_workloads(call: Call) -> None:
     """Run each workload read from stdin and print its timings. `call` sends a single task."""
     print("ready", flush=True)
     while line := await asyncio.to_thread(sys.stdin.readline):

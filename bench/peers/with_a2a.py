@@ -23,7 +23,7 @@ from a2a.types import a2a_pb2 as a2a
 from starlette.applications import Starlette
 
 from bench.peers import web
-from bench.peers.orders import take_orders
+from bench.peers.orders import run_workloads
 
 
 class Echo(AgentExecutor):
@@ -79,7 +79,7 @@ async def ask(url: str, token: str = "") -> None:
         (sent,) = [event async for event in next(clients).send_message(request)]
         return str(sent.task.artifacts[0].parts[0].text)
 
-    await take_orders(call)
+    await run_workloads(call)
 
 
 def main() -> None:

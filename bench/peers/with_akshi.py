@@ -17,7 +17,7 @@ from pathlib import Path
 from akshi_mesh.client import connect
 from akshi_mesh.features.client import operations as clients
 from bench.local_node import echo, temporary_directory
-from bench.peers.orders import take_orders
+from bench.peers.orders import run_workloads
 from testnet.processes import NodeProcess, Testnet
 
 # Runs `akshi-node`, patched so that its child processes do not start new sessions.
@@ -48,7 +48,7 @@ class NodeOfSession(NodeProcess):
 async def ask(home: Path) -> None:
     """Run the workloads from stdin against the second node's agent, using Akshi's client."""
     async with connect(home=home) as node:
-        await take_orders(partial(node.ask, "there/echo"))
+        await run_workloads(partial(node.ask, "there/echo"))
 
 
 def main() -> None:

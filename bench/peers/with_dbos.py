@@ -16,7 +16,7 @@ from starlette.responses import PlainTextResponse
 from starlette.routing import Route
 
 from bench.peers import web
-from bench.peers.orders import take_orders
+from bench.peers.orders import run_workloads
 
 Answer = Callable[[str], Awaitable[str]]
 
@@ -47,7 +47,7 @@ async def ask(url: str) -> None:
     async def call(text: str) -> str:
         return (await next(clients).post(url, content=text)).text
 
-    await take_orders(call)
+    await run_workloads(call)
 
 
 def main() -> None:

@@ -13,7 +13,7 @@ from uagents.communication import send_message_raw
 from uagents.resolver import RulesBasedResolver
 from uagents_core.identity import Identity
 
-from bench.peers.orders import take_orders
+from bench.peers.orders import run_workloads
 
 SEED = "an agent for measurements"
 WAIT_S = 60
@@ -83,7 +83,7 @@ async def ask(port: int) -> None:
         else:
             writer.close()
             break
-    await take_orders(call)
+    await run_workloads(call)
 
 
 def main() -> None:

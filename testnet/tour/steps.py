@@ -107,7 +107,7 @@ class Tour:
         )
 
     def refuse_stranger(self, stranger: NodeProcess) -> None:
-        self.say("step", "A fourth node, which nobody trusts, dials the server")
+        self.say("step", "A fourth, untrusted node tries to connect to the server")
         self.say("event", f"{stranger.name:<8} {stranger.did}")
         stranger.client.call(trust.add, self.server.did, address=self.server.address)
 
@@ -185,7 +185,8 @@ class Tour:
     def _send(self, command: str, argument: str = "") -> str:
         """Send a command from the laptop to the server's agent, and return the task ID."""
         text = f"{command} {self.storage.url} {argument}"
-        return self.laptop.client.call(tasks.send, f"server/{AGENT}", text)["id"]
+        task: tasks.TaskInfo = self.laptop.client.call(tasks.send, f"server/{AGENT}", text)
+        return task["id"]
 
     def _finish(self, task_id: str) -> tasks.TaskInfo:
         def finished() -> tasks.TaskInfo | None:

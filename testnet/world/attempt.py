@@ -106,7 +106,8 @@ class SimulatedAttempt:
         except StopIteration as end:
             self.outcome = end.value
         else:
-            self._is_started, name = name.startswith(STARTED), name.removeprefix(STARTED)
+            self._is_started = name.startswith(STARTED)
+            name = name.removeprefix(STARTED)
             self._began_ms = self._process.now().wall_ms
             self._request = read_request(Call.of_guest(self._next, name, arguments))
             self._next += 1
@@ -248,12 +249,22 @@ class SimulatedAttempt:
             is_named = isinstance(self._request.call, Next) and isinstance(end.value, str)
             self._answered(end.value, more=self._ended.pop(int(end.value)) if is_named else "")
             if isinstance(end.value, Fault):
-                self._process.world.oracle.fault(self._process, self.label, end.value)
+                self._process.world.oracle.fault(
+                    self._process, self.label, end.value, may_be_late=self._may_be_late()
+                )
             if isinstance(end.value, str) and isinstance(self._request.call, SendTask):
                 self._sent[end.value] = self._request.call.target
         finally:
             # This only has an effect if the process crashed during the call.
             self._memory.roll_back()
+
+    def _may_be_late(self) -> bool:
+        """Return whether the current call replies to a subtask, or sends one after expiry."""
+        call = self._request.call
+        if not isinstance(call, SendTask):
+            return False
+        is_reply = "/" not in call.target  # A reply targets a task ID instead of NODE/AGENT.
+        return is_reply or self._process.now().wall_ms >= self.run.expires_ms
 
     def _take(self, step: Step[Any]) -> object:
         memory = self._memory

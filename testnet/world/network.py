@@ -61,8 +61,8 @@ class Map:
 
     island: dict[int, int] = field(default_factory=dict)
 
-    def reachable(self, one: int, other: int) -> bool:
-        return self.island.get(one, 0) == self.island.get(other, 0)
+    def reachable(self, first: int, other: int) -> bool:
+        return self.island.get(first, 0) == self.island.get(other, 0)
 
     def split(self, nodes: int, dice: random.Random) -> None:
         """Split the nodes into two islands."""
@@ -132,11 +132,11 @@ class Network:
 
         self._later(process, f"dialled {peer.hex()[:6]}", answer)
 
-    def _can_meet(self, one: "Process", other: "Process") -> bool:
+    def _can_meet(self, first: "Process", other: "Process") -> bool:
         return (
-            self.map.reachable(one.site.index, other.site.index)
-            and other.site.me in one.site.trusted
-            and one.site.me in other.site.trusted
+            self.map.reachable(first.site.index, other.site.index)
+            and other.site.me in first.site.trusted
+            and first.site.me in other.site.trusted
         )
 
     def _open(self, wire: Wire, process: "Process") -> None:

@@ -6,6 +6,7 @@ Those effects may happen twice, because the work is redone although a peer may h
 result, and those tasks may be missing. No other deviation is allowed.
 """
 
+import json
 from collections import Counter, defaultdict
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
@@ -13,6 +14,7 @@ from typing import TYPE_CHECKING
 from sandbox.capabilities.http_fetch import FetchRequest
 from sandbox.errors import Fault, FaultCode
 from sync.journal.messages import ForkFound
+from sync.tasks.messages import REFUSED_RIGHT
 from sync.tasks.states import DeliveryStatus, TaskState
 from sync.tasks.views import TaskView
 from testnet.world import stored
@@ -65,9 +67,9 @@ class Oracle:
         # For each site, the process and its row-write count at the last check of its task ledgers.
         self._balanced: dict[str, tuple[Process, int]] = {}
 
-    def check(self, claim: bool, words: str) -> None:
+    def check(self, claim: bool, message: str) -> None:
         if not claim:
-            raise PromiseBroken(words)
+            raise PromiseBroken(message)
 
     # --- observed events ------------------------------------------------------------------------
 
@@ -106,17 +108,23 @@ class Oracle:
                         done[text] == 1, f"{what} completed, but did not write {text} exactly once"
                     )
 
-    def fault(self, process: "Process", label: str, fault: Fault) -> None:
-        """Check a fault that a guest received: the simulated guests make only allowed calls."""
+    def fault(self, process: "Process", label: str, fault: Fault, *, may_be_late: bool) -> None:
+        """Check that a failed host call has a valid cause, since guests make only allowed calls.
+
+        `may_be_late` marks a send that the engine can rightly refuse: a reply that the user may
+        have given first, or a subtask of a task that has expired.
+        """
         plan = self._world.plan
-        cut_off = fault.code is FaultCode.UNKNOWN  # an external act that is not repeated
-        is_fair = (
-            fault.code is FaultCode.CANCELLED or cut_off or plan.wrong_clocks or plan.loses_data
+        is_expected = (
+            # UNKNOWN means that a crash interrupted an external request, which is never repeated.
+            fault.code in (FaultCode.CANCELLED, FaultCode.UNKNOWN)
+            or (fault.code is FaultCode.NOT_ALLOWED and may_be_late)
+            or plan.wrong_clocks
+            or plan.loses_data
         )
-        is_fair = is_fair or "reply" in fault.why  # a person was quicker than the agent
-        words = f"{label} at {process.site.name} is refused: {fault.code.value}, {fault.why}"
-        self._world.trace.note(process.site.name, words)
-        self.check(is_fair or "expir" in fault.why, words)
+        message = f"{label} at {process.site.name} is refused: {fault.code.value}, {fault.why}"
+        self._world.trace.note(process.site.name, message)
+        self.check(is_expected, message)
 
     def fetched(self, process: "Process", request: FetchRequest) -> None:
         """Check that a request is repeated only after a restore, a fork or (for GET) a power
@@ -233,9 +241,9 @@ class Oracle:
             )
         orphans = stored.orphans(site)
         self.check(not orphans, f"{site.name} has orphaned rows: {orphans}")
-        self._nothing_is_taken_back(site)
+        self._check_completions_persist(site)
 
-    def _nothing_is_taken_back(self, site: Site) -> None:
+    def _check_completions_persist(self, site: Site) -> None:
         sent = stored.sent(site)
         if site.process is not None:
             for task_id, row in sent.items():
@@ -290,13 +298,13 @@ class Oracle:
         views = [list(stored.entries(site)) for site in honest]
         self.check(all(view == views[0] for view in views), "honest nodes see different journals")
         for site in honest:
-            self._works_have_ended(site)
-            self._completed_is_done(site, views[0])
-            self._notes_are_kept(site, views[0])
+            self._check_task_outcomes(site)
+            self._check_task_effects(site, views[0])
+            self._check_notes(site, views[0])
         if self._world.forked_site is not None:
-            self._forked_author_is_frozen(honest)
+            self._check_fork_is_frozen(honest)
 
-    def _works_have_ended(self, site: Site) -> None:
+    def _check_task_outcomes(self, site: Site) -> None:
         known = stored.sent(site)
         for label, work in self.works.items():
             if work.sender is not site or label in self.refused_jobs:
@@ -307,35 +315,36 @@ class Oracle:
                         task_id in self.forgotten, f"task {label} is missing from {site.name}"
                     )
                     continue
-                self._end_is_explained(work, stored.view(site, task_id))
+                self._check_outcome(work, stored.view(site, task_id))
 
-    def _end_is_explained(self, work: Work, view: TaskView) -> None:
+    def _check_outcome(self, work: Work, view: TaskView) -> None:
         conditions = self._world.plan
         label = work.order.job.label
         message = f"{label} ({short(view.id)}) ended as {view.state}: {view.reason}"
+        code = json.loads(view.result or "{}").get("metadata", {}).get("code")
         match view.state:
             case TaskState.COMPLETED:
                 self.check(not work.order.job.fails, message)
-            case TaskState.FAILED if work.order.job.fails and "guest" not in view.reason:
+            case TaskState.FAILED if work.order.job.fails:
                 pass
             case TaskState.CANCELED:
                 self.check(work.cancelled or conditions.distrusts, message)
-            case TaskState.FAILED | TaskState.REJECTED if "expired" in view.reason:
+            case TaskState.FAILED | TaskState.REJECTED if code in ("expired", "timeout"):
                 self.check(work.order.lives_ms is not None or conditions.wrong_clocks, message)
-            case TaskState.REJECTED if "no right" in view.reason:
+            case TaskState.REJECTED if REFUSED_RIGHT in view.reason:
                 self.check(conditions.distrusts, message)
             case TaskState.REJECTED:
-                self.check("message id" in view.reason and work.sender.losses > 0, message)
-            case TaskState.FAILED if "no result arrived" in view.reason:
+                self.check(code == "conflict" and work.sender.losses > 0, message)
+            case TaskState.FAILED if code == "unknown":
                 # One copy of a forked site may not know the other copy's tasks. Also, a short-lived
                 # task that the peer lost in a restore can expire before it is resent.
-                is_fooled = self._world.is_forked(view.peer) and label[0] == "w"
+                sent_to_fork = self._world.is_forked(view.peer) and label[0] == "w"
                 had_lost = self._world.site_of(view.peer).restores > 0
-                self.check(is_fooled or (had_lost and work.order.lives_ms is not None), message)
+                self.check(sent_to_fork or (had_lost and work.order.lives_ms is not None), message)
             case _:
                 self.check(False, message)
 
-    def _completed_is_done(self, site: Site, entries: list[stored.Written]) -> None:
+    def _check_task_effects(self, site: Site, entries: list[stored.Written]) -> None:
         by_author: defaultdict[bytes, Counter[str]] = defaultdict(Counter)
         for entry in entries:
             by_author[entry.author][entry.text] += 1
@@ -361,7 +370,7 @@ class Oracle:
                         f"{seen.state}: {seen.reason}",
                     )
 
-    def _notes_are_kept(self, site: Site, entries: list[stored.Written]) -> None:
+    def _check_notes(self, site: Site, entries: list[stored.Written]) -> None:
         times = Counter(entry.text for entry in entries if entry.author == site.me)
         for text, writer in self.notes.items():
             if writer is site:
@@ -373,7 +382,7 @@ class Oracle:
                     times[text] <= 1 + lost, f"journal entry {text} of {site.name} was duplicated"
                 )
 
-    def _forked_author_is_frozen(self, honest: list[Site]) -> None:
+    def _check_fork_is_frozen(self, honest: list[Site]) -> None:
         forked_site = self._world.forked_site
         assert forked_site is not None
         keys = set(forked_site.keys())

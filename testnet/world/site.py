@@ -90,7 +90,7 @@ class SimulatedDisk(Database):
     def cut_power(self) -> None:
         """Discard the commits that are not durable yet. With durability "power", there are none."""
         if self._durability == "normal":
-            assert self._platter is not None, "settle() must be called when the disk is created"
+            assert self._platter is not None, "settle() must be called before a power loss"
             self.restore(self._platter)
 
 

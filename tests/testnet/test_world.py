@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from testnet.__main__ import BAD_NEWS, replay, simulate
+from testnet.__main__ import EXIT_VIOLATION, replay, simulate
 from testnet.world.faults import Plan
 from testnet.world.oracle import Oracle
 from testnet.world.world import RunReport, World
@@ -75,7 +75,7 @@ def test_a_broken_world_prints_its_last_events_and_how_to_replay_it(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(Oracle, "unsettled", lambda self: "somebody waits")
-    assert simulate(["--seed", "6", "--nodes", "2"]) == BAD_NEWS
+    assert simulate(["--seed", "6", "--nodes", "2"]) == EXIT_VIOLATION
     *trace, broken, again = capsys.readouterr().out.splitlines()
     assert any("node-1" in line for line in trace)
     assert broken == "broken: the mesh did not settle: somebody waits"
