@@ -72,7 +72,7 @@ class ConversationPort(Protocol):
 def conversations_of(context: CallContext) -> ConversationPort:
     """Return the conversation port, or raise `ActFailed` if the node has none."""
     if context.ports.conversations is None:
-        raise ActFailed(FaultCode.UNAVAILABLE, "nobody can reply to this task")
+        raise ActFailed(FaultCode.UNAVAILABLE, "the sender of this task cannot be asked questions")
     return context.ports.conversations
 
 

@@ -119,9 +119,7 @@ class SpendPort(Protocol):
         """
 
     def account(self, agent: str, grants: "Grants") -> Account:
-        """Return today's spending, reservations and limits for `agent` and its requesters'
-        `grants`.
-        """
+        """Return today's spending, reservations and limits for `agent` and `grants`."""
 
     def reserve(
         self, *, task_id: bytes, number: int, agent: str, whose: tuple[str, ...], cost: Cost

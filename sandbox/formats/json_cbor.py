@@ -192,7 +192,7 @@ class _Reader:
         return self._map(number, depth_left - 1)
 
     def length(self, kind: int) -> int:
-        """Read the head of a value of this kind, and return its length."""
+        """Read a CBOR header with the major type `kind`, and return its length field."""
         first = self._data[self.at]
         self.at += 1
         if first >> 5 != kind:

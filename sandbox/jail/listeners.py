@@ -31,7 +31,7 @@ def send_sockets(channel: int, ports: Sequence[int]) -> None:
     fcntl.ioctl(sockets[0], _SIOCSIFFLAGS, struct.pack("16sH22x", b"lo", _IFF_UP))
     sockets[0].bind((NAME_SERVER, NAME_PORT))
     sockets.append(socket.socket(socket.AF_INET, socket.SOCK_STREAM))
-    sockets += [socket.create_server(("0.0.0.0", port), backlog=_BACKLOG) for port in ports]  # noqa: S104 - all of an own loopback
+    sockets += [socket.create_server(("0.0.0.0", port), backlog=_BACKLOG) for port in ports]  # noqa: S104 - private network
     with socket.socket(fileno=channel) as out:
         socket.send_fds(out, [b"s"], [sock.fileno() for sock in sockets])
     for sock in sockets:

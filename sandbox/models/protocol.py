@@ -111,7 +111,7 @@ class ModelWriter(ABC):
         self._sent_chars += len(part)
         yield self._text(part)
 
-    def aside(self, text: str) -> Iterator[Event]:  # noqa: ARG002 - for those that have such events
+    def aside(self, text: str) -> Iterator[Event]:  # noqa: ARG002 - used by subclasses
         """Yield events that display a status note outside the response, if the API has any."""
         return iter(())
 

@@ -90,7 +90,7 @@ class LineLimit:
         self._left_out = 0
 
     def take(self, now_s: float) -> int | None:
-        """Return the number of lines dropped before this one; None if this one is dropped, too."""
+        """Return the number of lines dropped before this one; None if it is also dropped."""
         if not self._budget.take(now_s):
             self._left_out += 1
             return None

@@ -29,7 +29,7 @@ _OOM_SCORE_MAX: Final = "1000"  # the maximum oom_score_adj; raising it needs no
 
 
 class Jail(Enum):
-    """What a process may do besides using its channel."""
+    """The confinement profile, which determines a process's permissions besides its channel."""
 
     WORKER = auto()  # nothing
     TEMPLATE = auto()  # fork when the zygote requests it

@@ -26,7 +26,7 @@ class ContractBroken(Exception):
 
 
 def import_name(interface: str) -> str:
-    """Return the name with which a component imports one of our interfaces."""
+    """Return the fully qualified import name of a host interface."""
     if interface == "end":
         return PROGRAM_END
     return f"{_PREFIX}{interface}{_SUFFIX}"

@@ -28,7 +28,7 @@ ENGINE: Final[tuple[tuple[str, bool | int], ...]] = (
     ("wasm_gc", False),
     ("wasm_exceptions", False),
     ("wasm_function_references", False),
-    ("gc_support", False),  # the collector itself, which `externref` needs, too
+    ("gc_support", False),  # the collector itself, which `externref` also needs
     # The bits of a NaN differ between machines, but results must not.
     ("cranelift_nan_canonicalization", True),
     ("wasm_relaxed_simd_deterministic", True),
@@ -40,7 +40,7 @@ BUNDLE_FUEL = 1 << 62
 BUNDLE_MEMORY_BYTES = 512 << 20
 
 # CPU time, so that a compilation may take longer on a busy machine. The slowest toolchain needs 17
-# s on a server's core (measured); that of a small board may be twenty times slower.
+# s on a server's core (measured); a single-board computer may be twenty times slower.
 COMPILE_CPU_S_MAX = 600
 
 

@@ -82,7 +82,7 @@ _PRAGMAS: tuple[tuple[str, str | int, str | int], ...] = (
 )
 _SYNCHRONOUS = {"normal": ("NORMAL", 1), "power": ("FULL", 2)}
 
-# Settings with which a statement about one table can change another.
+# Options that let a statement on one table change another.
 _CASCADING_OPTIONS = (apsw.SQLITE_DBCONFIG_ENABLE_FKEY, apsw.SQLITE_DBCONFIG_ENABLE_TRIGGER)
 
 READS = frozenset(
@@ -126,8 +126,8 @@ class Fence:
         for function, arguments in dict.fromkeys(functions):
             if function not in FUNCTIONS:
                 db.create_scalar_function(function, _refuse, arguments)
-        # SQLite's versions of these two compare every character of both texts: one step can take 14
-        # s (measured), without a call of the progress handler.
+        # SQLite's versions of these two compare every character of both strings. One step can take
+        # 14 s (measured), without a call of the progress handler.
         db.create_scalar_function("unhex", _refuse, 2)
         for function, strip in _STRIPS.items():
             db.create_scalar_function(function, partial(_stripped, strip), 2, deterministic=True)
@@ -216,7 +216,7 @@ class Fence:
 
 
 def _listed(db: apsw.Connection, pragma: str, *columns: str) -> list[tuple[object, ...]]:
-    """Return these columns of the result of a pragma."""
+    """Run a pragma, and return the selected columns of each row."""
     cursor = db.execute(f"PRAGMA {pragma}")
     names = [name for name, *_ in cursor.get_description()]
     wanted = [names.index(column) for column in columns]

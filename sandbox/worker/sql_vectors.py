@@ -22,8 +22,8 @@ _MODULE: Final = re.compile(r"\bvec0\s{0,16}\(", re.IGNORECASE)
 
 @cache
 def preload() -> str | None:
-    """Map the library and return its path; None if this installation lacks it."""
-    package = find_spec("sqlite_vec")  # an import would load numpy, too
+    """Map the library and return its path; None if it is not installed."""
+    package = find_spec("sqlite_vec")  # importing it would also load numpy
     if package is None or package.origin is None:
         return None
     for name in ("vec0.so", "vec0.dylib"):

@@ -10,7 +10,7 @@ from typing import Any, Final, Self
 from sandbox.formats.a2a.protocol import Json
 from sandbox.formats.plain_text import truncate
 
-# Models read these texts for each agent that they may choose, so each is a paragraph at most.
+# Models read these for every agent that they can choose from, so keep them short.
 DESCRIPTION_CHARS_MAX: Final = 1_024
 NAME_CHARS_MAX: Final = 128  # also applies to IDs and tags
 EXAMPLE_CHARS_MAX: Final = 256

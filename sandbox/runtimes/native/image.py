@@ -19,7 +19,7 @@ from sandbox.runtimes.native.tool_settings import tool_settings
 
 THREADS_MAX: Final = 512  # threads and processes, for a program that runs tasks concurrently
 DESCRIPTORS_MAX: Final = 1_024  # an A2A server needs two for each task
-_HOME: Final = "/tmp"  # noqa: S108 - in the jail, a file system of its own
+_HOME: Final = "/tmp"  # noqa: S108 - a private tmpfs in the jail
 _OURS: Final = "/etc/akshi"  # the node's own files in the jail
 _CERTIFICATE: Final = f"{_OURS}/node.pem"
 _MODULE: Final = Path(in_jail.__file__).with_name("akshi_agent.py")

@@ -128,7 +128,7 @@ class NativeWorker:
         if self._is_killed:
             raise WorkerLost(why="the worker was killed")
         if isinstance(frame, Answer):
-            assert self._task is not None, "it has made the call"
+            assert self._task is not None, "a result needs a running task"
             self._task.calls.answered(frame)
             return
         assert isinstance(frame, Run), "nothing else is sent to a worker"

@@ -273,7 +273,7 @@ def test_a_native_program_has_a_folder_and_other_limits() -> None:
     ("text", "part"),
     [
         ('command = ["python"]', "a native program requires tier = 2"),
-        ("tier = 2", "tier 2 expects a command"),
+        ("tier = 2", "tier 2 requires a command"),
         ("tier = true", "'tier' expects 1 or 2 or 3"),
         ('tier = "2"', "'tier' expects 1 or 2 or 3"),
         ('tier = 2\ncommand = [""]', "the name of the program is empty"),

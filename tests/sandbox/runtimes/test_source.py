@@ -96,7 +96,7 @@ def test_folders_that_nest_too_deep_are_refused(tmp_path: Path) -> None:
     deepest = write(tmp_path.joinpath(*["d"] * DEPTH_MAX, "helper.py")).parent
     read_source(tmp_path)
     (deepest / "d").mkdir()
-    with pytest.raises(InvalidAgent, match="nest over 64 levels"):
+    with pytest.raises(InvalidAgent, match="nested over 64 levels"):
         read_source(tmp_path)
 
 
