@@ -231,7 +231,8 @@ def test_a_parked_question_runs_out_and_then_takes_no_reply(node):
 
 
 @pytest.mark.parametrize(
-    ("mib", "said"), [(8, "^yes$"), (12, "'/shelf/a.log' has changed since; .* first 8 MiB")]
+    ("mib", "said"),
+    [(8, "^yes$"), (12, "'/shelf/a.log' has changed since the last attempt; .* first 8 MiB")],
 )
 def test_a_parked_task_keeps_a_file_that_changes_or_names_it(node, shelf, mib, said):
     (shelf / "a.log").write_bytes(b"x" * (mib << 20))

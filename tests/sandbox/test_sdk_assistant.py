@@ -496,8 +496,8 @@ def ending(guest: Any, **answer: Any) -> list[str]:
     [
         ({"finish": "length"}, "max_tokens for thinking"),
         ({"finish": "max_tokens", "text": '{"answer": [1,'}, "max_tokens for its answer"),
-        ({"refusal": "I cannot help."}, "refuses: I cannot help."),
-        ({"finish": "content_filter"}, "refuses: content_filter"),
+        ({"refusal": "I cannot help."}, "refused: I cannot help."),
+        ({"finish": "content_filter"}, "refused: content_filter"),
     ],
 )
 def test_a_model_that_cannot_answer_is_paid_once(guest: Any, answer: Any, why: str) -> None:

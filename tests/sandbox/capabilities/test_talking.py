@@ -217,7 +217,7 @@ def test_a_question_with_a_wrong_timeout_is_invalid(more):
 
 
 async def test_a_question_that_nobody_can_answer_fails_at_once(node):
-    with pytest.raises(ActFailed, match="nobody can reply"):
+    with pytest.raises(ActFailed, match="cannot be asked questions"):
         await node.call("task.ask", PARTS, without=["conversations"])
 
 

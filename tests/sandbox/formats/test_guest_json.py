@@ -106,7 +106,7 @@ def test_parts_have_a_limit_in_bytes_and_not_in_characters() -> None:
     limit = guest_json.PARTS_BYTES_MAX
     fitting = json.dumps([{"text": "x" * (limit - 20)}])
     assert guest_json.read_parts(fitting)
-    with pytest.raises(MalformedInput, match="over"):
+    with pytest.raises(MalformedInput, match="exceed"):
         guest_json.read_parts('[{"text":"' + "ä" * (limit - 20) + '"}]')
     with pytest.raises(MalformedInput):
         guest_json.read_parts('[{"data":1e999}]')

@@ -65,13 +65,13 @@ def test_encode_takes_any_text(text: str) -> None:
         ('{"a":1,"a":2}', "a key occurs twice"),
         ("NaN", "NaN is not JSON"),
         ("1e999", "not finite"),
-        ("9" * 20, "beyond 64 bits"),
+        ("9" * 20, "exceeds 64 bits"),
         ("9" * MIB, "beyond 64 bits"),
         ('"\\ud800"', "not unicode"),
         ("[" * 33 + "]" * 33, "deeper than 32"),
         ("[" + "0," * json_cbor.VALUES_MAX + "0]", "more than"),
         ("{", "not JSON at character"),
-        ("x" * (MIB + 1), "over"),
+        ("x" * (MIB + 1), "exceed"),
     ],
 )
 def test_encode_sends_the_reason_for_invalid_json(text: str, why: str) -> None:

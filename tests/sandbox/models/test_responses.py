@@ -99,8 +99,8 @@ def test_a_stream_has_the_same_answer(text: str) -> None:
     ("change", "part"),
     [
         ({"previous_response_id": "resp_1"}, "does not store conversations"),
-        ({"tools": [{"type": "web_search"}]}, "no web_search"),
-        ({"input": [{"type": "item_reference", "id": "x"}]}, "no item_reference"),
+        ({"tools": [{"type": "web_search"}]}, "does not support web_search"),
+        ({"input": [{"type": "item_reference", "id": "x"}]}, "does not support item_reference"),
         ({"input": [{"role": "user", "content": [{"type": "input_file"}]}]}, "text or an image"),
         ({"input": [{"role": "user", "content": [{"type": ["text"]}]}]}, "text or an image"),
         ({"text": {"format": {"type": "grammar"}}}, "expected text, json_object or json_schema"),

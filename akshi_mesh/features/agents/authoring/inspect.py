@@ -88,12 +88,12 @@ class Component:
             return (self.fault,)
         return (
             *(
-                f"import {item.name[:200]!r} is not part of the contract"
+                f"import {item.name[:200]!r} is not part of the agent interface"
                 for item in self.imports
                 if item.interface is None
             ),
             *(
-                f"import {name[:200]} is not part of the contract"
+                f"import {name[:200]} is not part of the agent interface"
                 for name in self.functions
                 if name not in FUNCTIONS and name not in WORKER_FUNCTIONS
             ),

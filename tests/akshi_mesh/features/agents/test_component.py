@@ -135,16 +135,16 @@ def test_too_large_component_is_not_read() -> None:
 @pytest.mark.parametrize("cut", [9, 40, 200, 1_000, 5_000])
 def test_truncated_component_is_reported(cut: int) -> None:
     whole = (ROOT / "examples/agents/scribe.wasm").read_bytes()
-    with pytest.raises(MalformedInput, match="cut off"):
+    with pytest.raises(MalformedInput, match="truncated"):
         read_component(whole[:cut])
 
 
 @pytest.mark.parametrize(
     ("section", "why"),
     [
-        (b"\x0a\x05\x01\x00", "cut off"),
+        (b"\x0a\x05\x01\x00", "truncated"),
         (b"\x0a\xff\xff\xff\xff\xff\x7f", "exceeds 32 bits"),
-        (b"\x0b\x03\x01\x00\x7f", "cut off"),
+        (b"\x0b\x03\x01\x00\x7f", "truncated"),
         (b"\x0d\x00", "unknown section kind"),
         (b"\x01\x00\x0a\x01\x00", "follows the code"),
     ],

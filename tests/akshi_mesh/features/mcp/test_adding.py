@@ -90,7 +90,7 @@ def test_a_server_is_added_before_the_node_runs_and_removed_while_it_runs(node):
         (("--agent", "nobody", "--", *PROGRAM), "add the agent first"),
         (("--", "no-such-program"), "program not found: no-such-program"),
         (("--", *PROGRAM, "/usr/share"), "add --read /usr/share or --write /usr/share"),
-        (("--write", "/no/such", "--", *PROGRAM), "nothing at /no/such"),
+        (("--write", "/no/such", "--", *PROGRAM), "/no/such does not exist"),
         (("--reads", "nothing", "--", *PROGRAM), "no approved tool 'nothing'"),
         (("--env", "LD_PRELOAD=x", "--", *PROGRAM), "cannot be passed"),
         (('{"command": "cat", "env": {"SOME_KEY": "<YOUR_KEY>"}}',), "needs a value for SOME_KEY"),

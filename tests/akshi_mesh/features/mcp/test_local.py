@@ -44,7 +44,7 @@ def test_a_script_of_node_gets_its_modules_and_the_node_of_nvm(tmp_path):
         (("npx", "-y", "a"), "npx downloads its package at each start"),
         (("/usr/bin/uvx", "a"), "akshi-node mcp add a --agent"),
         (("no-such-program",), "no program no-such-program in the node's PATH"),
-        (("/no/such",), "nothing at /no/such"),
+        (("/no/such",), "/no/such does not exist"),
     ],
 )
 def test_the_reason_is_known_without_a_start(argv, why):
