@@ -1,18 +1,20 @@
-"""Identity: DIDs, keys, strict CBOR, signed envelopes, and the list of trusted nodes.
+"""Who a node is and whom it trusts: keys, DIDs, signed envelopes and permissions.
 
-Only `identity.files` reads and writes the disk.
+Start with `keys.py`, then `envelope.py` for signed messages and `trust.py` for the trust store.
+Signed formats use the strict encoding in `cbor.py`. Only `files.py` touches the disk.
 """
 
 import sys
 
-# A program's own folder of this name loses against this package unless it has an __init__.py.
+# This package shadows a user's own `identity` directory if that has no __init__.py. Add the
+# directory to our path, so that its modules can still be imported.
 if not sys.flags.safe_path and (_own := f"{sys.path[0] or '.'}/{__name__}") not in __path__:
     __path__.append(_own)
 __path__.append(f"{__path__[0]}/aliases")  # modules of the first release
 
 
 def _alias(module: str, name: str) -> object:
-    """Return what `name` meant in `module` of the first release; "" is this package."""
+    """Look up a legacy `name` from the first release. An empty `module` means this package."""
     from importlib import import_module
 
     if not module and name in ("cbor", "envelope", "errors", "grants", "keys", "trust"):

@@ -1,19 +1,19 @@
 """Signed statements about keys: attestations and revocations.
 
-An attestation says which agent of a node a key belongs to. The node signs the envelope (kind
-`attestation`), and the agent's key signs the node's key inside it. An agent's key is derived from
-the key of its node and has no rights of its own. The body is the map
+An attestation binds a key to one of a node's agents. The node signs the envelope, and inside it the
+agent's key signs the node's key. Agent keys are derived from the node key and carry no permissions.
+The body is this map:
 
     {1: agent's public key, 2: name, 3: CID of its wasm file, 4: [capability, …] sorted,
      5: the agent's signature over its node's key}
 
-The attestation expires when its envelope expires. Without field 5, any node could claim the agent
-of another node. Earlier releases did not write field 5; `is_mutual` is then false.
+An attestation expires with its envelope. Without field 5, any node could claim another node's
+agent. Earlier releases omitted that field, in which case `is_mutual` is false.
 
-A did:key cannot rotate. Therefore `init` writes a revocation immediately, and the operator keeps a
-copy on another machine. A revocation is an envelope of kind `revocation` with an empty map as its
-body, signed by the key that it revokes. It never expires, and its time of issue is not checked: the
-signature proves that the sender holds the key, and nothing else is needed.
+A did:key cannot be rotated, so `init` creates a revocation up front for the operator to store on
+another machine. A revocation is an envelope with an empty map as its body, signed by the key that
+it revokes. It never expires and its issue time is ignored, because the signature is sufficient
+proof.
 """
 
 from collections.abc import Iterable
@@ -27,11 +27,11 @@ from identity.errors import Malformed
 from identity.keys import SIGNATURE_BYTES, SignedFormat, SigningKey, check_public_key, verify
 
 NAME_BYTES_MAX: Final = 255
-CAPABILITIES_MAX: Final = 64  # a guess: there are far fewer
+CAPABILITIES_MAX: Final = 64  # far more than exist
 CAPABILITY_BYTES_MAX: Final = 255
 _Capability = Annotated[str, Utf8Length(1, CAPABILITY_BYTES_MAX)]
 _REVOCATION: Final = b"\xa0"  # CBOR: the empty map
-_END_OF_TIME_MS: Final = (1 << 64) - 1  # later than every time of issue
+_END_OF_TIME_MS: Final = (1 << 64) - 1  # later than any issue time
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,10 +51,10 @@ class _AttestationBody(Record):
 
 @dataclass(frozen=True, slots=True)
 class Attestation:
-    """A verified statement that `node` runs the agent with this key.
+    """A verified statement that `node` runs the agent whose public key is `agent`.
 
-    The signature proves `node`; the other fields are claims of that node. If `is_mutual` is true,
-    the agent's key has also signed that it belongs to `node`.
+    The signature authenticates `node`; the other fields are that node's claims. If `is_mutual` is
+    true, the agent's key also signed that it belongs to `node`.
     """
 
     agent: bytes
@@ -78,16 +78,16 @@ def attest(
     issued_ms: int,
     until_ms: int,
 ) -> bytes:
-    """Return a signed attestation for an agent, valid until the wall clock `until_ms`.
+    """Sign an attestation for an agent, valid until the wall-clock time `until_ms`.
 
     Raises:
-        Malformed: no name, no CID, a capability that is not text; as `envelope.seal`.
+        Malformed: The name, CID, a capability or an envelope field is invalid.
     """
     agreed = agent_key.sign_as(SignedFormat.AGENT, _agreement(node_key.public_key, network))
     body = _AttestationBody(
         agent_key.public_key, name, wasm_cid, frozenset(capabilities), agreed
     ).encode()
-    _AttestationBody.decode(body)  # do not sign a body that no reader accepts
+    _AttestationBody.decode(body)  # validate the body before signing it
     return envelope.seal(
         node_key,
         kind=envelope.Kind.ATTESTATION,
@@ -104,9 +104,8 @@ def open_attestation(
 ) -> Attestation:
     """Verify `data` and return the attestation.
 
-    Raises:
-        IdentityError: as `open_envelope`; BadSignature also if the agent's key did not sign for
-            this node.
+    Raises the same errors as `open_envelope`, including BadSignature if the agent's signature is
+    not for this node.
     """
     opened = envelope.open_envelope(
         data, network=network, me=None, now_ms=now_ms, clock_high_ms=clock_high_ms
@@ -115,7 +114,7 @@ def open_attestation(
     body = _AttestationBody.decode(opened.body)
     if body.agreed is not None:
         verify(body.agent, _agreement(opened.author, network), body.agreed)
-    assert opened.expires_ms is not None, "the rule of this kind"
+    assert opened.expires_ms is not None, "attestations always expire"
     return Attestation(
         agent=body.agent,
         node=opened.author,
@@ -128,7 +127,7 @@ def open_attestation(
 
 
 def _agreement(node: bytes, network: str) -> bytes:
-    """Return the bytes that an agent's key signs to name `node` as its node in this network."""
+    """Return the bytes that an agent's key signs to confirm that it belongs to `node`."""
     return SignedFormat.AGENT.value + cbor.dumps([network, node])
 
 
@@ -145,18 +144,17 @@ def seal_revocation(key: SigningKey, *, network: str, nonce: bytes, issued_ms: i
 
 
 def open_revocation(data: bytes, *, network: str) -> bytes:
-    """Return the public key that `data` revokes; pass it to `TrustStore.revoke`.
+    """Verify a revocation and return the revoked public key, for `TrustStore.revoke`.
 
-    Raises:
-        IdentityError: as `open_envelope`, but for times.
+    Raises the same errors as `open_envelope`, except that timestamps are not checked.
     """
     opened = envelope.open_envelope(data, network=network, me=None, now_ms=_END_OF_TIME_MS)
     _check_kind(opened, envelope.Kind.REVOCATION)
     if opened.body != _REVOCATION:
-        raise Malformed("envelope", "a revocation has the empty map as its body")
+        raise Malformed("envelope", "the body of a revocation must be the empty map")
     return opened.author
 
 
 def _check_kind(opened: envelope.Envelope, kind: envelope.Kind) -> None:
     if opened.kind is not kind:
-        raise Malformed("envelope", f"of kind {opened.kind.value}, where {kind.value} belongs")
+        raise Malformed("envelope", f"expected kind {kind.value}, got {opened.kind.value}")

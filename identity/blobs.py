@@ -12,15 +12,15 @@ from typing import Final
 
 SCHEME: Final = "akshi-blob:"
 BLOB_BYTES_MAX: Final = 32 << 20
-PIECE_BYTES: Final = 48 << 10  # fits a message of a link, and in hex a request to the API
-INLINE_BYTES_MAX: Final = 58 << 10  # of parts as JSON: an envelope has room for these
-NAMED_MAX: Final = 64  # as many as a message has parts
+PIECE_BYTES: Final = 48 << 10  # fits in one link message or, as hex, in one API request
+INLINE_BYTES_MAX: Final = 58 << 10  # the largest JSON content that fits in an envelope
+NAMED_MAX: Final = 64  # the maximum number of parts in a message
 _QUOTED: Final = re.compile(r'"akshi-blob:(raw|text|data)/(bafkrei[a-z2-7]{52})/([1-9][0-9]{0,7})"')
 
 
 @dataclass(frozen=True, slots=True)
 class BlobRef:
-    """A blob, as the `url` of a part names it. `kind` is the field that it stands for."""
+    """A blob reference, stored in a part's `url`. `kind` is the content field that it replaces."""
 
     cid: str
     size: int
@@ -31,26 +31,27 @@ class BlobRef:
 
 
 def blobs_in(json: str) -> list[BlobRef]:
-    """Return the blobs that a JSON text names."""
+    """Return the blob references in a JSON string, up to NAMED_MAX."""
     found = islice(_QUOTED.finditer(json), NAMED_MAX)
-    return [BlobRef(one[2], int(one[3]), one[1]) for one in found]
+    return [BlobRef(match[2], int(match[3]), match[1]) for match in found]
 
 
 def blob_at(url: object) -> BlobRef | None:
-    """Return the blob that `url` names, or None for any other value."""
+    """Parse `url` as a blob reference, or return None if it is anything else."""
     return next((blob for blob in blobs_in(f'"{url}"') if str(blob) == url), None)
 
 
 def fits_inline(content: object) -> bool:
-    """Return whether an envelope has room for this JSON value."""
-    if isinstance(content, str) and len(content) < INLINE_BYTES_MAX // 8:  # no escape is as long
+    """Return whether this JSON value is small enough to send in an envelope."""
+    # Fast path: no character takes as many as 8 bytes in JSON.
+    if isinstance(content, str) and len(content) < INLINE_BYTES_MAX // 8:
         return True
     compact = dumps(content, ensure_ascii=False, separators=(",", ":"))
     return len(compact.encode()) <= INLINE_BYTES_MAX
 
 
 def kind_of(part: Mapping[str, object]) -> str:
-    """Return the field that has the content of a part, or that its blob stands for."""
+    """Return a part's content type: text, raw, data or url. A blob counts as what it replaces."""
     blob = blob_at(part.get("url"))
     return (
         blob.kind if blob else next((key for key in ("text", "raw", "data") if key in part), "url")
@@ -58,5 +59,8 @@ def kind_of(part: Mapping[str, object]) -> str:
 
 
 def uploader(client: str | None) -> bytes:
-    """Return the holder of the uploads of a program, or of the owner; no task id is as long."""
+    """Return the blob holder ID for a client's uploads, or the owner's if `client` is None.
+
+    It is padded to at least 33 bytes, so that it cannot collide with a task ID.
+    """
     return f"uploads of {client or ''}".ljust(33).encode()

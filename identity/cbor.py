@@ -1,23 +1,23 @@
-"""Strict CBOR, and records that encode, decode and check themselves.
+"""Deterministic CBOR, and dataclass records that encode, decode and validate themselves.
 
-Each value has exactly one encoding (RFC 8949 §4.2.1), and few types are allowed. These are integers
-of 64 bits, bytes, text, arrays, maps whose keys are all unsigned integers or all text, true, false
-and null, at most 16 containers deep. For these keys the order of RFC 8949 (bytewise) and that of
-RFC 7049 (length first) agree, so libraries of either standard agree with this one.
+Each value has exactly one encoding (RFC 8949 §4.2.1). The allowed types are 64-bit integers, bytes,
+text, booleans, null, arrays, and maps whose keys are all unsigned integers or all text. Nesting is
+limited to 16 levels. For such keys, the RFC 8949 (bytewise) and RFC 7049 (length first) orders
+agree, so libraries that follow either standard interoperate.
 
-cbor2 alone accepts duplicate keys, trailing bytes, long encodings of short integers, indefinite
-lengths, tags that build cycles, and `true` as the key 1. So `loads` checks the type of each decoded
-value, encodes the result again, and compares it with the input.
+On its own, cbor2 accepts duplicate keys, trailing bytes, non-minimal integers, indefinite lengths,
+tags that create cycles, and `true` as the key 1. So `loads` checks every decoded type, re-encodes
+the result, and compares it with the input.
 
 A record is declared as a dataclass:
 
     @dataclass(frozen=True, slots=True)
-    class Previous(Record):                     # an array, in the order of its fields
+    class Previous(Record):                     # an array, in field order
         epoch: Annotated[bytes, Length(16)]
         size: Annotated[int, Between(1, SIZE_MAX)]
 
     @dataclass(frozen=True, slots=True)
-    class Body(Record):                         # a map: a number is the key, and never changes
+    class Body(Record):                         # a map; the numeric keys must never change
         BYTES_MAX: ClassVar = 512
         FORMAT: ClassVar = "body"
 
@@ -26,28 +26,28 @@ A record is declared as a dataclass:
         previous: Annotated[Previous | None, 3] = None
         is_last: Annotated[bool, 4, OPTIONAL] = False
 
-The type of a field says how it is written:
+A field's type determines its encoding:
 
-    int, bytes, str, bool   as such; an int is unsigned, unless `Between` says otherwise
+    int, bytes, str, bool   unchanged; an int is unsigned unless `Between` allows negatives
     an enum                 its value
-    a record                its map or array; with `AS_BYTES`, a byte string that holds its encoding
-    a class with `parse`    the text that `str` gives
-    tuple[X, ...]           an array; a tuple of bytes with `Packed`, one byte string
-    frozenset[X]            an array in order, each item once
+    a record                its map or array; with `AS_BYTES`, its encoding as a byte string
+    a class with `parse`    its `str`
+    tuple[X, ...]           an array; with `Packed`, one concatenated byte string
+    frozenset[X]            a sorted array without duplicates
 
-A field that may be None, or is `OPTIONAL`, is left out exactly when it has its default value.
-With `NULLABLE`, None is written as null instead. Undeclared fields are refused. So each record has
-one encoding.
+A field that may be None, or is `OPTIONAL`, is omitted exactly when it has its default value. With
+`NULLABLE`, None is encoded as null instead. Unknown fields are rejected, so each record has one
+encoding.
 
-A record is slower than code written by hand, so three formats that every task uses stay by hand.
-Measured in processor time, by hand and as a record:
+Records are slower than hand-written codecs, so three formats that every task uses are hand-written.
+CPU time, hand-written vs. record:
 
-    payload of an envelope   read 11 and 14 µs; checked and written 9 and 14 µs
-    journal entry            a record adds 2 µs to the 23 µs that an entry costs two nodes
-    audit record             written 8.7 and 10 µs; also, its facts are a map of texts
+    envelope payload   decode 11 vs. 14 µs; validate and encode 9 vs. 14 µs
+    journal entry      23 vs. 25 µs across two nodes
+    audit record       encode 8.7 vs. 10 µs; it also contains a map of strings
 
-Two more do not fit, because each has one of several forms: the answer of a handshake, and the
-messages that compare receipts. The rows of these write a flag and a status as numbers.
+The handshake response and the receipt reconciliation messages are also hand-written, because they
+have several variants. Reconciliation rows encode a flag and a status as numbers.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -78,14 +78,13 @@ Value: TypeAlias = (
 
 DEPTH_MAX: Final = 16  # nested containers; today's messages need 4
 SIZE_MAX: Final = 1 << 20  # the default limit in bytes; a host call is at most 1 MiB
-# The default limit for the number of values and keys. Each can be one byte long and costs up to 3
-# µs.
+# The default limit on values and keys. Each may be a single byte, yet takes up to 3 µs to decode.
 VALUES_MAX: Final = 2_048
-_WHY_CHARS_MAX: Final = 200  # cbor2 repeats a duplicate key in its message, however long the key is
+_WHY_CHARS_MAX: Final = 200  # cbor2's error message quotes a duplicate key in full
 _UINT_MAX: Final = (1 << 64) - 1
 _INT_MIN: Final = -(1 << 64)
 # The `Malformed.why` for a record with an extra field, which usually comes from a newer release.
-UNKNOWN_FIELD: Final = "a field that does not exist"
+UNKNOWN_FIELD: Final = "unknown field"
 OPTIONAL: Final = object()
 AS_BYTES: Final = object()
 NULLABLE: Final = object()
@@ -93,7 +92,7 @@ _Convert = Callable[[Any], Any]
 
 
 def _refuse_tag(*_facts: object) -> NoReturn:
-    raise Malformed("cbor", "a tag, which is not allowed")
+    raise Malformed("cbor", "tags are not allowed")
 
 
 # Every tag that cbor2 6 handles: some compile a regular expression, parse an address, or close a
@@ -111,33 +110,29 @@ _STRINGS: Final = frozenset({2, 3})  # major types with content after the head
 
 
 def dumps(value: Value) -> bytes:
-    """Return the only valid encoding of `value`; maps are sorted.
+    """Return the canonical encoding of `value`, with sorted map keys.
 
     Raises:
-        Malformed: a type that is not allowed (bytearray, float, a subclass of int, …), an
-            integer beyond 64 bits, text with a lone surrogate, deeper than 16.
+        Malformed: The value has an unsupported type (such as bytearray, float or an int
+            subclass), an integer over 64 bits, a lone surrogate, or more than 16 levels.
     """
     try:
         in_order = _check(value, DEPTH_MAX)
-        # The canonical mode of cbor2 sorts as RFC 7049 does, but takes twice the time.
+        # cbor2's canonical mode is twice as slow, so use it only if the keys need sorting.
         encoded: bytes = cbor2.dumps(value, canonical=not in_order)
     except UnicodeEncodeError as failure:
-        raise Malformed("cbor", "text that is not unicode") from failure
+        raise Malformed("cbor", "a string is not valid unicode") from failure
     return encoded
 
 
 def loads(data: bytes, *, size_max: int = SIZE_MAX, values_max: int = VALUES_MAX) -> Value:
-    """Return the value of `data`: dict, list, int, bytes, str, bool or None.
+    """Decode exactly one value: a dict, list, int, bytes, str, bool or None.
 
-    Args:
-        data: one encoded value and nothing after it.
-        size_max: longer data is refused before it is decoded.
-        values_max: data with more values and keys is refused before it is decoded.
+    Input over `size_max` bytes, or with more than `values_max` values and keys, is rejected before
+    decoding. A six-field map takes about 3 µs. See docs/spec/envelope.md, "Strict CBOR".
 
     Raises:
-        Malformed: too long, or not exactly what `dumps` would write. No other error.
-
-    Cost: about 3 µs for a map of six fields. Spec: docs/spec/envelope.md, "Strict CBOR".
+        Malformed: The data is too large or not canonical. No other error is raised.
     """
     if type(data) is not bytes:
         raise Malformed("cbor", f"expected bytes, not {type(data).__name__}")
@@ -161,7 +156,7 @@ def loads(data: bytes, *, size_max: int = SIZE_MAX, values_max: int = VALUES_MAX
     if not _check(value, DEPTH_MAX):
         raise Malformed("cbor", "map keys out of order")
     if cbor2.dumps(value) != data:
-        raise Malformed("cbor", "not the shortest encoding, or bytes after its end")
+        raise Malformed("cbor", "not the shortest encoding, or has trailing bytes")
     return value
 
 
@@ -175,7 +170,7 @@ def _has_more_values(data: bytes, values_max: int) -> bool:
         kind = data[at] >> 5
         number = data[at] & 31
         at += 1
-        if number > 27:  # an invalid or indefinite length; the decoder refuses it, too
+        if number > 27:  # an invalid or indefinite length, which the decoder rejects
             return False
         if number > 23:
             size = 1 << number - 24
@@ -187,13 +182,13 @@ def _has_more_values(data: bytes, values_max: int) -> bool:
 
 
 def _check(value: Any, depth_left: int) -> bool:
-    """Refuse types that are not allowed; return whether the keys of every map are sorted."""
+    """Raise Malformed for unsupported types. Return whether every map's keys are sorted."""
     kind = type(value)
     if kind in _LEAVES:
         return True
     if kind is int:
         if not _INT_MIN <= value <= _UINT_MAX:
-            raise Malformed("cbor", "an integer beyond 64 bits")
+            raise Malformed("cbor", "an integer exceeds 64 bits")
         return True
     if not depth_left:
         raise Malformed("cbor", f"deeper than {DEPTH_MAX} containers")
@@ -203,7 +198,7 @@ def _check(value: Any, depth_left: int) -> bool:
     elif kind in _ARRAYS:
         in_order = True
     else:
-        raise Malformed("cbor", f"a {kind.__name__}, which is not allowed")
+        raise Malformed("cbor", f"the type {kind.__name__} is not allowed")
     for item in value:
         # Most items are bytes, text or numbers. Skipping the call for those saves half the time.
         kind = type(item)
@@ -215,17 +210,17 @@ def _check(value: Any, depth_left: int) -> bool:
 
 
 def _check_keys(value: dict[Any, Any]) -> bool:
-    """Refuse keys of mixed or other types; return whether the keys are sorted."""
+    """Raise Malformed for mixed or unsupported key types. Return whether the keys are sorted."""
     kinds = set(map(type, value))
     if kinds == _UINT_KEYS:
         keys = list(value)
         in_order = sorted(keys)
         if in_order[0] < 0 or in_order[-1] > _UINT_MAX:
-            raise Malformed("cbor", "a map key that is not an unsigned integer of 64 bits")
+            raise Malformed("cbor", "a map key is not an unsigned 64-bit integer")
         return keys == in_order
     if kinds == _TEXT_KEYS:
-        spelled = list(map(str.encode, value))
-        return spelled == sorted(sorted(spelled), key=len)
+        encoded = list(map(str.encode, value))
+        return encoded == sorted(sorted(encoded), key=len)
     if kinds:
         raise Malformed("cbor", "map keys must be all unsigned integers or all text")
     return True
@@ -249,7 +244,7 @@ class Length:
 
 @dataclass(frozen=True, slots=True)
 class Utf8Length:
-    """The number of bytes that a text may have as UTF-8."""
+    """The allowed range for a string's length in UTF-8 bytes."""
 
     low: int
     high: int
@@ -263,12 +258,12 @@ class Packed:
 
 
 class Record:
-    """Base class of the dataclasses that are written as CBOR.
+    """Base class for dataclasses that are encoded as CBOR.
 
     Attributes:
-        BYTES_MAX, VALUES_MAX: larger data is refused before it is decoded.
-        FORMAT: the name of the format in the `Malformed` that `decode` raises.
-        MALFORMED: another class for that error, if callers react to it in another way.
+        BYTES_MAX, VALUES_MAX: Larger input is rejected before decoding.
+        FORMAT: The format name to report in `Malformed` errors.
+        MALFORMED: An exception class to raise instead of `Malformed`.
     """
 
     __slots__ = ()
@@ -283,10 +278,9 @@ class Record:
 
     @classmethod
     def decode(cls, data: bytes) -> Self:
-        """Return the record in `data`, which must be exactly the result of `encode`.
+        """Decode a record from its canonical encoding.
 
-        Raises:
-            Malformed: or `MALFORMED` in its place, and nothing else, whatever `data` is.
+        Any invalid input raises `Malformed`, or `MALFORMED` if that is set.
         """
         try:
             value = loads(data, size_max=cls.BYTES_MAX, values_max=cls.VALUES_MAX)
@@ -318,16 +312,12 @@ class Record:
 
     @classmethod
     def from_value(cls, value: Any) -> Self:
-        """Return the record that `value` represents.
-
-        Raises:
-            ValueError: no record has this value.
-        """
+        """Build a record from a decoded CBOR map or array. Raises ValueError if it is invalid."""
         layout = _LAYOUTS.get(cls) or _compile(cls)
         found = {}
         if layout[0].key is None:
             if type(value) is not list or len(value) != len(layout):
-                raise Malformed("cbor", f"expected an array of {len(layout)}")
+                raise Malformed("cbor", f"expected an array of {len(layout)} items")
             for field, item in zip(layout, value, strict=True):
                 found[field.name] = field.read(item)
         elif type(value) is not dict:
@@ -380,12 +370,13 @@ def _field(name: str, hint: Any, default: Any) -> _Field:
     if not is_optional:
         return _Field(name, key, False, None, read, write)
 
-    assert default is not MISSING, f"{name} needs the default with which it is left out"
+    assert default is not MISSING, f"the optional field {name} needs a default"
 
     def read_optional(value: Any) -> Any:
         found = read(value)
+        # An explicit default would give the record a second encoding.
         if found == default:
-            raise Malformed("cbor", f"{name} has its default, which is left out")
+            raise Malformed("cbor", f"{name} has its default value, so it must be omitted")
         return found
 
     return _Field(name, key, True, default, read_optional, write)
@@ -492,7 +483,7 @@ def _array(
     def read_set(value: Any) -> Any:
         found = frozenset(map(read_item, check(value)))
         if write_set(found) != value:
-            raise Malformed("cbor", f"{name} expects its items in order, each once")
+            raise Malformed("cbor", f"{name} must list its items in order, without duplicates")
         return found
 
     def write_set(items: Any) -> Any:

@@ -1,8 +1,8 @@
-"""CIDs of WebAssembly files: CIDv1, raw, sha2-256, as text in base32 ("bafkrei…").
+"""Content identifiers for WebAssembly files: CIDv1, raw, sha2-256, in base32 ("bafkrei…").
 
-Other tools give the same bytes the same name. A CID is four fixed bytes and a digest, in base32, so
-a node writes and reads it by hand: importing multiformats would hold its event loop for 70 to
-220 ms. multiformats reads the other spellings, which people bring from other tools.
+These match the CIDs that other tools compute. The format is just four fixed bytes and a digest, so
+it is implemented here: importing multiformats would block the event loop for 70 to 220 ms. That
+library is only used for CIDs that users supply in another base.
 """
 
 import base64
@@ -17,13 +17,9 @@ _SHAPE: Final = re.compile(r"bafkrei[a-z2-7]{52}")  # 36 bytes; the first four a
 
 
 def wasm_cid(digest: bytes) -> str:
-    """Return the CID of the file whose SHA-256 is `digest`.
-
-    Raises:
-        Malformed: not 32 bytes.
-    """
+    """Return the CID for a SHA-256 `digest`. Raises Malformed unless it is 32 bytes."""
     if type(digest) is not bytes or len(digest) != DIGEST_BYTES:
-        raise Malformed("cid", "a sha2-256 digest is 32 bytes", text=repr(digest))
+        raise Malformed("cid", "a sha2-256 digest must be 32 bytes", text=repr(digest))
     return "b" + base64.b32encode(_PREFIX + digest).decode().rstrip("=").lower()
 
 
@@ -33,24 +29,20 @@ def is_wasm_cid(text: str) -> bool:
 
 
 def wasm_digest(text: str) -> bytes:
-    """Return the SHA-256 digest in a CID that `wasm_cid` made.
-
-    Raises:
-        Malformed: another base, version, codec or hash, or not the one spelling.
-    """
+    """Extract the SHA-256 digest from a CID. Raises Malformed unless it is in `wasm_cid`'s form."""
     if type(text) is not str or not _SHAPE.fullmatch(text):
         raise Malformed("cid", "expected bafkrei and 52 more base32 digits", text=str(text))
     digest = base64.b32decode(f"{text[1:]}======", casefold=True)[len(_PREFIX) :]
     if wasm_cid(digest) != text:  # the unused bits of the last character are not zero
-        raise Malformed("cid", "not the one spelling of its digest", text=text)
+        raise Malformed("cid", "not the canonical encoding of its digest", text=text)
     return digest
 
 
 def respelled(text: str) -> str:
-    """Return a CID in any base, such as base58, as `wasm_cid` spells it. Not for the event loop.
+    """Convert a CID in any base, such as base58, to base32. This may block on a slow import.
 
     Raises:
-        Malformed: no CID, or not the SHA-256 of a raw file.
+        Malformed: `text` is not the CID of a raw file hashed with SHA-256.
     """
     if is_wasm_cid(text):
         return text
@@ -59,7 +51,7 @@ def respelled(text: str) -> str:
     try:
         cid = CID.decode(text)
     except (ValueError, LookupError, TypeError) as failure:
-        raise Malformed("cid", "expected one such as bafkrei…", text=text) from failure
+        raise Malformed("cid", "expected a CID such as bafkrei…", text=text) from failure
     if (cid.codec.name, cid.hashfun.name) != ("raw", "sha2-256"):
         found = f"{cid.codec.name} and {cid.hashfun.name}"
         raise Malformed("cid", f"expected raw and sha2-256, not {found}", text=text)

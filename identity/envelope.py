@@ -41,7 +41,7 @@ ENVELOPE_BYTES_MAX: Final = 60 * 1024  # fits one record of the transport
 SKEW_MS: Final = 5 * 60 * 1000  # the allowed difference between an author's clock and ours
 TASK_LIFE_MS_MAX: Final = 30 * 24 * 3600 * 1000
 GRANT_LIFE_MS_MAX: Final = 24 * 3600 * 1000
-# A request that lives longer is sealed anew for each link.
+# An approval request that lasts longer is signed again for each connection.
 APPROVAL_LIFE_MS_MAX: Final = 25 * 3600 * 1000
 QUESTION_LIFE_MS_MAX: Final = 3_600 * 1000
 ADDRESS_LIFE_MS_MAX: Final = 7 * 24 * 3600 * 1000
@@ -84,19 +84,19 @@ def split_sign1(data: bytes) -> Sign1:
     """Split a COSE_Sign1 into its parts without verifying it.
 
     Raises:
-        Malformed: not tagged, not these four, an unprotected header, a length not in its
-            shortest form, too short, or bytes after the end.
+        Malformed: The data is not a tagged four-item array, has an unprotected header or a
+            non-minimal length, is truncated, or has trailing bytes.
     """
     if not data.startswith(_OPENING):
-        raise Malformed("cbor", "expected tag 18 around an array of 4")
+        raise Malformed("cbor", "expected tag 18 around an array of 4 items")
     protected_start, protected_end = _byte_string_at(data, len(_OPENING))
     if data[protected_end : protected_end + 1] != b"\xa0":
         raise Malformed("cbor", "the unprotected header must be the empty map")
     payload_start, payload_end = _byte_string_at(data, protected_end + 1)
     if len(data) != payload_end + _TAIL_BYTES:
-        raise Malformed("cbor", "truncated, or bytes after the end")
+        raise Malformed("cbor", "truncated, or has trailing bytes")
     if data[payload_end : payload_end + 2] != _SIGNATURE_HEAD:
-        raise Malformed("cbor", f"the signature must be a byte string of {SIGNATURE_BYTES}")
+        raise Malformed("cbor", f"the signature must be a {SIGNATURE_BYTES}-byte string")
     return Sign1(
         data[protected_start:protected_end],
         data[payload_start:payload_end],
@@ -119,7 +119,9 @@ def byte_string(content: bytes) -> bytes:
 
 
 def _byte_string_at(data: bytes, at: int) -> tuple[int, int]:
-    """Return the start and the end of the content of the byte string at `at`."""
+    """Return the start and end offsets of the CBOR byte string's content, given its head at
+    `at`.
+    """
     if at >= len(data):
         raise Malformed("cbor", "truncated")
     first = data[at]
@@ -130,7 +132,7 @@ def _byte_string_at(data: bytes, at: int) -> tuple[int, int]:
         start = at + 1 + _LENGTH_BYTES[first]
         size = int.from_bytes(data[at + 1 : start], "big")
         if size < _LENGTH_MIN[first]:
-            raise Malformed("cbor", "a length not in its shortest form")
+            raise Malformed("cbor", "a length is not in its shortest form")
         end = start + size
     else:
         raise Malformed("cbor", "expected a byte string")
@@ -163,7 +165,7 @@ class Kind(enum.Enum):
     MEMBER = "member"
     REVOKED_MEMBERS = "revoked-members"
 
-    # Each member exists once. `Enum.__hash__` would hash the name, in Python, at each look-up.
+    # Members are singletons, so hash by identity. `Enum.__hash__` is slow Python code.
     __hash__ = object.__hash__
 
     @property
@@ -172,10 +174,10 @@ class Kind(enum.Enum):
 
 
 class _Rule(NamedTuple):
-    """The rules of a kind for its payload."""
+    """The payload constraints for one kind of envelope."""
 
     direct: bool = False  # must have an audience and no topic
-    answers: bool = False  # must name the envelope that it answers
+    answers: bool = False  # must have `in_reply_to`
     must_expire: bool = False
     never_expires: bool = False
     life_ms_max: int = _UINT_MAX
@@ -234,7 +236,7 @@ class Unopened(NamedTuple):
 
 
 class Envelope(NamedTuple):
-    """A verified envelope: `author` is proven; `body` is not checked yet."""
+    """An envelope with a verified signature. Its `body` has not been validated yet."""
 
     id: bytes
     author: bytes
@@ -272,17 +274,15 @@ def seal(
     topic: str | None = None,
     in_reply_to: bytes | None = None,
 ) -> tuple[bytes, bytes]:
-    """Return the id and the bytes of a signed envelope.
+    """Sign an envelope, and return its ID and its encoding.
 
-    `nonce` is 16 random bytes that the author never uses again. Times are wall clock, in ms since
-    1970-01-01 UTC. `audience` is the public key of the only reader; without one, `topic` is
-    allowed. `in_reply_to` is the id of the envelope that this one answers.
+    `nonce` is 16 random bytes and must never be reused. Times are Unix timestamps in milliseconds.
+    `audience` is the recipient's public key, and is mutually exclusive with `topic`. `in_reply_to`
+    is another envelope's ID. Signing takes about 25 µs.
 
     Raises:
-        Malformed: the fields break the rules of `kind`, or the envelope has more than
-            ENVELOPE_BYTES_MAX; put a larger body into a blob.
-
-    Cost: one Ed25519 signature, about 25 µs.
+        Malformed: The fields are invalid for `kind`, or the envelope exceeds
+            ENVELOPE_BYTES_MAX. Use a blob for larger content.
     """
     fields = {
         _NONCE: nonce,
@@ -304,10 +304,9 @@ def seal(
 
 
 class Author:
-    """Seals envelopes for one network with one signing key.
+    """Sign envelopes with one key for one network.
 
-    Two envelopes of one author never share a nonce, so two tasks with the same text have different
-    ids.
+    Each envelope gets a fresh nonce, so two tasks with the same text have different IDs.
     """
 
     def __init__(self, key: SigningKey, *, network: str, nonce: Callable[[], bytes]) -> None:
@@ -330,7 +329,7 @@ class Author:
         in_reply_to: bytes | None = None,
         expires_ms: int | None = None,
     ) -> tuple[bytes, bytes]:
-        """Return the id and the bytes of a new envelope. Raises as `seal` of this module."""
+        """Sign an envelope and return its ID and encoding. See the `seal` function for errors."""
         return seal(
             self._key,
             kind=kind,
@@ -362,7 +361,7 @@ def unopened(data: bytes) -> Unopened:
 
 
 def own_payload(data: bytes) -> tuple[int, bytes]:
-    """Return the time of issue and the body of an envelope that this node has sealed itself."""
+    """Return an envelope's issue time and body, without verifying its signature."""
     parts = _split(data)
     payload = _read_payload(_read_header(parts.protected).kind, parts.payload)
     return payload.issued_ms, payload.body
@@ -384,25 +383,26 @@ def open_envelope(
 ) -> Envelope:
     """Verify `data` and return the envelope.
 
+    This does no I/O, and costs one Ed25519 verification plus 12 µs.
+
     Args:
-        data: 1 to ENVELOPE_BYTES_MAX bytes, or the result of `unopened`.
-        network: the name of our network; an envelope of another one has a bad signature here.
-        me: our own public key; None only where envelopes with an audience are refused.
-        now_ms: wall clock, ms since 1970-01-01 UTC.
-        clock_high_ms: the highest wall clock ever stored: if a clock is set back, expired
-            envelopes stay expired.
+        data: Up to ENVELOPE_BYTES_MAX bytes, or the result of `unopened`.
+        network: Our network's name. Envelopes from other networks fail the signature check.
+        me: Our public key, or None to reject all envelopes that have an audience.
+        now_ms: The current Unix time in milliseconds.
+        clock_high_ms: The latest time ever stored, so that setting the clock back does not
+            revive expired envelopes.
 
     Raises, in the order of the checks:
-        Malformed: size and outer array. Drop the link.
-        UnknownKind: an unknown content type, perhaps of a newer node.
-        BadSignature: the author did not sign these bytes for this network. Drop the link.
-        Malformed: a payload that breaks the rules of its kind. Drop the link.
-        WrongAudience, Expired, FromTheFuture: see there. Keep the link.
-
-    Cost: one Ed25519 verification and 12 µs; no I/O.
+        Malformed: The size or outer structure is invalid. Drop the link.
+        UnknownKind: The content type is unknown, perhaps because the sender is newer.
+        BadSignature: The author did not sign these bytes for this network. Drop the link.
+        Malformed: The payload is invalid for its kind. Drop the link.
+        WrongAudience, Expired, FromTheFuture: Reject the envelope, but keep the link.
     """
     (kind, author), parts, raw = data if type(data) is Unopened else unopened(cast("bytes", data))
     signed = to_be_signed(parts.protected_item, _aad_item(network), parts.payload_item)
+    # Verify first, so that the payload decoder only sees signed data.
     verify(author, signed, parts.signature)
     payload = _read_payload(kind, parts.payload)
     if payload.audience is not None and payload.audience != me:
@@ -436,7 +436,7 @@ def _read_header(protected: bytes) -> Header:
 
 
 def _why_not_a_header(protected: bytes) -> Malformed | UnknownKind:
-    """Return the error for this header: malformed, or of an unknown kind."""
+    """Return the error for an unrecognized protected header: Malformed or UnknownKind."""
     try:
         header = cbor.loads(protected)
     except Malformed as failure:
@@ -467,7 +467,7 @@ def _read_payload(kind: Kind, data: bytes) -> _Payload:
 def _check_payload(kind: Kind, fields: Mapping[Any, object]) -> _Payload:
     """Check the rules for every payload, then the rules of `kind`."""
     if not _FIELDS.issuperset(fields) or None in fields.values():
-        raise Malformed("envelope", "a field that is not one of 1 to 7, or is null")
+        raise Malformed("envelope", "a payload field is null, or its key is not one of 1 to 7")
     get = fields.get
     nonce = get(_NONCE)
     body = get(_BODY)
@@ -489,9 +489,9 @@ def _check_payload(kind: Kind, fields: Mapping[Any, object]) -> _Payload:
     if expires_ms is not None and (
         type(expires_ms) is not int or not issued_ms < expires_ms <= _UINT_MAX
     ):
-        raise Malformed("envelope", "it must expire after its time of issue")
+        raise Malformed("envelope", "the envelope must expire after its time of issue")
     if in_reply_to is not None and (type(in_reply_to) is not bytes or len(in_reply_to) != ID_BYTES):
-        raise Malformed("envelope", "what it replies to must be an id of 32 bytes")
+        raise Malformed("envelope", "in_reply_to must be an id of 32 bytes")
     payload = _Payload(
         nonce, audience, cast("str | None", topic), issued_ms, expires_ms, in_reply_to, body
     )
@@ -502,18 +502,20 @@ def _check_payload(kind: Kind, fields: Mapping[Any, object]) -> _Payload:
 def _check_rule(kind: Kind, payload: _Payload) -> None:
     rule = _RULES[kind]
     if payload.topic is not None and (rule.direct or payload.audience is not None):
-        raise Malformed("envelope", "an audience or a topic, not both")
+        raise Malformed("envelope", "expected an audience or a topic, not both")
     if rule.direct and payload.audience is None:
-        raise Malformed("envelope", f"a {kind.value} must name its audience")
+        raise Malformed("envelope", f"a {kind.value} must have an audience")
     if rule.answers and payload.in_reply_to is None:
-        raise Malformed("envelope", f"a {kind.value} must say what it replies to")
+        raise Malformed("envelope", f"a {kind.value} must specify what it replies to")
     if payload.expires_ms is None:
         if rule.must_expire:
             raise Malformed("envelope", f"a {kind.value} must expire")
     elif rule.never_expires:
         raise Malformed("envelope", f"a {kind.value} must not expire")
     elif payload.expires_ms - payload.issued_ms > rule.life_ms_max:
-        raise Malformed("envelope", f"a {kind.value} lives at most {rule.life_ms_max} ms")
+        raise Malformed(
+            "envelope", f"a {kind.value} may be valid for at most {rule.life_ms_max} ms"
+        )
 
 
 def _is_topic(topic: object) -> bool:
@@ -530,5 +532,5 @@ def _leaf_hash(signed: bytes) -> bytes:
     return hashlib.sha256(b"\x00" + signed).digest()
 
 
-# The names of the first release. mypy does not see this, so for it an unknown name stays an error.
+# Resolve legacy names. Assigning through globals() keeps unknown names an error for mypy.
 globals()["__getattr__"] = functools.partial(_alias, "envelope")

@@ -1,17 +1,15 @@
-"""Format numbers of files, so that a release refuses files that a newer release wrote.
+"""Format version checks, which stop a release from misreading or overwriting newer files.
 
-A later release may write a file that this one would misread or overwrite. So each file carries a
-format number, which is compared before anything is read or written:
+Each file carries a format number, which is checked before anything else:
 
-    writing     put FORMAT where every release finds it: the first field of a map, a header,
-                or `PRAGMA user_version`
+    writing     put FORMAT where every release can find it: the first field of a map, a
+                header, or `PRAGMA user_version`
     reading     call `check_format(path, found, newest=FORMAT)` first
-    changing    raise FORMAT by one, and read or migrate the older formats
+    changing    increment FORMAT, and read or migrate the older formats
 
-`sync.storage.migrations` migrates the tables of node.db: add a step there. Files in a standard or
-trivial format (keys in PEM, the API's token, the lock) have no place for a number. `HOME/format`
-covers them: raise `HOME_FORMAT` when one of them changes. tests/promises/test_file_formats.py lists
-every file of a home with its number.
+For node.db, add a step to `sync.storage.migrations`. Standard or trivial files (PEM keys, the API
+token, the lock) cannot hold a number, so `HOME/format` covers them: increment `HOME_FORMAT` when
+one changes. tests/promises/test_file_formats.py lists every file and its number.
 """
 
 from typing import Final
@@ -33,10 +31,6 @@ def format_of(data: bytes) -> int:
 
 
 def check_format(path: str, found: int, *, newest: int) -> None:
-    """Refuse a file whose format `found` is newer than `newest`, the format of this release.
-
-    Raises:
-        NewerFormat: a later release wrote the file. Nothing may be written to it.
-    """
+    """Raise NewerFormat if the file's format `found` is later than the `newest` one supported."""
     if found > newest:
         raise NewerFormat(path, found=found, newest=newest)

@@ -1,13 +1,12 @@
-"""The security directory of a node: its key, its revocation and its trust store.
+"""A node's security directory, and helpers for writing files safely.
 
     $AKSHI_HOME_DIR/security/          0700
         node_key.pem                   0600, never overwritten
         revocation.cbor                0600, to be copied to another machine
         trust.json                     0600
 
-A file is written under a temporary name, fsynced and renamed, and its directory is fsynced. So
-after a power cut there is either the old file or the new one. Files that other users can read are
-refused.
+Writes are atomic and durable: write a temporary file, fsync it, rename it, and fsync the directory.
+Private files that other users can access are rejected.
 """
 
 import errno
@@ -48,12 +47,12 @@ _OTHERS: Final = stat.S_IRWXG | stat.S_IRWXO
 def create_node_key(
     home: Path, passphrase: str | None = None, *, network: str = NETWORK
 ) -> SigningKey:
-    """Create the node's key and its revocation.
+    """Create the node's key and its revocation certificate.
 
     Raises:
-        FileExists: there is a key already. It is the node's identity and is never overwritten.
-        KeyFileError: the directory is readable by others.
-        MalformedKey: an empty passphrase.
+        FileExists: A key already exists. It is the node's identity and is never overwritten.
+        KeyFileError: Other users can access the directory.
+        MalformedKey: The passphrase is empty.
     """
     directory = home / SECURITY
     make_private_directory(directory)
@@ -82,15 +81,13 @@ def create_node_key(
 
 
 def load_node_key(home: Path, passphrase: str | None = None) -> SigningKey:
-    """Return the node's key.
+    """Load the node's key. Decrypting an encrypted key takes 0.4 s and 256 MiB.
 
     Raises:
-        FileMissing: no `init` here yet.
-        KeyFileError: readable by others, a link, or somebody else's; or a wrong passphrase.
-        Malformed: not a key in a form that we read.
-        PassphraseNeeded: the key is encrypted and `passphrase` is None.
-
-    Cost: 0.4 s and 256 MiB if the key is encrypted, else nothing.
+        FileMissing: The home has not been initialized.
+        KeyFileError: The file is unsafe, or the passphrase is wrong.
+        Malformed: The file does not contain a supported key.
+        PassphraseNeeded: The key is encrypted and `passphrase` is None.
     """
     path = home / SECURITY / NODE_KEY
     data = read_private(path, bytes_max=keys.FILE_BYTES_MAX)
@@ -101,7 +98,7 @@ def load_node_key(home: Path, passphrase: str | None = None) -> SigningKey:
 
 
 def load_key_asking(home: Path, passphrase: Callable[[], str]) -> SigningKey:
-    """Return the node's key; call `passphrase` if it is encrypted. Raises as `load_node_key`."""
+    """Like `load_node_key`, but call `passphrase()` if the key turns out to be encrypted."""
     try:
         return load_node_key(home)
     except PassphraseNeeded:
@@ -109,17 +106,17 @@ def load_key_asking(home: Path, passphrase: Callable[[], str]) -> SigningKey:
 
 
 def load_revocation(home: Path) -> bytes:
-    """Return the revocation of the node's own key, to open or to copy."""
+    """Load the signed revocation certificate for this node's key."""
     return read_private(home / SECURITY / REVOCATION, bytes_max=ENVELOPE_BYTES_MAX)
 
 
 def load_trust(home: Path) -> TrustStore:
-    """Return the trust store; if there is no file, the store is empty.
+    """Load the trust store, or return an empty one if the file does not exist.
 
     Raises:
-        KeyFileError: as `load_node_key`.
-        NewerFormat: a later release wrote it.
-        Malformed: the file is not what `save_trust` writes.
+        KeyFileError: The file is unsafe.
+        NewerFormat: A later release wrote the file.
+        Malformed: The file's content is invalid.
     """
     path = home / SECURITY / TRUST
     try:
@@ -131,12 +128,12 @@ def load_trust(home: Path) -> TrustStore:
         return TrustStore.from_json(data.decode("utf-8-sig"))
     except (UnicodeDecodeError, Malformed) as failure:
         why = failure.why if isinstance(failure, Malformed) else "not utf-8"
-        hint = f"correct it, or start with nobody trusted: {move_away(path)}"
+        hint = f"fix the file, or start with an empty trust store: {move_away(path)}"
         raise Malformed("trust", f"{path}: {why}", hint=hint) from failure
 
 
 def save_trust(home: Path, store: TrustStore) -> None:
-    """Write the trust store durably: a power cut afterwards cannot bring back removed trust."""
+    """Write the trust store durably, so that a power loss cannot restore removed trust."""
     write_private(home / SECURITY / TRUST, store.to_json().encode())
 
 
@@ -144,10 +141,10 @@ def write_private(path: Path, data: bytes, *, replace: bool = True) -> None:
     """Write `data` to `path` with mode 0600, atomically and durably.
 
     Raises:
-        FileExists: something is there and `replace` is false.
-        KeyFileError: the directory is readable by others.
-        FileMissing: there is no such directory.
-        OSError: the disk is full, read-only, or broken; what was at `path` is still there.
+        FileExists: `path` exists and `replace` is false.
+        KeyFileError: Other users can access the directory.
+        FileMissing: The directory does not exist.
+        OSError: The write failed. Any existing file is left intact.
     """
     _check_directory(path.parent)
     try:
@@ -160,7 +157,7 @@ def write_private(path: Path, data: bytes, *, replace: bool = True) -> None:
 def replace_file(
     path: Path, data: bytes, *, mode: int = 0o600, like_old: bool = False, is_durable: bool = True
 ) -> None:
-    """Write `data` to `path` in one step, as `replacing` does."""
+    """Atomically replace `path` with `data`. See `replacing` for the options."""
     with replacing(path, mode=mode, like_old=like_old, is_durable=is_durable) as file:
         file.write(data)
 
@@ -174,24 +171,24 @@ def replacing(
     must_be_new: bool = False,
     is_durable: bool = True,
 ) -> Iterator[BinaryIO]:
-    """Yield a new file, which takes the place of `path` if the block ends without an error.
+    """Yield a temporary file that atomically replaces `path` if the block succeeds.
 
-    After a crash or a power cut, `path` is the old file or the whole new one. A link at `path` is
-    replaced, not followed. The `name` of the new file is its temporary path.
+    After a crash or power loss, `path` is either the old file or the complete new one. A symlink at
+    `path` is replaced, not followed. The yielded file's `name` is its temporary path.
 
     Args:
-        path: where the file belongs.
-        mode: the permissions of the file, less the umask.
-        like_old: keep the permissions of a file that is there; under root, also its owner.
-        must_be_new: raise FileExistsError instead of replacing anything.
-        is_durable: wait for the disk; without this, a power cut can leave an empty file.
+        path: The destination.
+        mode: The new file's permissions, before the umask is applied.
+        like_old: Preserve an existing file's permissions and, when running as root, its owner.
+        must_be_new: Raise FileExistsError instead of replacing an existing file.
+        is_durable: Whether to fsync. Without it, a power loss can leave an empty file.
 
     Raises:
-        OSError: the disk is full, read-only, or broken; what was at `path` is still there.
+        OSError: The write failed. Any existing file is left intact.
     """
-    beside = path.with_name(f".{path.name[:48]}.{secrets.token_hex(8)}")
+    temporary = path.with_name(f".{path.name[:48]}.{secrets.token_hex(8)}")
     try:
-        with room(), open(beside, "xb", opener=partial(os.open, mode=mode)) as file:
+        with room(), open(temporary, "xb", opener=partial(os.open, mode=mode)) as file:
             if like_old and path.exists():
                 old = path.stat()
                 if os.geteuid() == 0:
@@ -202,62 +199,67 @@ def replacing(
                 file.flush()
                 flush_to_disk(file.fileno())
         if must_be_new:
-            path.hardlink_to(beside)  # unlike a rename, a link never replaces a file
+            path.hardlink_to(temporary)  # unlike a rename, a link never replaces a file
         else:
-            beside.replace(path)
+            temporary.replace(path)
     except OSError as failure:
-        if failure.filename in (beside, str(beside)):  # nobody knows the temporary name
+        # Report the destination, since the temporary name means nothing to the user.
+        if failure.filename in (temporary, str(temporary)):
             failure.filename = str(path)
             failure.filename2 = None
         raise
     finally:
         with suppress(FileNotFoundError, NotADirectoryError):
-            beside.unlink()
+            temporary.unlink()
     if is_durable:
-        with suppress(PermissionError):  # a folder may allow writing, but not reading
+        with suppress(PermissionError):  # a directory can be writable but not readable
             _fsync_directory(path.parent)
 
 
 def flush_to_disk(descriptor: int, *, only_data: bool = False) -> None:
-    """Return when what was written to a file survives a loss of power. Raises OSError."""
+    """Flush a file to stable storage, so that it survives a power loss. Raises OSError."""
     if sys.platform == "darwin":  # its fsync leaves the data in the drive's cache
         import fcntl
 
         try:
             fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
             return
-        except OSError as failure:  # some file systems, such as those of a network, lack it
+        except OSError as failure:  # unsupported on some file systems, such as network mounts
             if failure.errno not in {errno.ENOTSUP, errno.EINVAL, errno.ENOTTY}:
                 raise
     (getattr(os, "fdatasync", os.fsync) if only_data else os.fsync)(descriptor)
 
 
 def create_anew(path: Path, mode: int = 0o666) -> BinaryIO:
-    """Remove what is at `path`, and open a new file there for writing.
+    """Delete `path` if it exists, and create a new file there for writing.
 
-    Use this for a temporary file with a known name outside of the home: another user or a cloned
-    project may have put a link or a file of its own there.
+    Use this for predictable temporary names outside the home, where another user or a cloned
+    project may have planted a symlink or file.
 
     Raises:
-        OSError: what is there cannot be removed, or was put there again.
+        OSError: The existing file could not be deleted, or was recreated in the meantime.
     """
     path.unlink(missing_ok=True)
     return os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, mode), "wb")
 
 
 def write_own(path: Path, data: bytes) -> None:
-    """Write a file that a person has named, but not through a link or into another user's file.
+    """Write to a user-specified path, refusing links and files that belong to another user.
 
     Raises:
-        OSError: it cannot be written, or somebody else has prepared it.
+        OSError: The write failed, or the existing file is unsafe.
     """
     flags = os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
     if path.is_symlink():
-        raise PermissionError(errno.EPERM, "it is a link; choose another name")
+        raise PermissionError(errno.EPERM, "the path is a link; choose another name")
     with os.fdopen(os.open(path, flags, 0o666), "wb") as file:
         found = os.fstat(file.fileno())
         if found.st_uid != os.geteuid() or found.st_nlink > 1 or not stat.S_ISREG(found.st_mode):
-            raise PermissionError(errno.EPERM, "it is not a file of your own; choose another name")
+            raise PermissionError(
+                errno.EPERM,
+                "the path is hard-linked, or is not a regular file that you own; choose "
+                "another name",
+            )
         file.truncate()
         file.write(data)
 
@@ -305,7 +307,7 @@ def make_private_directory(directory: Path) -> list[Path]:
         try:
             path.mkdir(mode=0o700)
             made.append(path)
-        except OSError:  # it exists, or it cannot be created: the last directory decides
+        except OSError:  # it may already exist; only a failure on the final directory matters
             if path == directory and not path.is_dir():
                 for empty in reversed(made):
                     empty.rmdir()
@@ -330,9 +332,9 @@ def _check_directory(directory: Path) -> None:
 
 def _check_owner_and_mode(path: Path, found: os.stat_result, *, remedy: str) -> None:
     if found.st_uid != os.geteuid():
-        raise KeyFileError(str(path), f"belongs to user {found.st_uid}, not to us")
+        raise KeyFileError(str(path), f"belongs to user {found.st_uid}, not to the current user")
     if found.st_mode & _OTHERS:
-        why = f"mode {stat.S_IMODE(found.st_mode):04o} lets others in"
+        why = f"mode {stat.S_IMODE(found.st_mode):04o} gives other users access"
         raise KeyFileError(str(path), why, hint=f"chmod {remedy} {shlex.quote(str(path))}")
 
 

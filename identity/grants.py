@@ -1,14 +1,14 @@
-"""Signed grants: rights that a node gives to another, which may pass on a part of them.
+"""Grants: signed permissions that one node gives to another, which may delegate a subset.
 
-    C ──grants──▶ D ──hands on──▶ E          E shows C the whole chain
+    C ──grants──▶ D ──delegates──▶ E         E presents the whole chain to C
         a2a:*         a2a:reader
 
-A chain is an array of at most four links. Each link is an envelope of kind `grant`: its author is
-the issuer, its audience the holder, and its body lists the rights. It expires within a day and
-answers the link before it. `open_grant` checks that no link allows more than its parent, expires
-later, or closes a cycle.
+A chain has at most four links. Each is a `grant` envelope whose author is the issuer, whose
+audience is the holder, and whose body lists the permissions. A link expires within a day and refers
+to its parent. `open_grant` checks that no link allows more than its parent, outlives it, or forms a
+cycle.
 
-Spec, with every byte of an example: docs/spec/grants.md.
+See docs/spec/grants.md for the format and a worked example.
 """
 
 import base64
@@ -50,7 +50,7 @@ class _GrantBody(Record):
 
 @dataclass(frozen=True, slots=True)
 class GrantHop:
-    """One link of a chain: `issuer` gives `holder` these rights until `until_ms`."""
+    """One link in a grant chain: `issuer` gives `holder` these permissions until `until_ms`."""
 
     id: bytes
     issuer: bytes
@@ -72,7 +72,7 @@ class Grant:
 
     @property
     def last(self) -> GrantHop:
-        """Return the last hop, which defines the rights of the holder."""
+        """The last hop, which defines the holder's permissions."""
         return self.links[-1]
 
     @property
@@ -81,7 +81,7 @@ class Grant:
 
     @property
     def issuer(self) -> bytes:
-        """Return the node that honours the grant."""
+        """The public key of the original issuer, on whose node the grant is valid."""
         return self.links[0].issuer
 
     @property
@@ -98,11 +98,14 @@ class Grant:
         return self.issuer, *(link.holder for link in self.links)
 
     def is_over(self, now_ms: int) -> bool:
-        """Return whether the grant has expired; `now_ms` is the highest wall clock ever seen."""
+        """Return whether the grant has expired.
+
+        Pass the latest wall-clock time seen as `now_ms`.
+        """
         return self.until_ms <= now_ms
 
     def __str__(self) -> str:
-        """Return the grant as one word of at most 5,500 characters, for people to copy."""
+        """Encode the grant as a copyable token of at most 5,500 characters."""
         return TEXT_PREFIX + base64.urlsafe_b64encode(self.raw).decode().rstrip("=")
 
 
@@ -118,16 +121,16 @@ def make_grant(
     until_ms: int,
     parent: Grant | None = None,
 ) -> Grant:
-    """Return a new grant for `holder`, or one that passes on a part of `parent`.
+    """Issue a new grant to `holder`, or delegate a subset of `parent`.
 
     Raises:
-        TrustRefused: wider or longer than its parent, a cycle, too many hops, or not held by
-            this node.
-        Malformed: it ends before it begins or after a day, says too much, or the key is weak.
+        TrustRefused: The grant exceeds or outlives its parent, forms a cycle, or `key` does
+            not hold the parent.
+        Malformed: The lifetime is invalid, the chain is too large, or the holder's key is weak.
     """
     before = parent.links if parent else ()
     if parent and parent.holder != key.public_key:
-        raise grant_refused("that grant is not this node's to hand on")
+        raise grant_refused("this node cannot delegate a grant that it does not hold")
     body = _GrantBody(len(before) + 1, frozenset(rights), scope).encode()
     try:
         check_public_key(holder)
@@ -157,32 +160,32 @@ def open_grant(
     holder: bytes,
     issuer: bytes | None = None,
 ) -> Grant:
-    """Verify a chain and return the grant.
+    """Verify a grant chain and return the grant.
+
+    Each link costs one Ed25519 verification plus 20 µs, so the cheap checks run first.
 
     Args:
-        data: at most CHAIN_BYTES_MAX bytes.
-        network: the name of our network.
-        now_ms: wall clock.
-        clock_high_ms: the highest wall clock ever stored; expiry is compared with it, without skew.
-        holder: the public key of the peer that presents the grant, proven by its link.
-        issuer: the required first issuer: this node, if it is to honour the grant; None for any.
+        data: At most CHAIN_BYTES_MAX bytes.
+        network: Our network's name.
+        now_ms: The current wall-clock time.
+        clock_high_ms: The latest time ever stored. Expiry is checked against it, with no skew.
+        holder: The authenticated public key of the peer that presents the grant.
+        issuer: The required original issuer (normally this node), or None to accept any.
 
     Raises:
-        Malformed: not a chain of grants.
-        TrustRefused: another holder or issuer, wider or longer than its parent, a
-            cycle, or links that do not follow each other.
-        BadSignature: a signature is wrong.
-        Expired, FromTheFuture: outside the time of validity.
-
-    Cost: one Ed25519 verification and 20 µs a link; checks without cryptography come first.
+        Malformed: The data is not a grant chain.
+        TrustRefused: The holder or issuer is wrong, a link exceeds its parent, or the chain
+            is broken or cyclic.
+        BadSignature: A signature is invalid.
+        Expired, FromTheFuture: The grant is outside its validity period.
     """
     parts = [_unopened(part) for part in _split(data)]
     authors = [part.header.author for part in parts]
     if issuer is not None and authors[0] != issuer:
-        raise grant_refused(f"it is from {Did(authors[0])}, who does not speak for this node")
+        raise grant_refused(f"it was issued by {Did(authors[0])}, not by this node")
     holders = [*authors[1:], holder]
     if len({authors[0], *holders}) != len(holders) + 1:
-        raise grant_refused("it comes back to who has held it before")
+        raise grant_refused("the delegation chain contains a cycle")
     links: list[GrantHop] = []
     for part, its_holder in zip(parts, holders, strict=True):
         link = _open_link(
@@ -211,7 +214,7 @@ def grant_bytes(text: str) -> bytes:
     try:
         data = base64.b64decode(coded + "=" * (-len(coded) % 4), altchars=b"-_", validate=True)
     except (binascii.Error, ValueError) as failure:
-        raise Malformed("grant", "a sign that does not belong there") from failure
+        raise Malformed("grant", "the token is not valid base64") from failure
     return data
 
 
@@ -223,7 +226,7 @@ def _split(data: bytes) -> list[bytes]:
     if type(parts) is not list or not 0 < len(parts) <= LINKS_MAX:
         raise Malformed("grant", f"expected an array of 1 to {LINKS_MAX} links")
     if any(type(part) is not bytes for part in parts):
-        raise Malformed("grant", "a link is a byte string")
+        raise Malformed("grant", "each link must be a byte string")
     return parts
 
 
@@ -234,7 +237,7 @@ def _unopened(part: bytes) -> envelope.Unopened:
         raise Malformed("grant", str(failure)) from failure
     if unopened.header.kind is not envelope.Kind.GRANT:
         raise Malformed(
-            "grant", f"an envelope of kind {unopened.header.kind.value} among its links"
+            "grant", f"the chain contains an envelope of kind {unopened.header.kind.value}"
         )
     return unopened
 
@@ -259,7 +262,7 @@ def _open_link(
         raise grant_refused(f"link {depth} is for {failure.audience.hex()}") from failure
     body = _GrantBody.decode(opened.body)
     if body.depth != depth:
-        raise Malformed("grant", f"link {depth} says that it is another")
+        raise Malformed("grant", f"link {depth} declares the wrong depth")
     assert opened.expires_ms is not None, "a grant must expire"
     link = GrantHop(opened.id, opened.author, holder, body.rights, body.scope, opened.expires_ms)
     if opened.in_reply_to != (parent.id if parent else None):
@@ -285,5 +288,5 @@ def _is_within(right: Right, held: Right) -> bool:
     return right.act == held.act and matches(held.glob, right.glob)
 
 
-# The names of the first release. mypy does not see this, so for it an unknown name stays an error.
+# Resolve legacy names. Assigning through globals() keeps unknown names an error for mypy.
 globals()["__getattr__"] = functools.partial(_alias, "grants")

@@ -1,18 +1,18 @@
-"""Ed25519 keys: DIDs, signing, verification, and the two file formats of a node's key.
+"""Ed25519 keys: DIDs, signing, verification and key files.
 
-Only libsodium verifies signatures. OpenSSL accepts 165 edge-case signatures that libsodium refuses
-(measured), so with both libraries in one mesh, nodes could disagree about a hostile signature.
+Only libsodium verifies signatures. In our measurements OpenSSL accepts 165 edge-case signatures
+that libsodium rejects, so mixing the two could make nodes disagree about a crafted signature.
 
-The node's X25519 key is derived from the same secret. A and −A are two Ed25519 keys with one X25519
-key and one secret: *twins*. The trust store never holds both, and the handshake binds the Ed25519
-key itself.
+The node's X25519 key is derived from the same secret. An Ed25519 key A and its negation −A, called
+its *twin*, map to the same X25519 key. So the trust store never holds both, and the handshake binds
+the Ed25519 key itself.
 
-The DID of a node or an agent is the did:key form of its public key:
+A node's or agent's DID is its public key in did:key form:
 
     did:key:z6Mki…  =  "did:key:z" + base58btc(0xed 0x01 ‖ 32 bytes)
 
-Each key has one valid text form. Messages and memory hold the 32 raw bytes; the text is for people
-and files. Source: W3C CCG did:key v0.7 §3; multicodec table, ed25519-pub.
+Each key has one canonical DID, which is used in files and for display. Messages and memory hold the
+32 raw bytes. See W3C CCG did:key v0.7 §3, and ed25519-pub in the multicodec table.
 """
 
 import base64
@@ -34,8 +34,8 @@ from identity.file_format import check_format, format_of
 
 PUBLIC_KEY_BYTES: Final = 32
 _PREFIX: Final = "did:key:z"
-# The unsigned varint of multicodec 0xed. base58 takes 7 µs for a DID, multiformats 52 µs and 220 ms
-# for its import (measured).
+# Multicodec 0xed as an unsigned varint. We use base58 directly (7 µs per DID), because multiformats
+# takes 52 µs, plus 220 ms to import.
 _ED25519_PUB: Final = b"\xed\x01"
 _LENGTH_MAX: Final = 64  # a DID has 56 characters; decoding base58 takes quadratic time
 SEED_BYTES: Final = 32
@@ -55,20 +55,19 @@ class Did:
 
     def __post_init__(self) -> None:
         if type(self.public_key) is not bytes or len(self.public_key) != PUBLIC_KEY_BYTES:
-            raise Malformed("did", "a public key is 32 bytes", text=repr(self.public_key))
+            raise Malformed("did", "a public key must be 32 bytes", text=repr(self.public_key))
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Read a DID. This does not check whether the key is safe; `check_public_key` does.
+        """Parse a DID. Use `check_public_key` to also reject weak keys.
 
         Raises:
-            Malformed: another method, another kind of key, a fragment, a digit that base58 does
-                not have, or not the one spelling of these bytes.
+            Malformed: `text` is not a canonical Ed25519 did:key without a fragment.
         """
         if type(text) is not str or not text.startswith(_PREFIX):
             raise Malformed("did", f"expected {_PREFIX}…", text=str(text))
         if len(text) > _LENGTH_MAX:
-            raise Malformed("did", f"{len(text)} characters are too many", text=text)
+            raise Malformed("did", f"too long ({len(text)} characters)", text=text)
         try:
             decoded = _decoded(text[len(_PREFIX) :])
         except ValueError as failure:
@@ -77,14 +76,14 @@ class Did:
             raise Malformed("did", "not an ed25519 public key", text=text)
         did = cls(decoded[len(_ED25519_PUB) :])
         if str(did) != text:
-            raise Malformed("did", "not the one spelling of its key", text=text)
+            raise Malformed("did", "not the canonical encoding of its key", text=text)
         return did
 
     def __str__(self) -> str:
         return _text(self.public_key)
 
 
-# More than the links of one node; without the cache, each DID costs 7 µs.
+# Large enough for all of a node's connected peers. Each miss costs 7 µs.
 @functools.lru_cache(maxsize=1_024)
 def _text(public_key: bytes) -> str:
     return _PREFIX + base58.b58encode(_ED25519_PUB + public_key).decode("ascii")
@@ -94,28 +93,31 @@ _decoded = functools.lru_cache(maxsize=1_024)(base58.b58decode)
 
 
 class SignedFormat(enum.Enum):
-    """The formats that keys sign, each with its first bytes; none is a prefix of another.
+    """The domain separation prefixes for signed data. No value is a prefix of another.
 
-    So a signature made for one purpose is never valid for another. All code signs through
-    `SigningKey.sign_as`. A new format is a new line here, and a test compares all of them.
+    This ensures that a signature made for one purpose is never valid for another. Always sign
+    through `SigningKey.sign_as`, and add a member here for each new format.
     """
 
     COSE = b"\x84\x6aSignature1"  # RFC 9052 §4.4: array of 4, text "Signature1"
     NOTE = b"akshi.log/"  # C2SP signed note: its first line is the log's origin
     JWS = b"eyJ"  # RFC 7515: base64url of the header's `{"`
-    AGENT = b"akshi.agent/"  # docs/spec/envelope.md: an agent's key names its node
+    AGENT = b"akshi.agent/"  # docs/spec/envelope.md: an agent confirms its node
     PACKAGE = b"akshi.package/"  # docs/spec/package.md
-    INVITATION = b"akshi.invitation/"  # docs/spec/handshake.md: whoever holds its secret
+    INVITATION = b"akshi.invitation/"  # docs/spec/handshake.md: proves knowledge of the secret
 
 
 class SigningKey:
-    """A secret key. Its text is its DID, pickling fails, and only `seed` reveals the secret."""
+    """An Ed25519 private key.
+
+    To avoid leaks, its repr shows only the DID and it cannot be pickled.
+    """
 
     __slots__ = ("_secret", "public_key", "seed")
 
     def __init__(self, seed: bytes) -> None:
         if type(seed) is not bytes or len(seed) != SEED_BYTES:
-            raise MalformedKey("a seed is 32 bytes")
+            raise MalformedKey("a seed must be 32 bytes")
         self.seed = seed
         self.public_key, self._secret = sodium.crypto_sign_seed_keypair(seed)
 
@@ -133,14 +135,14 @@ class SigningKey:
         return sodium.crypto_sign(message, self._secret)[:SIGNATURE_BYTES]
 
     def sign_as(self, signed_format: SignedFormat, message: bytes) -> bytes:
-        """Sign `message` after checking that it begins with the bytes of its format.
+        """Sign `message`, which must start with the prefix of `signed_format`.
 
         Raises:
-            Malformed: it begins otherwise, so the signature could pass for another format.
+            Malformed: The prefix is missing, so the signature could be valid for another format.
         """
         if not message.startswith(signed_format.value):
             raise Malformed(
-                "data", f"the message does not begin as format {signed_format.name} does"
+                "data", f"the message does not start with the {signed_format.name} prefix"
             )
         return self.sign(message)
 
@@ -149,13 +151,12 @@ class SigningKey:
         return sodium.crypto_sign_ed25519_sk_to_curve25519(self._secret)
 
     def derive_agent(self, name: str, generation: int) -> "SigningKey":
-        """Return the key of the agent `name`; each generation has another key.
+        """Derive the key of the agent `name`. Each generation has a different key.
 
-        The derivation is keyed BLAKE2b: even all agent keys together reveal nothing about the
-        node's seed.
+        The derivation uses keyed BLAKE2b, so agent keys reveal nothing about the node's seed.
 
         Raises:
-            MalformedKey: a name that is not text, or a negative generation.
+            MalformedKey: `name` is not a string, or `generation` is negative.
         """
         if type(name) is not str or type(generation) is not int or generation < 0:
             raise MalformedKey("an agent's key needs a name and a generation")
@@ -168,7 +169,7 @@ class SigningKey:
         return f"SigningKey({self.did})"
 
     def __reduce__(self) -> str:
-        raise TypeError("a signing key is not pickled")
+        raise TypeError("a signing key cannot be pickled")
 
 
 def verify(public_key: bytes, message: bytes, signature: bytes) -> None:
@@ -189,12 +190,12 @@ def verify(public_key: bytes, message: bytes, signature: bytes) -> None:
 
 
 def check_public_key(public_key: bytes) -> None:
-    """Refuse a key that no correct key generation produces; call this when trust is added.
+    """Reject a weak or invalid public key.
+
+    Call this before trusting a key; it takes about 60 µs.
 
     Raises:
-        MalformedKey: not canonical, of small order, or outside the prime-order group.
-
-    Cost: about 60 µs.
+        MalformedKey: The key is non-canonical, has small order, or is outside the main subgroup.
     """
     has_length = len(public_key) == PUBLIC_KEY_BYTES
     if not has_length or not sodium.crypto_core_ed25519_is_valid_point(public_key):
@@ -202,17 +203,15 @@ def check_public_key(public_key: bytes) -> None:
 
 
 def x25519_public(public_key: bytes) -> bytes:
-    """Return the X25519 key of an Ed25519 key (RFC 7748 §4.1, the birational map).
-
-    Raises:
-        MalformedKey: as `check_public_key`.
+    """Convert an Ed25519 public key to X25519 (RFC 7748 §4.1). Raises MalformedKey if it is
+    weak.
     """
     check_public_key(public_key)
     return sodium.crypto_sign_ed25519_pk_to_curve25519(public_key)
 
 
 def twin(public_key: bytes) -> bytes:
-    """Return the key −A for A: the sign of x is the top bit of the last byte (RFC 8032 §5.1.2)."""
+    """Negate a public key by flipping the sign of x, the last byte's top bit (RFC 8032 §5.1.2)."""
     return public_key[:-1] + bytes([public_key[-1] ^ 0x80])
 
 
@@ -230,7 +229,7 @@ _SEALED: Final = "AKSHI SEALED PRIVATE KEY"
 _PKCS8: Final = bytes.fromhex("302e020100300506032b657004220420")
 _PASSES: Final = 3  # libsodium's MODERATE: 0.4 s and 256 MiB (measured)
 _MEMORY_BYTES: Final = 256 << 20
-# A file with a higher number would block the node for too long at its start.
+# Bound the Argon2 parameters, so that a key file cannot stall startup.
 _PASSES_MAX: Final = 16
 _MEMORY_BYTES_MIN: Final = 8 << 10
 _MEMORY_BYTES_MAX: Final = 1 << 30
@@ -269,13 +268,13 @@ def sealed_pem(seed: bytes, passphrase: str, *, salt: bytes, nonce: bytes) -> by
 
 
 def read_pem(data: bytes, passphrase: str | None, *, path: str) -> bytes:
-    """Return the seed in a key file of either form; `path` is for the messages.
+    """Return the seed from a plain or encrypted key file. `path` is used in error messages.
 
     Raises:
-        PassphraseNeeded: the file is encrypted and `passphrase` is None.
-        KeyFileError: the passphrase does not open it.
-        NewerFormat: a later release wrote the file.
-        MalformedKey: neither format.
+        PassphraseNeeded: The file is encrypted and `passphrase` is None.
+        KeyFileError: Decryption failed.
+        NewerFormat: A later release wrote the file.
+        MalformedKey: The file is not in either format.
     """
     label, content = _from_pem(data)
     if label == _PLAIN:
@@ -290,7 +289,7 @@ def read_pem(data: bytes, passphrase: str | None, *, path: str) -> bytes:
     try:
         return sodium.crypto_secretbox_open(sealed.box, sealed.nonce, key)
     except CryptoError as failure:
-        raise KeyFileError(path, "wrong passphrase, or a damaged file") from failure
+        raise KeyFileError(path, "wrong passphrase, or the file is corrupt") from failure
 
 
 def _stretch(passphrase: str, salt: bytes, passes: int, memory_bytes: int) -> bytes:
@@ -316,8 +315,8 @@ def _from_pem(data: bytes) -> tuple[str, bytes]:
         text = "".join(data.decode("ascii").splitlines()[1:-1])
         content = base64.b64decode(text, validate=True)
     except (UnicodeDecodeError, binascii.Error) as failure:
-        raise MalformedKey("not pem") from failure
+        raise MalformedKey("not a PEM file") from failure
     for label in (_PLAIN, _SEALED):
         if _pem(label, content) == data:
             return label, content
-    raise MalformedKey(f"not pem of label {_PLAIN} or {_SEALED}")
+    raise MalformedKey(f"not a PEM file labeled {_PLAIN} or {_SEALED}")

@@ -1,4 +1,4 @@
-"""Records as lines that people copy: a prefix, and the record in Base58Check."""
+"""Encode records, such as invitations, as copyable strings: a prefix followed by Base58Check."""
 
 from typing import TypeVar
 
@@ -15,18 +15,16 @@ def write_line(prefix: str, record: Record) -> str:
 
 
 def read_line(prefix: str, kind: type[RecordT], text: str) -> RecordT:
-    """Return the record in a line; white space within it is ignored.
-
-    Raises:
-        Malformed: the line is damaged, or it is something else.
-    """
+    """Decode a string from `write_line`, ignoring whitespace. Raises Malformed if it is invalid."""
     word = "".join(text.split())
     if not word.startswith(prefix):
-        raise Malformed("line", f"it begins with {prefix}")
+        raise Malformed("line", f"expected it to start with {prefix}")
     if len(word) > len(prefix) + kind.BYTES_MAX * 7 // 5:  # base58 needs 1.37 characters per byte
         raise Malformed("line", "it is too long")
     try:
         data = base58.b58decode_check(word.removeprefix(prefix))
     except ValueError as failure:
-        raise Malformed("line", "a part is missing or changed") from failure
+        raise Malformed(
+            "line", "the checksum does not match; a part is missing or changed"
+        ) from failure
     return kind.decode(data)

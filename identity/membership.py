@@ -1,13 +1,13 @@
-"""What a fleet signs: who its registrar is, who its members are, and who is out.
+"""Fleet certificates: the registrar's appointment, memberships and revocation lists.
 
     fleet key ──appoints──▶ registrar ──admits──▶ member      a name and tags, for 7 days
     (offline)                   └──────revokes──▶ a numbered list of keys and invitations
 
-A membership and a list are each an array of two envelopes, the appointment first. So whoever knows
-the fleet's key can check them without asking anybody. Neither gives a right: each node decides
-what a tag may do there (`identity.trust.Fleet`).
+A membership or revocation list is a chain of two envelopes that starts with the registrar's
+certificate, so anyone with the fleet's public key can verify it offline. Membership grants no
+permissions: each node decides what a tag may do (see `identity.trust.Fleet`).
 
-Spec, with every byte of an example: docs/spec/fleet.md.
+See docs/spec/fleet.md for the format and a worked example.
 """
 
 from collections.abc import Iterable
@@ -47,10 +47,10 @@ __all__ = [
 
 LIFE_MS: Final = envelope.MEMBER_LIFE_MS_MAX
 CHAIN_BYTES_MAX: Final = 2_048  # the longest names and the most tags take 1,830
-LIST_BYTES_MAX: Final = envelope.ENVELOPE_BYTES_MAX  # one message of a link or a broker
+LIST_BYTES_MAX: Final = envelope.ENVELOPE_BYTES_MAX  # fits in one link or broker message
 REVOKED_KEYS_MAX: Final = 1_600
 REVOKED_INVITATIONS_MAX: Final = 128
-NUMBER_MAX: Final = (1 << 53) - 1  # every reader keeps this integer exact
+NUMBER_MAX: Final = (1 << 53) - 1  # the largest safe integer in JavaScript
 _FORMAT: Final = "membership"
 
 
@@ -94,17 +94,19 @@ class _ListBody(Record):
 
     def check(self) -> None:
         if any(list(keys) != sorted(set(keys)) for keys in (self.keys, self.invitations)):
-            raise Malformed(_FORMAT, "a list expects its keys in order, each once")
+            raise Malformed(
+                _FORMAT, "a revocation list must have its keys in order, without duplicates"
+            )
 
 
 @dataclass(frozen=True, slots=True)
 class Appointment:
-    """The word of a fleet's key that `registrar` may give the tags that match one of `tags`."""
+    """A certificate from the fleet key that lets `registrar` admit members with matching `tags`."""
 
     id: bytes
     fleet: bytes
     registrar: bytes
-    name: str  # of the fleet; a proposal, since each node names a fleet as it likes
+    name: str  # the fleet's suggested name; each node may choose its own
     tags: frozenset[str]
     issued_ms: int
     until_ms: int | None
@@ -116,7 +118,7 @@ class Appointment:
 
 @dataclass(frozen=True, slots=True)
 class Membership:
-    """A checked chain. `invitation` is the public key of the one that it came by, or empty."""
+    """A verified fleet membership. `invitation` is the key of the invitation used, if any."""
 
     appointment: Appointment
     key: bytes
@@ -141,7 +143,10 @@ class Membership:
 
 @dataclass(frozen=True, slots=True)
 class RevocationList:
-    """A checked list of all who are out of a fleet. It replaces each list of a lower `rank`."""
+    """A fleet's verified list of revoked keys and invitations.
+
+    It supersedes any of lower `rank`.
+    """
 
     appointment: Appointment
     number: int
@@ -155,11 +160,11 @@ class RevocationList:
 
     @property
     def rank(self) -> tuple[int, int]:
-        """A later appointment outranks every number, so a stolen registrar can be replaced."""
+        """The list's precedence. A newer registrar always wins, so a stolen one can be replaced."""
         return self.appointment.issued_ms, self.number
 
     def revokes(self, key: bytes, invitation: bytes, registrar: bytes, appointed_ms: int) -> bool:
-        """Return whether a membership is void: by its key, its invitation, or its registrar."""
+        """Return whether a membership's key or invitation is revoked, or its registrar replaced."""
         ours = self.appointment
         is_replaced = registrar != ours.registrar and appointed_ms < ours.issued_ms
         return is_replaced or key in self.keys or invitation in self.invitations
@@ -176,10 +181,10 @@ def appoint(
     issued_ms: int,
     until_ms: int | None = None,
 ) -> Appointment:
-    """Return the appointment of a registrar; in `tags`, `*` stands for any characters.
+    """Issue a registrar certificate. In `tags`, `*` is a wildcard.
 
     Raises:
-        Malformed: a bad name, tag, key or time.
+        Malformed: A name, tag, key or time is invalid.
     """
     data = envelope.seal(
         fleet_key,
@@ -207,11 +212,13 @@ def make_membership(
     issued_ms: int,
     until_ms: int | None = None,
 ) -> Membership:
-    """Return a membership that ends after 7 days, or earlier with the appointment.
+    """Issue a membership.
+
+    By default it lasts 7 days, or until the registrar's certificate expires.
 
     Raises:
-        Malformed: a bad name, tag, key or time.
-        TrustRefused: the appointment is another node's, or does not cover a tag.
+        Malformed: A name, tag, key or time is invalid.
+        TrustRefused: The certificate belongs to another node, or does not allow a tag.
     """
     if until_ms is None:
         until_ms = min(issued_ms + LIFE_MS, appointment.until_ms or NUMBER_MAX)
@@ -241,11 +248,11 @@ def make_revocations(
     nonce: bytes,
     issued_ms: int,
 ) -> RevocationList:
-    """Return the list with this `number`, which names all that are out, and not only the news.
+    """Sign version `number` of the revocation list. Pass all revocations, not just new ones.
 
     Raises:
-        Malformed: too many keys or invitations.
-        TrustRefused: the appointment is another node's.
+        Malformed: There are too many keys or invitations.
+        TrustRefused: The certificate belongs to another node.
     """
     body = _ListBody(number, tuple(sorted(set(keys))), tuple(sorted(set(invitations))))
     data = envelope.seal(
@@ -261,16 +268,19 @@ def make_revocations(
 
 
 def fleet_of(chain: bytes) -> bytes:
-    """Return the fleet that a membership or a list claims to be of; no signature is checked.
+    """Return the fleet key that a membership or revocation list claims, without verifying it.
 
     Raises:
-        Malformed: not an array of two envelopes.
+        Malformed: `chain` is not an array of two envelopes.
     """
     return _unopened(_split(chain, LIST_BYTES_MAX)[0], Kind.REGISTRAR).header.author
 
 
 def open_appointment(data: bytes, *, network: str, now_ms: int, registrar: bytes) -> Appointment:
-    """Verify that `data` appoints `registrar` now. Raises as `open_membership`."""
+    """Verify that `data` is a current certificate for `registrar`.
+
+    See `open_membership` for errors.
+    """
     appointment = _appointment(data, registrar, network)
     _check_time(appointment.issued_ms, appointment.until_ms, now_ms)
     return appointment
@@ -279,29 +289,29 @@ def open_appointment(data: bytes, *, network: str, now_ms: int, registrar: bytes
 def open_membership(
     data: bytes, *, network: str, now_ms: int, holder: bytes, may_be_over: bool = False
 ) -> Membership:
-    """Verify a chain. The caller decides whether its fleet counts, and whether it is revoked.
+    """Verify a membership's two signatures and its validity period.
+
+    The caller must still check that the fleet is trusted and the member is not revoked.
 
     Args:
-        data: at most CHAIN_BYTES_MAX bytes.
-        network: the name of our network.
-        now_ms: wall clock.
-        holder: the key that the chain must be for, proven in another way.
-        may_be_over: also return a membership that has ended, to renew it or to check old entries.
+        data: At most CHAIN_BYTES_MAX bytes.
+        network: Our network's name.
+        now_ms: The current wall-clock time.
+        holder: The member's public key, already authenticated by the caller.
+        may_be_over: Accept an expired membership, for renewal or to verify old entries.
 
     Raises:
-        Malformed: not a chain of an appointment and a membership.
-        BadSignature: a signature is wrong, or is for another network.
-        TrustRefused: it is another's, or goes beyond its appointment.
-        Expired, FromTheFuture: outside the time of validity.
-
-    Cost: two Ed25519 verifications.
+        Malformed: The data is not a registrar certificate followed by a membership.
+        BadSignature: A signature is invalid or is for another network.
+        TrustRefused: The membership is for another node, or exceeds the certificate.
+        Expired, FromTheFuture: The membership is outside its validity period.
     """
     appointment, opened = _open_chain(_split(data, CHAIN_BYTES_MAX), Kind.MEMBER, holder, network)
     body = _MemberBody.decode(opened.body)
     until_ms = opened.expires_ms
     assert until_ms is not None, "a membership must expire"
     if appointment.until_ms is not None and until_ms > appointment.until_ms:
-        raise _refused("it outlives the appointment of its registrar")
+        raise _refused("it outlives its registrar's certificate")
     for tag in sorted(body.tags):
         if not appointment.may_give(tag):
             raise _refused(f"its registrar may not give the tag {tag}")
@@ -313,9 +323,9 @@ def open_membership(
 
 
 def open_revocations(data: bytes, *, network: str, now_ms: int) -> RevocationList:
-    """Verify a list, of a registrar whose appointment has not ended. Raises as `open_membership`.
+    """Verify a revocation list from an unexpired registrar. See `open_membership` for errors.
 
-    A list from a clock that is ahead is valid: a wrong clock must not keep anybody in.
+    A future issue time is accepted, because a wrong clock must not delay a revocation.
     """
     parts = _split(data, LIST_BYTES_MAX)
     appointment, opened = _open_chain(parts, Kind.REVOKED_MEMBERS, None, network)
@@ -333,7 +343,7 @@ def _open_chain(
     appointment = _appointment(parts[0], second.header.author, network)
     opened = _open(second, audience, network)
     if opened.in_reply_to != appointment.id:
-        raise _refused("it belongs to another appointment")
+        raise _refused("it refers to a different registrar certificate")
     return appointment, opened
 
 
@@ -352,9 +362,12 @@ def _open(part: envelope.Unopened, audience: bytes | None, network: str) -> Enve
     except Malformed as failure:
         raise Malformed(_FORMAT, failure.why) from failure
     except WrongAudience as failure:
-        raise _refused(f"its {part.header.kind.value} is {Did(failure.audience)}") from failure
+        raise _refused(
+            f"the {part.header.kind.value} certificate was issued to another node, "
+            f"{Did(failure.audience)}"
+        ) from failure
     if max(issued_ms, opened.expires_ms or 0) > NUMBER_MAX:
-        raise Malformed(_FORMAT, "a time out of range")
+        raise Malformed(_FORMAT, "a timestamp is out of range")
     return opened
 
 

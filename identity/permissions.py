@@ -1,21 +1,22 @@
-"""Rights and scopes: the permissions that a node gives to other nodes.
+"""The permissions that a node gives to other nodes.
 
-A `Right` allows a trusted node one kind of act: `a2a:GLOB` to send tasks to agents,
-`journal:GLOB` to share journals.
+A `Right` allows one kind of action: `a2a:GLOB` to send tasks to agents, or `journal:GLOB` to share
+journals.
 
-A `Scope` limits what the tasks of that node may use here. It holds capabilities, each whole or
-narrowed, and an amount of money per day:
+A `Scope` limits what that node's tasks may use here. It holds a daily budget and a set of
+capabilities, each optionally restricted to a target:
 
-    filesystem                  every directory that the agent itself may see
+    filesystem                  every directory that the agent itself may access
     filesystem:notes            only this directory
     http_fetch:GET api.example.com/v1
-    a2a:did:key:z6Mk…/read*     agents of that node; `self/read*` are this node's own
-    a2a:@gpu/clerk              an agent of the pool `gpu`, and of no node by itself
-    inference:llama*            models by name          mcp:files/read*   tools of a server
-    journal  database  spend    have no narrower form
+    a2a:did:key:z6Mk…/read*     that node's agents; `self/read*` means this node's
+    a2a:@gpu/clerk              an agent through the pool `gpu`, but not on a specific node
+    inference:llama*            models by name
+    mcp:files/read*             a server's tools
+    journal  database  spend    cannot be restricted
 
-A scope never adds a permission: an agent that works for another node needs its own capability and
-the scope. Spec: docs/spec/grants.md.
+A scope never adds permissions: a call on behalf of another node must be allowed by both the agent's
+capabilities and the scope. See docs/spec/grants.md.
 """
 
 import re
@@ -32,8 +33,8 @@ from identity.keys import Did
 ACTS: Final = ("a2a", "journal", "keeper")
 TARGET_LENGTH_MAX: Final = 255
 SCOPE_CHARS_MAX: Final = 255
-CAPS_MAX: Final = 64  # in one scope; each host call for another node's task reads them all
-# About nine thousand million units; every JSON reader keeps this integer exact.
+CAPS_MAX: Final = 64  # per scope; every host call for a peer's task scans them
+# About nine billion currency units, and the largest integer that all JSON parsers preserve.
 MICRO_MAX: Final = (1 << 53) - 1
 SELF: Final = "self"
 _MICRO_DIGITS: Final = 6
@@ -50,17 +51,15 @@ _ENDPOINT: Final = re.compile(
     re.ASCII,
 )
 _PORTS: Final = {"https": "443", "http": "80"}
-_TAG: Final = re.compile(r"[a-z0-9][a-z0-9_-]{0,31}")  # also a part of a subject at a broker
+_TAG: Final = re.compile(r"[a-z0-9][a-z0-9_-]{0,31}")  # tags also appear in NATS subjects
 
 
 @dataclass(frozen=True, slots=True, order=True)
 class Right:
-    """Permission to send tasks to the agents, or to share the journals, whose names match a glob.
+    """Permission to send tasks to agents, or to share journals, whose names match a glob.
 
-    A node with `keeper:` beside `journal:` keeps a journal for the members of a fleet.
-
-    `*` matches any run of characters, including an empty one. Every other character matches itself,
-    and case matters.
+    A node with both `keeper:` and `journal:` stores a journal on behalf of a fleet's members.
+    Matching is case-sensitive, and the only wildcard is `*`, for zero or more characters.
 
     >>> Right.parse("a2a:read*").covers("a2a", "reader")
     True
@@ -77,7 +76,9 @@ class Right:
                 "right", f"expected one of {', '.join(ACTS)} before the colon", text=str(self)
             )
         if len(self.glob) > TARGET_LENGTH_MAX:
-            raise Malformed("right", f"at most {TARGET_LENGTH_MAX} characters", text=str(self))
+            raise Malformed(
+                "right", f"expected at most {TARGET_LENGTH_MAX} characters", text=str(self)
+            )
         if not _GLOB.fullmatch(self.glob):
             raise Malformed(
                 "right", "expected letters, digits and ._-* after the colon", text=str(self)
@@ -166,7 +167,7 @@ def _endpoint(text: str) -> _Endpoint | None:
 
 @dataclass(frozen=True, slots=True)
 class CapRight:
-    """One capability, whole or narrowed to a scope.
+    """A capability, optionally restricted to the targets that match `scope`.
 
     >>> whole, narrow = CapRight.parse("filesystem"), CapRight.parse("filesystem:notes")
     >>> whole.covers(narrow), narrow.covers(whole)
@@ -184,9 +185,11 @@ class CapRight:
         if self.scope is None:
             return
         if len(self.scope) > SCOPE_CHARS_MAX:
-            raise Malformed("capability", f"at most {SCOPE_CHARS_MAX} characters", text=str(self))
+            raise Malformed(
+                "capability", f"expected at most {SCOPE_CHARS_MAX} characters", text=str(self)
+            )
         form = _SCOPES.get(self.capability)
-        why = form.why_not(self.scope) if form else f"{self.capability} has no narrower form"
+        why = form.why_not(self.scope) if form else f"{self.capability} does not accept a scope"
         if why:
             raise Malformed("capability", why, text=str(self))
 
@@ -199,7 +202,10 @@ class CapRight:
         return self.capability if self.scope is None else f"{self.capability}:{self.scope}"
 
     def covers(self, other: "CapRight") -> bool:
-        """Return whether `other` allows nothing beyond this right; False if that is not certain."""
+        """Return whether this permission includes everything in `other`.
+
+        If unsure, return False.
+        """
         if self.capability != other.capability:
             return False
         if self.scope is None or self.scope == other.scope:
@@ -207,11 +213,16 @@ class CapRight:
         return other.scope is not None and self.covers_target(other.scope)
 
     def covers_target(self, target: str) -> bool:
-        """Return whether the scope contains a target, written as a scope; not for endpoints."""
+        """Return whether `target`, written in scope syntax, is allowed.
+
+        Do not use this for URLs.
+        """
         return self.scope is None or _SCOPES[self.capability].covers(self.scope, target)
 
     def resolve_self(self, node: str) -> "CapRight":
-        """Return this right for readers on other nodes: `self` becomes the DID of `node`."""
+        """Replace `self/` with the DID `node`, so that other nodes interpret this permission
+        correctly.
+        """
         if self.capability == "a2a" and self.scope and self.scope.startswith(f"{SELF}/"):
             return CapRight(self.capability, node + self.scope[len(SELF) :])
         return self
@@ -222,17 +233,19 @@ class CapRight:
 
     @property
     def is_absolute(self) -> bool:
-        """Return whether the right means the same on every node."""
+        """Whether this permission means the same on every node, that is, it does not use
+        `self/`.
+        """
         return self.capability != "a2a" or not (self.scope or "").startswith(f"{SELF}/")
 
 
 class _ScopeForm(NamedTuple):
-    """The form of the scopes of one capability.
+    """How to validate and compare the scopes of one capability.
 
     Attributes:
-        why_not: returns the reason why a text is not a scope, or None.
-        covers: whether a scope contains another scope, or a target. A `*` in the other one is
-            compared like any other character, so only a `*` in the scope matches it.
+        why_not: Returns the reason that a string is not a valid scope, or None.
+        covers: Returns whether a scope includes another scope or a target. A `*` in the
+            second argument is a literal character.
     """
 
     why_not: Callable[[str], str | None]
@@ -285,7 +298,7 @@ def _covers_pair(scope: str, other: str) -> bool:
     return not slash or (bool(its_slash) and matches(second, its_second))
 
 
-# A capability that is missing here has no narrower form.
+# Capabilities that are not listed here do not accept a scope.
 _SCOPES: Final[Mapping[str, _ScopeForm]] = {
     "a2a": _ScopeForm(_why_no_agents, _covers_pair),
     "filesystem": _ScopeForm(_want(_GLOB, "the name of a directory"), matches),
@@ -297,7 +310,7 @@ _SCOPES: Final[Mapping[str, _ScopeForm]] = {
 
 @dataclass(frozen=True, slots=True)
 class DailySpend(Record):
-    """The money that tasks of one node may spend in a day, in millionths of the currency unit.
+    """The daily spending limit for one node's tasks, in millionths of the currency unit.
 
     >>> str(DailySpend.parse("2EUR/day"))
     '2.00EUR/day'
@@ -337,9 +350,9 @@ class DailySpend(Record):
 
 @dataclass(frozen=True, slots=True)
 class Scope(Record):
-    """The most that the tasks of another node may use here: capabilities, and money per day.
+    """The capabilities and daily budget that another node's tasks may use on this node.
 
-    The empty scope allows functions that need no capability, and nothing else.
+    The empty scope allows only functions that need no capability.
     """
 
     caps: Annotated[frozenset[CapRight], 1, Length(0, CAPS_MAX)] = frozenset()
@@ -347,19 +360,21 @@ class Scope(Record):
 
     def __post_init__(self) -> None:
         if len(self.caps) > CAPS_MAX:
-            raise Malformed("capability", f"at most {CAPS_MAX} of them", text="caps")
+            raise Malformed(
+                "capability", f"at most {CAPS_MAX} capabilities are allowed", text="caps"
+            )
         if self.spend is not None and SPEND not in self.caps:
             raise Malformed(
-                "capability", "an amount without the capability spend", text=str(self.spend)
+                "capability", "a budget requires the spend capability", text=str(self.spend)
             )
 
     @classmethod
     def of(cls, caps: Iterable[CapRight], spend: DailySpend | None = None) -> Self:
-        """Return a scope; an amount of money includes the capability to spend."""
+        """Create a scope, adding the spend capability if a budget is given."""
         return cls(frozenset(caps) | ({SPEND} if spend else frozenset()), spend)
 
     def covers(self, other: "Scope") -> bool:
-        """Return whether `other` allows nothing beyond this scope."""
+        """Return whether this scope includes everything in `other`."""
         if not all(any(mine.covers(theirs) for mine in self.caps) for theirs in other.caps):
             return False
         return other.spend is None or (self.spend is not None and self.spend.covers(other.spend))
@@ -380,7 +395,9 @@ class Scope(Record):
         return Scope(kept, spend)
 
     def join(self, other: "Scope") -> "Scope":
-        """Return the scope that either allows: the larger amount, or ours if currencies differ."""
+        """Return the union of two scopes, with the larger budget (or ours, if currencies
+        differ).
+        """
         spend = self.spend or other.spend
         if other.spend and spend and other.spend.covers(spend):
             spend = other.spend
@@ -389,12 +406,14 @@ class Scope(Record):
         return Scope(frozenset(kept) | ((self.caps | other.caps) & {SPEND}), spend)
 
     def resolve_self(self, node: str) -> "Scope":
-        """Return this scope for readers on other nodes; see `CapRight.resolve_self`."""
+        """Replace `self/` with the DID `node` in every capability."""
         return Scope(frozenset(cap.resolve_self(node) for cap in self.caps), self.spend)
 
     def check(self) -> None:
         if not all(cap.is_absolute for cap in self.caps):
-            raise Malformed("capability", "self means another node to each reader", text="scope")
+            raise Malformed(
+                "capability", "'self' is ambiguous between nodes; use a DID", text="scope"
+            )
 
     def __str__(self) -> str:
         parts = sorted(map(str, self.caps - ({SPEND} if self.spend else frozenset())))
@@ -407,10 +426,10 @@ SPEND: Final = CapRight("spend")
 NOTHING: Final = Scope()
 
 
-def _narrower(one: CapRight, other: CapRight) -> tuple[CapRight, ...]:
-    if one.covers(other):
+def _narrower(first: CapRight, other: CapRight) -> tuple[CapRight, ...]:
+    if first.covers(other):
         return (other,)
-    return (one,) if other.covers(one) else ()
+    return (first,) if other.covers(first) else ()
 
 
 def is_tag(text: str) -> bool:

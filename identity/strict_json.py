@@ -1,7 +1,7 @@
-"""Read JSON so strictly that all readers understand a text alike.
+"""A strict JSON parser that rejects input on which parsers could disagree.
 
-A key that occurs twice, NaN, an infinite number, an integer beyond 64 bits and invalid Unicode are
-refused. There is no limit of length: the caller has one.
+It rejects duplicate keys, NaN, infinities, integers over 20 characters, and invalid Unicode. The
+caller must limit the input's length.
 """
 
 import json
@@ -12,20 +12,16 @@ from identity.errors import Malformed
 
 
 def loads(text: str) -> Any:
-    """Return the value of `text`.
-
-    Raises:
-        Malformed: not strict JSON, or nested too deeply for Python.
-    """
+    """Parse `text`. Raises Malformed if it is not strict JSON or is nested too deeply."""
     try:
         value = _DECODER.decode(text)
-        text.encode()  # fails for half of a surrogate pair, which an escape may also produce
+        text.encode()  # rejects lone surrogates; escaped ones are checked next
         if "\\ud" in text or "\\uD" in text:
             json.dumps(value, ensure_ascii=False).encode()
     except json.JSONDecodeError as failure:
         raise Malformed("json", f"not JSON at character {failure.pos}") from failure
     except UnicodeEncodeError as failure:
-        raise Malformed("json", "text that is not unicode") from failure
+        raise Malformed("json", "a string is not valid unicode") from failure
     except RecursionError as failure:
         raise Malformed("json", "nested too deeply") from failure
     return value
@@ -46,14 +42,14 @@ def _integer(digits: str) -> int:
     # Every 64-bit number has at most twenty characters; int() of a megabyte of digits takes
     # seconds.
     if len(digits) > 20:
-        raise Malformed("json", "a number beyond 64 bits")
+        raise Malformed("json", "an integer exceeds 64 bits")
     return int(digits)
 
 
 def _finite(digits: str) -> float:
     number = float(digits)
     if not math.isfinite(number):
-        raise Malformed("json", "a number that is not finite")
+        raise Malformed("json", "a number is not finite")
     return number
 
 

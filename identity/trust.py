@@ -1,8 +1,8 @@
 """The store of trusted nodes and fleets.
 
-Trust alone only allows a node to connect. A key that its owner has revoked can never be trusted
-again. Programs import the store's values from here, too: rights and scopes (`permissions.py`), and
-entries (`trust_entries.py`).
+Being trusted only allows a node to connect; anything more needs a permission. A key revoked by its
+owner can never be trusted again. This module also re-exports the types from `permissions.py` and
+`trust_entries.py`.
 """
 
 import json
@@ -103,26 +103,26 @@ class TrustStore:
         return self._trusted.get(public_key)
 
     def is_on_file(self, public_key: bytes) -> bool:
-        """Return whether the store has an entry for this key, even an ended one or a revocation."""
+        """Return whether the store knows this key, even as an expired or revoked one."""
         return public_key in self._trusted or self.is_revoked(public_key)
 
     def is_revoked(self, public_key: bytes) -> bool:
-        """Return whether the owner of this key has revoked it, or its twin."""
+        """Return whether this key or its negation has been revoked."""
         return public_key in self.revoked or twin(public_key) in self.revoked
 
     def labelled(self, tag: str) -> list[bytes]:
-        """Return the keys of the entries with this label, also of those that have expired."""
+        """Return the keys of the entries with this tag, including expired entries."""
         return [key for key, trusted in self._trusted.items() if tag in trusted.tags]
 
     def own_devices(self) -> list[bytes]:
-        """Return the keys of the entries that approve, also of those that have expired."""
+        """Return the keys of the owner's own devices, including expired entries."""
         return [key for key, trusted in self._trusted.items() if trusted.approves]
 
     def lookup(self, public_key: bytes, now_ms: int) -> Trusted | None:
-        """Return the entry for this key if the node is trusted now, else None.
+        """Return the entry for this key if the node is currently trusted, otherwise None.
 
-        `now_ms` is the highest wall clock this node has seen: a clock that is set back does not
-        renew trust.
+        Pass the latest wall-clock time seen as `now_ms`, so that setting the clock back cannot
+        revive expired trust.
         """
         trusted = self._trusted.get(public_key)
         if trusted is None or (trusted.until_ms is not None and trusted.until_ms <= now_ms):
@@ -130,7 +130,7 @@ class TrustStore:
         return trusted
 
     def covers(self, public_key: bytes, act: str, target: str, now_ms: int) -> bool:
-        """Return whether the node has the right to do `act` on `target` now."""
+        """Return whether the node currently has permission to perform `act` on `target`."""
         trusted = self.lookup(public_key, now_ms)
         return trusted is not None and trusted.covers(act, target)
 
@@ -157,15 +157,16 @@ class TrustStore:
         as_member: bool = False,
         approves: bool = False,
     ) -> "TrustStore":
-        """Return a store that trusts this node, or gives it more rights; None changes nothing.
+        """Return a copy that trusts this node, merging the arguments into any existing entry.
 
-        An entry holds only for a member as long as all that was added to it was `as_member`.
+        Arguments that are None leave their field unchanged. The entry depends on fleet membership
+        only if every addition was made with `as_member`.
 
         Raises:
-            MalformedKey: no correct key generation produces this key.
-            TrustRefused: the key or its twin is revoked; its twin is trusted
-                (one secret, two names); the name belongs to another node.
-            Malformed: an invalid name or address, or more capabilities than one scope holds.
+            MalformedKey: The key is weak or invalid.
+            TrustRefused: The key is revoked, its negation is revoked or trusted, or the name is
+                in use.
+            Malformed: The name or address is invalid, or there are too many capabilities.
         """
         self._check_new(public_key, self._trusted)
         before = self._trusted.get(public_key, Trusted(public_key, as_member=True))
@@ -190,31 +191,40 @@ class TrustStore:
         return self._with({**self._trusted, public_key: after})
 
     def without_right(self, public_key: bytes, right: Right) -> "TrustStore":
-        """Return a store in which this node has lost `right`; its other rights may still cover it.
+        """Return a copy with `right` removed from this node.
+
+        A broader permission may still apply.
 
         Raises:
-            TrustRefused: the node does not have exactly this right.
+            TrustRefused: The node does not have exactly this permission.
         """
         trusted = self._trusted.get(public_key)
         if trusted is None or right not in trusted.rights:
             raise TrustRefused(
-                f"{self.name_of(public_key)} has no right {right}", hint="akshi-node trust list"
+                f"{self.name_of(public_key)} does not have the permission {right}",
+                hint="akshi-node trust list",
             )
         less = replace(trusted, rights=trusted.rights - {right})
         return self._with({**self._trusted, public_key: less})
 
     def without_approving(self, public_key: bytes) -> "TrustStore":
-        """Return a store in which this node answers no questions. Raises TrustRefused."""
+        """Return a copy in which this node cannot approve requests.
+
+        Raises TrustRefused if it already cannot.
+        """
         trusted = self._trusted.get(public_key)
         if trusted is None or not trusted.approves:
             raise TrustRefused(
-                f"{self.name_of(public_key)} is no own device that approves",
-                hint="other operators are in [approval] operators of runtime.toml",
+                f"{self.name_of(public_key)} is not registered as your own device",
+                hint="to remove other approvers, edit [approval] operators in runtime.toml",
             )
         return self._with({**self._trusted, public_key: replace(trusted, approves=False)})
 
     def without_cap(self, public_key: bytes, cap: CapRight) -> "TrustStore":
-        """Return a store in which this node has lost exactly `cap`, or raise TrustRefused."""
+        """Return a copy with exactly `cap` removed from this node.
+
+        Raises TrustRefused if absent.
+        """
         trusted = self._trusted.get(public_key)
         if trusted is None or cap not in trusted.scope.caps:
             raise TrustRefused(
@@ -224,7 +234,7 @@ class TrustStore:
         return self._with({**self._trusted, public_key: replace(trusted, scope=less)})
 
     def without_tag(self, public_key: bytes, tag: str) -> "TrustStore":
-        """Return a store in which this node has lost a label, or raise TrustRefused."""
+        """Return a copy with `tag` removed from this node. Raises TrustRefused if absent."""
         trusted = self._trusted.get(public_key)
         if trusted is None or tag not in trusted.tags:
             raise TrustRefused(
@@ -236,20 +246,22 @@ class TrustStore:
 
     def find_fleet(self, who: str) -> Fleet | None:
         """Return the fleet with this name or DID."""
-        return next((one for one in self.fleets.values() if who in (one.name, str(one.did))), None)
+        return next(
+            (fleet for fleet in self.fleets.values() if who in (fleet.name, str(fleet.did))), None
+        )
 
     def with_fleet(self, fleet: Fleet) -> "TrustStore":
-        """Return a store with `fleet`, in place of the one with its key.
+        """Return a copy with `fleet` added, replacing any fleet that has the same key.
 
         Raises:
-            MalformedKey: no correct key generation produces its key.
-            TrustRefused: its key is revoked; its key or name is that of a node or another fleet.
+            MalformedKey: The key is weak or invalid.
+            TrustRefused: The key is revoked or belongs to a node, or the name is in use.
         """
         self._check_new(fleet.key, self._trusted)
         if fleet.key in self._trusted:
             raise TrustRefused(
-                f"{fleet.did} is trusted as a node, so it is no fleet",
-                hint=f"if it is one: akshi-node trust remove {fleet.did}",
+                f"{fleet.did} is trusted as a node, so it cannot be added as a fleet",
+                hint=f"if it is a fleet, first run: akshi-node trust remove {fleet.did}",
             )
         others = self.without_fleet(fleet.key)
         holder = fleet.name and (self.by_petname(fleet.name) or others.find_fleet(fleet.name))
@@ -275,18 +287,20 @@ class TrustStore:
         return self._with({k: t for k, t in self._trusted.items() if k != public_key})
 
     def revoke(self, public_key: bytes) -> "TrustStore":
-        """Return a store that refuses this revoked key and its twin, which has the same secret."""
+        """Return a copy that permanently rejects this key and its negation, which shares its
+        secret.
+        """
         out = {public_key, twin(public_key)}
         rest = {key: trusted for key, trusted in self._trusted.items() if key not in out}
         store = self._with(rest).without_fleet(public_key).without_fleet(twin(public_key))
         return replace(store, revoked=self.revoked | {public_key})
 
     def with_accepted_fork(self, author: bytes) -> "TrustStore":
-        """Return a store that shows later entries of `author` again, despite a forked journal."""
+        """Return a copy that accepts `author`'s journal fork, making its later entries visible."""
         return replace(self, accepted_forks=self.accepted_forks | {author})
 
     def without_accepted_fork(self, author: bytes) -> "TrustStore":
-        """Return a store that accepts no fork of `author`."""
+        """Return a copy that no longer accepts `author`'s journal forks."""
         return replace(self, accepted_forks=self.accepted_forks - {author})
 
     def to_json(self) -> str:
@@ -304,12 +318,12 @@ class TrustStore:
 
     @classmethod
     def from_json(cls, text: str) -> "TrustStore":
-        """Read a store that `to_json` wrote, or that an operator edited.
+        """Parse the content of trust.json, which an operator may have edited.
 
         Raises:
-            NewerFormat: a later release wrote it.
-            Malformed: an unknown key, a wrong type, a duplicate, or trust
-                that `add` would refuse. No other error.
+            NewerFormat: A later release wrote the file.
+            Malformed: It has an unknown key, a wrong type, a duplicate, or an entry that `add`
+                would reject. No other error is raised.
         """
         document = read_document(text)
         if type(document.get("version")) is int:
@@ -329,9 +343,9 @@ class TrustStore:
         for entry in map(trusted_from_object, document["trusted"]):
             did = entry.did
             if entry.public_key in trusted:
-                raise Malformed("trust", f"{did} stands twice")
+                raise Malformed("trust", f"{did} is listed twice")
             if entry.petname in petnames:
-                raise Malformed("trust", f"the name {entry.petname!r} stands twice")
+                raise Malformed("trust", f"the name {entry.petname!r} is listed twice")
             try:
                 store._check_new(entry.public_key, trusted)
             except (MalformedKey, TrustRefused) as failure:
@@ -347,7 +361,7 @@ class TrustStore:
         store = self
         for fleet in map(fleet_from_object, entries):
             if fleet.key in store.fleets:
-                raise Malformed("trust", f"{fleet.did} stands twice")
+                raise Malformed("trust", f"{fleet.did} is listed twice")
             try:
                 store = store.with_fleet(fleet)
             except (MalformedKey, TrustRefused) as failure:
@@ -355,10 +369,10 @@ class TrustStore:
         return store
 
     def _check_no_fleet(self, public_key: bytes, petname: str | None) -> None:
-        """Refuse the key or the name of a fleet for a node."""
+        """Raise TrustRefused if a node's key or name already belongs to a fleet."""
         if fleet := self.fleets.get(public_key):
             raise TrustRefused(
-                f"{fleet} is a fleet: say which members are meant, with --tag '*' for all",
+                f"{fleet} is a fleet: select members with --tag TAG, or --tag '*' for all",
                 hint=f"akshi-node trust add {fleet} --tag TAG --allow a2a:AGENT",
             )
         if petname is not None and (fleet := self.find_fleet(petname)):
@@ -368,20 +382,23 @@ class TrustStore:
             )
 
     def _check_new(self, public_key: bytes, trusted: Mapping[bytes, Trusted]) -> None:
-        """Refuse a key that is weak or revoked, or whose twin is in `trusted`."""
+        """Reject a key that is weak or revoked, or whose negation is in `trusted`."""
         check_public_key(public_key)
         did = Did(public_key)
         other = twin(public_key)
         if public_key in self.revoked or other in self.revoked:
             raise TrustRefused(
                 f"{did} was revoked by its owner",
-                hint="ask its owner for the new did; a revoked one never comes back",
+                hint="revocation is permanent; ask the node's owner for its new DID",
             )
         if other in trusted:
-            twins = f"{did} is the twin of {Did(other)}"
+            twins = f"{did} is the twin (negated key) of {Did(other)}"
             raise TrustRefused(
-                f"{twins}, which is trusted: they share one secret",
-                hint="if this one is meant, remove the other one first: akshi-node trust list",
+                f"{twins}, which is already trusted and has the same secret",
+                hint=(
+                    "to trust this key, first remove the other one; to find it: akshi-node "
+                    "trust list"
+                ),
             )
 
     def _with(self, trusted: dict[bytes, Trusted]) -> "TrustStore":

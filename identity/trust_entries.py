@@ -1,7 +1,7 @@
-"""The entries of the trust store: trusted nodes, and fleets.
+"""Trust store entries for nodes and fleets.
 
-A `Fleet` gives rights and a scope to all its members with a tag, in one `TagLine`.
-Spec: docs/spec/fleet.md.
+A `Fleet` has one `TagLine` per tag, which grants permissions to all members with that tag. See
+docs/spec/fleet.md.
 """
 
 import re
@@ -15,27 +15,27 @@ from identity.permissions import NOTHING, Right, Scope, is_tag
 
 PETNAME_LENGTH_MAX: Final = 64
 ADDRESS_LENGTH_MAX: Final = 300  # a DNS name of 253 and a port
-TAGS_MAX: Final = 16  # of one node
+TAGS_MAX: Final = 16  # per node
 EVERY_MEMBER: Final = "*"  # in place of a tag
 _PETNAME: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]*")
-# Only what is safe to show; the transport that the scheme names reads the address.
+# This only ensures that an address is safe to display. The transport parses it.
 _ADDRESS: Final = re.compile(r"(?:[a-z][a-z0-9]{0,15}://)?[A-Za-z0-9.:\[\]_%-]+")
 
 
 @dataclass(frozen=True, slots=True)
 class Trusted:
-    """A trusted node; the trust ends at the wall clock `until_ms`, or never if that is None."""
+    """A trusted node. The entry expires at the wall-clock time `until_ms`, unless that is None."""
 
     public_key: bytes
     petname: str | None = None
     address: str | None = None
     rights: frozenset[Right] = frozenset()
     until_ms: int | None = None
-    scope: Scope = NOTHING  # what its tasks may use of this node's agents
+    scope: Scope = NOTHING  # what this node's agents may use for the peer's tasks
     given_ms: int | None = None  # the wall clock when `until_ms` was set, if that is known
-    tags: frozenset[str] = frozenset()  # the owner's labels; they give no rights
-    as_member: bool = False  # the entry holds only while the node has a valid membership
-    approves: bool = False  # an own device: it answers the questions of agents for the owner
+    tags: frozenset[str] = frozenset()  # local tags, which grant no permissions
+    as_member: bool = False  # valid only while the node is a fleet member
+    approves: bool = False  # the owner's own device, which may answer approval requests
 
     def __post_init__(self) -> None:
         if self.petname is not None and not is_petname(self.petname):
@@ -47,7 +47,7 @@ class Trusted:
         ):
             raise Malformed("trust", f"address {self.address[:80]!r}: expected host:port")
         if self.until_ms is not None and self.until_ms < 0:
-            raise Malformed("trust", "an end before 1970")
+            raise Malformed("trust", "the expiry time is before 1970")
         if self.tags:
             check_tags(self.tags)
 
@@ -66,19 +66,21 @@ def is_petname(text: str) -> bool:
 
 
 def check_tags(tags: Iterable[str]) -> frozenset[str]:
-    """Return the tags of one node as a set, or raise Malformed."""
+    """Validate a node's tags and return them as a set. Raises Malformed."""
     found = frozenset(tags)
     for tag in sorted(found):
         if not is_tag(tag):
-            raise Malformed("tag", "expected at most 32 small letters, digits, _ and -", text=tag)
+            raise Malformed(
+                "tag", "expected at most 32 lowercase letters, digits, _ and -", text=tag
+            )
     if len(found) > TAGS_MAX:
-        raise Malformed("tag", f"a node has at most {TAGS_MAX} of them")
+        raise Malformed("tag", f"a node can have at most {TAGS_MAX} tags")
     return found
 
 
 @dataclass(frozen=True, slots=True)
 class TagLine:
-    """What the members with a tag may do here. They all share the amount of `scope`."""
+    """The permissions of the fleet members with one tag. They share the budget in `scope`."""
 
     tag: str  # or EVERY_MEMBER
     rights: frozenset[Right] = frozenset()
@@ -94,7 +96,7 @@ class TagLine:
 
 @dataclass(frozen=True, slots=True)
 class Fleet:
-    """A fleet whose members may connect, with its name on this node and its lines, by tag."""
+    """A fleet whose members may connect, with its local name and its per-tag permissions."""
 
     key: bytes
     name: str | None = None
@@ -107,7 +109,7 @@ class Fleet:
             )
         tags = [line.tag for line in self.lines]
         if tags != sorted(set(tags)):
-            raise Malformed("trust", "a fleet expects its tags in order, each once")
+            raise Malformed("trust", "a fleet must list its tags in order, without duplicates")
 
     @property
     def did(self) -> Did:
@@ -120,17 +122,17 @@ class Fleet:
         return next((line for line in self.lines if line.tag == tag), None)
 
     def lines_for(self, tags: frozenset[str]) -> list[TagLine]:
-        """Return the lines that hold for a member with these tags."""
+        """Return the permission entries that apply to a member with these tags."""
         return [line for line in self.lines if line.tag in tags or line.tag == EVERY_MEMBER]
 
     def with_line(self, line: TagLine) -> "Fleet":
-        """Return the fleet with `line` in place of the one for its tag."""
+        """Return a copy with `line` added, replacing any entry for the same tag."""
         lines = (*self.without_line(line.tag).lines, line)
-        return replace(self, lines=tuple(sorted(lines, key=lambda one: one.tag)))
+        return replace(self, lines=tuple(sorted(lines, key=lambda entry: entry.tag)))
 
     def without_line(self, tag: str) -> "Fleet":
         return replace(self, lines=tuple(line for line in self.lines if line.tag != tag))
 
     def name_of(self, member: str) -> str:
-        """Return the name of a member for people. No petname has an `@`, so it poses as none."""
+        """Return the display name `member@fleet`. The `@` stops it from impersonating a petname."""
         return f"{member}@{self}"

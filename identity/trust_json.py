@@ -1,6 +1,6 @@
-"""Convert the entries of the trust store to and from the objects of security/trust.json.
+"""Convert trust store entries to and from the JSON objects in security/trust.json.
 
-Each reader raises Malformed, and nothing else.
+The parsers raise only Malformed.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -13,9 +13,9 @@ from identity.keys import Did
 from identity.permissions import CapRight, DailySpend, Right, Scope
 from identity.trust_entries import Fleet, TagLine, Trusted, check_tags
 
-JSON_LENGTH_MAX: Final = 16 << 20  # about 50,000 peers; at the limit the file is refused
+JSON_LENGTH_MAX: Final = 16 << 20  # about 50,000 peers; a larger file is rejected
 VERSION_MAX: Final = 3
-# The first version with each field of an entry. A field that is missing here needs the newest.
+# The format version that introduced each field. Unlisted fields need the newest version.
 _FIRST_VERSIONS: Final = {
     **dict.fromkeys(("did", "petname", "address", "rights", "until_ms", "given_ms"), 1),
     **dict.fromkeys(("caps", "spend"), 1),
@@ -24,7 +24,7 @@ _FIRST_VERSIONS: Final = {
 
 
 def version_for(entries: Iterable[Mapping[str, Any]], *, has_fleets: bool) -> int:
-    """Return the lowest version that holds `entries`, so that older releases read what they can."""
+    """Return the lowest format version that can hold `entries`, for the sake of older releases."""
     needed = [_FIRST_VERSIONS.get(field, VERSION_MAX) for entry in entries for field in entry]
     return max([2 if has_fleets else 1, *needed])
 
@@ -48,9 +48,9 @@ def trusted_to_object(trusted: Trusted) -> dict[str, Any]:
 def fleet_to_object(fleet: Fleet) -> dict[str, Any]:
     lines = [
         _present(
-            {"tag": one.tag, "rights": sorted(map(str, one.rights)), **_scope_fields(one.scope)}
+            {"tag": line.tag, "rights": sorted(map(str, line.rights)), **_scope_fields(line.scope)}
         )
-        for one in fleet.lines
+        for line in fleet.lines
     ]
     return _present({"did": str(fleet.did), "name": fleet.name, "lines": lines})
 
@@ -105,7 +105,7 @@ def trusted_from_object(value: object) -> Trusted:
 
 def fleet_from_object(value: object) -> Fleet:
     entry = _object(value, "a fleet", _FLEET_TYPES)
-    objects = [_object(line, "a line", _LINE_TYPES) for line in entry["lines"]]
+    objects = [_object(line, "a tag entry", _LINE_TYPES) for line in entry["lines"]]
     with _as_trust_error():
         lines = [TagLine(line["tag"], *_permissions(line)) for line in objects]
         lines.sort(key=lambda line: line.tag)
@@ -113,14 +113,14 @@ def fleet_from_object(value: object) -> Fleet:
 
 
 def _object(value: object, what: str, types: Mapping[str, type]) -> dict[str, Any]:
-    """Return `value` if its fields are of `types`, and it has the first two of them."""
+    """Validate a JSON object against `types`, whose first two fields are required."""
     first, second, *others = types
     if type(value) is not dict or not {first, second} <= value.keys() <= types.keys():
         may = ", ".join(sorted(others))
-        raise Malformed("trust", f"{what} has {first} and {second}, and may have {may}")
+        raise Malformed("trust", f"{what} must have {first} and {second}, and may have {may}")
     for name, item in value.items():
         if type(item) is not types[name]:
-            raise Malformed("trust", f"{name} is of the wrong type")
+            raise Malformed("trust", f"{name} has the wrong type")
     return value
 
 
@@ -130,7 +130,7 @@ def _permissions(entry: Mapping[str, Any]) -> tuple[frozenset[Right], Scope]:
     spend = DailySpend.parse(entry["spend"]) if "spend" in entry else None
     scope = Scope(frozenset(caps), spend)
     if len(set(rights)) != len(rights) or len(set(caps)) != len(caps):
-        raise Malformed("trust", "a right or a capability stands twice")
+        raise Malformed("trust", "a permission or capability is listed twice")
     return frozenset(rights), scope
 
 
@@ -153,7 +153,7 @@ def read_dids(value: object, where: str) -> frozenset[bytes]:
     except Malformed as failure:
         raise Malformed("trust", f"{where}: {failure}") from failure
     if len(keys) != len(value):
-        raise Malformed("trust", f"{where}: a did stands twice")
+        raise Malformed("trust", f"{where}: a DID is listed twice")
     return keys
 
 

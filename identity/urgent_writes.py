@@ -1,8 +1,8 @@
-"""Let the writes of an urgent act, such as a revocation, succeed on a full disk.
+"""Let an urgent operation, such as a revocation, write even when the disk is full.
 
-The act runs within `urgent`, and names what makes room. The code that writes, a commit or the
-replacement of a file, enters `room` around each write. So no layer between them passes it on, and
-the room is free only while nothing else of this process can take it.
+The operation runs inside `urgent`, which registers a way to free reserved space. Low-level code
+wraps each commit or file replacement in `room`. Intermediate layers need not pass anything along,
+and the space is free only while nothing else in this process can use it.
 """
 
 from collections.abc import Callable, Iterator
@@ -12,13 +12,14 @@ from typing import Final
 
 MakeRoom = Callable[[], AbstractContextManager[None]]
 
-# A list, which the act empties at its end: tasks that it has started inherit the variable.
+# Child tasks inherit context variables. The value is a list so that clearing it also ends their
+# access to the reserve.
 _ACT: Final[ContextVar[list[MakeRoom] | None]] = ContextVar("urgent_act", default=None)
 
 
 @contextmanager
 def urgent(make_room: MakeRoom) -> Iterator[None]:
-    """Use `make_room` for the writes of the block, also in its trio threads."""
+    """Use `make_room` to free disk space for writes in this block, including its trio threads."""
     act = [make_room]
     token = _ACT.set(act)
     try:
@@ -29,10 +30,13 @@ def urgent(make_room: MakeRoom) -> Iterator[None]:
 
 
 def room_maker() -> MakeRoom | None:
-    """Return what makes room for the current act; None unless that is urgent."""
+    """Return the function that frees reserved disk space, or None outside an urgent operation."""
     return next(iter(_ACT.get() or ()), None)
 
 
 def room() -> AbstractContextManager[None]:
-    """Make room for the block if it belongs to an urgent act. The block must not await."""
+    """Free reserved disk space for the block if the operation is urgent.
+
+    The block must not await.
+    """
     return (room_maker() or nullcontext)()

@@ -1,18 +1,19 @@
-"""Sync: signed journals that every node holds alike, and tasks that are done exactly once.
+"""Replicated signed journals, and exactly-once task delivery. Start with `engine.py`.
 
     engine.py   runs both state machines in one database transaction
-    tasks/      sends tasks, receives them, and delivers the answers
-    journal/    writes journals, and reconciles them with peers
-    storage/    the SQLite database; the machines see only its interface, sql.py
-    support.py  what each peer has said that it supports
-    search.py   finds entries of journals by words and by meaning
+    tasks/      sends and receives tasks, and delivers their results
+    journal/    writes journals and reconciles them with peers
+    storage/    the SQLite database; the state machines see only its interface, sql.py
+    support.py  the features that each peer supports
+    search.py   keyword and semantic search over journals
 
-Both state machines do no I/O: they get time, randomness and the database as arguments.
+Neither state machine does I/O. Time, randomness and the database are passed in.
 """
 
 import sys
 
-# A program's own folder of this name loses against this package unless it has an __init__.py.
+# This package shadows a user's own `sync` directory if that has no __init__.py. Add the directory
+# to our path, so that its modules can still be imported.
 if not sys.flags.safe_path and (_own := f"{sys.path[0] or '.'}/{__name__}") not in __path__:
     __path__.append(_own)
 
@@ -28,12 +29,13 @@ TYPE_CHECKING = False  # for mypy, an unknown name stays an error
 if not TYPE_CHECKING:
 
     def __getattr__(name):
-        """Return a name of the first release, from `aliases.py`."""
+        """Resolve a legacy name from the first release. See `aliases.py`."""
         from importlib import import_module
 
         if name in ("clock", "errors"):
             return import_module(f"{__name__}.{name}")
-        if name[0].isupper() or name == "__all__":  # not the modules of `from sync import engine`
+        # `from sync import engine` must not load the aliases
+        if name[0].isupper() or name == "__all__":
             names = import_module(f"{__name__}.aliases").NAMES
             if name == "__all__":
                 return [*names, "clock", "errors"]

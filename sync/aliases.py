@@ -1,4 +1,4 @@
-"""Names that the first release exported (docs/reference/compatibility.md). New code uses none."""
+"""Compatibility names from the first release (docs/reference/compatibility.md)."""
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
@@ -50,12 +50,12 @@ class _Author(envelope.Author):
 class _Limits(TaskLimits):
     @property
     def waiting_share(self) -> int:
-        """The unfinished tasks for one agent that a single peer may have."""
+        """The maximum number of unfinished tasks per agent from a single peer."""
         return max(1, self.waiting_max // 2)
 
     @property
     def waiting_of_peers(self) -> int:
-        """The unfinished tasks for one agent that all peers together may have."""
+        """The maximum number of unfinished tasks per agent from all peers combined."""
         return self.waiting_max
 
 
@@ -83,8 +83,8 @@ class _Tasks(TaskEngine):
         return self.views.get(task_id, role)
 
     def ended(self, task_ids: Iterable[bytes]) -> TaskView | None:
-        """Return the task that comes first among the ended ones, if any has ended."""
-        return next((view for one in task_ids if (view := self.get(one, "sent")).is_ended), None)
+        """Return the first task in `task_ids` that has finished, or None."""
+        return next((view for id_ in task_ids if (view := self.get(id_, "sent")).is_ended), None)
 
     def is_cancelled(self, task_id: bytes) -> bool:
         self.get(task_id, "received")  # raises UnknownTask

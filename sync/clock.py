@@ -1,11 +1,11 @@
-"""Time as a value that the caller passes in, and rules for a clock that was wrong.
+"""Time as an explicit value, and policies for a wall clock that jumps backward.
 
-    set back up to 5 minutes   the highest time seen counts, so nothing that expired becomes valid
-    set back further           the clock was ahead and is corrected: the wall clock counts
-    before 2026                the clock is certainly wrong: the highest time seen counts
+    back by up to 5 minutes   use the latest time seen, so that nothing expired becomes valid
+    back by more              assume that a fast clock was corrected, and use the wall clock
+    to before 2026            the clock is certainly wrong, so use the latest time seen
 
-To compare an expiry, use `latest_ms`, or a `SteadyClock` if the time must also advance. To delete
-old data, or to start a new daily budget, use a `SettledClock`.
+To check an expiry, use `latest_ms`, or a `SteadyClock` if time must also keep advancing. To delete
+old data or start a new daily budget, use a `SettledClock`.
 """
 
 from collections.abc import Callable
@@ -29,7 +29,7 @@ class Moment:
     """
 
     mono_s: float  # never jumps; for timers and backoff
-    wall_ms: int  # milliseconds since 1970-01-01 UTC; may jump; for expiry and for people
+    wall_ms: int  # Unix time in milliseconds; may jump; for expiry and display
 
 
 def is_correction(wall_ms: int, high_ms: int) -> bool:
@@ -38,7 +38,9 @@ def is_correction(wall_ms: int, high_ms: int) -> bool:
 
 
 def latest_ms(wall_ms: int, high_ms: int) -> int:
-    """Return the time with which an expiry is compared."""
+    """Return the time to use for expiry checks: normally the later of the two, unless the clock was
+    corrected.
+    """
     return wall_ms if is_correction(wall_ms, high_ms) else max(wall_ms, high_ms)
 
 
@@ -51,7 +53,7 @@ class StepWatch:
         self._ahead_ms = stored_ms - now.wall_ms if is_correction(now.wall_ms, stored_ms) else 0
 
     def step_ms(self, now: Moment) -> int:
-        """Return how far the clock was set since the last call; 0 if less than a minute."""
+        """Return how far the wall clock jumped since the last call, or 0 if under a minute."""
         passed_ms = int((now.mono_s - self._last.mono_s) * 1_000)
         by_ms = now.wall_ms - self._last.wall_ms - passed_ms - self._ahead_ms
         self._last = now
@@ -79,13 +81,17 @@ class SteadyClock:
 
 
 class SettledClock:
-    """A wall clock in milliseconds that follows a step only after an hour.
+    """A wall clock in milliseconds that accepts a large jump only once it has persisted for an
+    hour.
 
-    If a clock is years ahead for a second, nothing must be lost that cannot be restored.
+    This prevents irreversible deletions when the system clock is briefly years ahead.
     """
 
     def __init__(self, clock: Callable[[], Moment], *, start_ms: int | None = None) -> None:
-        """Create the clock; `clock` must also count during sleep, `start_ms` is the time now."""
+        """Start at `start_ms`, or at the wall-clock time.
+
+        `clock` must keep counting during suspend.
+        """
         self._clock = clock
         self._since = clock()
         self._stepped_at_s = 0.0

@@ -1,17 +1,16 @@
-"""The sync engine: runs the task engine and the journal engine in one database transaction.
+"""Run the task engine and the journal engine in one database transaction.
 
     link ──message──▶ SyncEngine ─▶ tasks, journals ─▶ rows       all in one transaction
                           └──after the commit──▶ EngineOutput     send, run, cancel, report
 
-Nothing here blocks. `EngineOutput` performs the effects after the outermost transaction has
-committed. A transaction that fails has no effects. So the node and the simulator run the same code,
-one under trio and one as discrete events.
+Nothing here blocks. `EngineOutput` performs effects only after the outermost transaction commits,
+so a failed transaction has none. The node runs this code under trio, and the simulator runs it as
+discrete events.
 
-After a transaction that has called `require_flush`, messages to peers are also held until it is on
-the disk: so no peer learns of a result, a receipt or an entry that a power cut can take back.
+If a transaction calls `require_flush`, messages to peers are also held until it is fsynced. A peer
+therefore never sees a result, receipt or entry that a power loss could undo.
 
-Costs: one signature check (40 µs) an envelope, one transaction (12 µs) for all messages that
-arrived together.
+Each envelope costs one signature check (40 µs), and each batch one transaction (12 µs).
 """
 
 import math
@@ -61,14 +60,14 @@ from sync.tasks.mail import needs_link
 from sync.tasks.messages import clock_ahead
 
 Effect = task_events.Effect | journal_events.Effect
-# Kinds about tasks; accepted only from the peer that signed them.
+# Task envelopes, which are accepted only directly from their author.
 _ACKNOWLEDGED = {Kind.TASK, Kind.RESULT, Kind.CANCEL, Kind.QUESTION, Kind.REPLY}
-# Approval requests and their answers, and questions of operators about the logs of other nodes.
+# Approval requests and decisions, and operators' audit reconciliation queries.
 _PEOPLE = {Kind.APPROVAL_REQUEST, Kind.APPROVAL, Kind.RECONCILE, Kind.RECONCILED}
 _DIRECT = {Kind.RECEIPT, Kind.PROGRESS, Kind.PIECE} | _ACKNOWLEDGED | _PEOPLE
 _BY_MAIL = {Kind.RECEIPT} | _ACKNOWLEDGED
 _BLOB = SCHEME.encode()
-# Answers with entries that wait for room on one link: 4 MiB, and more than a peer asks for at once.
+# Journal responses queued for a full link. This is 4 MiB, more than a peer requests at a time.
 ANSWERS_WAITING_MAX = 80
 
 
@@ -98,7 +97,7 @@ class EngineOutput(Protocol):
         """Stop trusting `author`: the owner of the key has revoked it with `revocation`."""
 
     def for_people(self, peer: bytes, opened: envelope.Envelope) -> None:
-        """Pass on an approval request or an answer that `peer` has signed."""
+        """Deliver a verified approval or audit reconciliation envelope from `peer`."""
 
     def flush_soon(self) -> None:
         """Call `SyncEngine.flush` when the waiting messages have been handled."""
@@ -115,7 +114,7 @@ _FromPeers = journal_events.Received | journal_events.OlderPeer | _HelloArrived
 
 @dataclass(frozen=True, slots=True)
 class ReadMessages:
-    """Verified messages of a peer: their events, each with the number of its message."""
+    """The events from a peer's verified messages, each paired with its 1-based message number."""
 
     peer: bytes
     now: Moment
@@ -126,14 +125,14 @@ class ReadMessages:
 
 @dataclass(frozen=True, slots=True)
 class TakenMessages:
-    """The number of messages that are done, and the functions to call after the commit."""
+    """The number of messages handled, and callbacks that report rejections after the commit."""
 
     handled: int
     complaints: Sequence[Callable[[], None]]
 
 
 class SyncEngine:
-    """The sync of one node. Call `start` first, then the other methods in any order."""
+    """One node's task and journal engines, driven by link events, messages and timers."""
 
     def __init__(
         self,
@@ -153,20 +152,21 @@ class SyncEngine:
         self.journals = journals
         database.create([SCHEMA])
         self.support = PeerSupport(database, me=me)
-        # Returns True for a verified envelope of a peer that counts as lost for now (ADR 0028).
-        # It gets cancels, and envelopes that may name a blob.
+        # Returns True to drop a verified envelope for now, as if it had been lost (ADR 0028). It is
+        # called for cancellations and for envelopes that may refer to a blob.
         self.holds_back: Hook[[bytes, envelope.Envelope], bool] = Hook(lambda _peer, _opened: False)
         # Called in the transaction that starts an attempt, so it may store something with it.
         self.on_start: Hook[[task_events.StartAttempt], None] = Hook(lambda _attempt: None)
-        # Asks for a flush of the database, after which `release_held` is called. Returns False if
-        # nobody flushes; then no message is held.
+        # Requests an fsync, after which `release_held` is called. Returns False if there is no
+        # flusher, in which case messages are not held.
         self.request_flush: Hook[[], bool] = Hook(bool)
-        # The last exception that came after a commit. No rollback repairs what it has left undone.
+        # The last exception raised while performing effects. A rollback cannot repair this, because
+        # the transaction had already committed.
         self.effect_failure: Exception | None = None
         self._network = network
         self.clocks = PeerClocks(clock_with_sleep or clock)
         self._pack_hello = partial(pack_hello, epoch, RELEASE, FEATURE_NAMES)
-        self.hello = self._pack_hello()  # begins each letter; that of a link has the time, too
+        self.hello = self._pack_hello()  # for mail; the hello on a link also includes the time
         self._database = database
         self._output = output
         self._clock = clock
@@ -174,9 +174,9 @@ class SyncEngine:
         self._pending_effects: list[Effect] = []  # effects to perform after the commit
         self._is_stale = True  # the task engine's memory does not match the database
         self._is_flushing = False
-        # Reported while effects were performed, not handled yet.
+        # Links that filled up while effects were performed. The next transaction handles them.
         self._full: list[task_events.LinkFull] = []
-        self._answers: dict[bytes, deque[bytes]] = {}  # by peer; beyond the limit, they are lost
+        self._answers: dict[bytes, deque[bytes]] = {}  # by peer; dropped when over the limit
         self._held = HeldMessages()
 
     # --- transactions ---------------------------------------------------------------------------
@@ -210,8 +210,8 @@ class SyncEngine:
             self._perform_pending()
 
     def after_commit(self, effects: list[task_events.Effect] | list[journal_events.Effect]) -> None:
-        """Keep effects of an engine until the commit."""
-        assert self._depth, "effects belong to a transaction"
+        """Queue effects to be performed after the commit."""
+        assert self._depth, "effects require an open transaction"
         for effect in effects:
             if isinstance(effect, task_events.DropStaged):
                 self.journals.drop_staged(effect.task_id)
@@ -229,7 +229,7 @@ class SyncEngine:
             self.after_commit(self.journals.handle(event, self._clock()))
 
     def defer_flush(self) -> None:
-        """Let the caller wait for the disk after the open transaction; see `Database`."""
+        """Make the caller responsible for awaiting this transaction's fsync. See `Database`."""
         self._database.defer_flush()
 
     @property
@@ -243,7 +243,7 @@ class SyncEngine:
         return self._database.failures
 
     def touch(self) -> None:
-        """Write a page without changing it; raises as a commit does if the disk is full."""
+        """Test that the database is writable by rewriting a page. Raises if the disk is full."""
         with self.transaction():
             self._database.touch()
 
@@ -262,7 +262,7 @@ class SyncEngine:
                 self.after_commit(self.journals.wake(now))
 
     def flush(self) -> None:
-        """Send what has accumulated: one envelope of receipts per peer, one checkpoint per log."""
+        """Send batched work: one receipt envelope per peer, and one checkpoint per log."""
         now = self._clock()
         is_settled = not (self._is_stale or self._full or self.journals.may_have_unsealed)
         if is_settled and self.tasks.deadline > now.mono_s:
@@ -287,7 +287,7 @@ class SyncEngine:
             self.handle_journal_event(LinkUp(peer))
 
     def clock_stepped(self) -> None:
-        """Tell the linked peers the time, since the clock of this machine was set."""
+        """Send the new time to connected peers after this machine's clock jumped."""
         for peer in list(self.clocks.greeted):
             self._greet(peer)
 
@@ -302,7 +302,7 @@ class SyncEngine:
         self.handle_journal_event(LinkDown(peer))
 
     def send_waiting(self, peer: bytes) -> None:
-        """Send the answers that wait for room on the link, in order."""
+        """Send queued journal responses to `peer`, in order, until the link is full."""
         answers = self._answers.get(peer)
         while answers and self._output.send(peer, SYNC, answers[0]):
             answers.popleft()
@@ -313,7 +313,7 @@ class SyncEngine:
         self.handle_journal_event(LinkRoom(peer))
 
     def message(self, peer: bytes, message_type: int, body: bytes) -> None:
-        """Handle one message; its link has proven that it comes from `peer`."""
+        """Handle one message from the authenticated `peer`."""
         self.messages(peer, [(message_type, body)])
 
     def messages(
@@ -323,14 +323,14 @@ class SyncEngine:
         *,
         is_late: Callable[[], bool] = bool,
     ) -> int:
-        """Handle several messages of a peer, in order and in one transaction.
+        """Handle a batch of messages from one peer, in order and in one transaction.
 
-        If the transaction fails, none of the messages takes effect, and none is acknowledged. After
-        a message that breaks the protocol, the rest is ignored and the link ends.
+        If the transaction fails, no message takes effect or is acknowledged. A protocol violation
+        discards the remaining messages and closes the link.
 
         Returns:
-            The number of messages that need no other call. After each message, `is_late` is asked;
-            if it returns True, the rest is left.
+            The number of messages consumed. Processing stops early if `is_late()` is true after
+            a message, and the caller must pass the rest again.
         """
         read = self.read(peer, messages, is_late=is_late)
         with self.transaction():
@@ -342,7 +342,7 @@ class SyncEngine:
     def read(
         self, peer: bytes, messages: Sequence[tuple[int, bytes]], *, is_late: Callable[[], bool]
     ) -> ReadMessages:
-        """Verify the messages, for `take`. This changes nothing about tasks and journals."""
+        """Verify messages in preparation for `take`, without changing any task or journal."""
         now = self._clock()
         complaints = list[Callable[[], None]]()
         high_ms = self.tasks.clock_high_ms(now)
@@ -360,27 +360,30 @@ class SyncEngine:
                 if not forged:
                     break
             else:
-                events += [(number, one) for one in event]
+                events += [(number, item) for item in event]
             if is_late():
                 handled = number
                 break
         return ReadMessages(peer, now, events, complaints, handled)
 
     def take(self, read: ReadMessages, *, is_late: Callable[[], bool]) -> TakenMessages:
-        """Handle verified messages in the caller's transaction, which may be repeated."""
+        """Apply verified messages in the caller's transaction.
+
+        This can be retried after a rollback.
+        """
         complaints = list(read.complaints)
         handled = read.handled
-        for number, one in read.events:
+        for number, event in read.events:
             try:
-                if not self._take_in(one, read.now):
+                if not self._take_in(event, read.now):
                     break
             # The message changed nothing, so there is nothing to roll back.
             except MalformedTask as wrong:
                 misbehaved = partial(self._output.misbehaved, read.peer, str(wrong), forged=False)
                 complaints.append(misbehaved)
                 break
-            # Reading one of these has no effect, so it can be read again.
-            if isinstance(one, journal_events.Received) and is_late():
+            # Stopping here is safe: `read` has no side effects for journal messages.
+            if isinstance(event, journal_events.Received) and is_late():
                 handled = number
                 break
         return TakenMessages(handled, complaints)
@@ -434,11 +437,14 @@ class SyncEngine:
         unopened = envelope.unopened(data)
         kind, author = unopened.header
         if kind is Kind.REVOCATION:
-            # Revocations are the only kind that peers pass on for others.
+            # Revocations are the only envelopes that peers forward on behalf of others.
             self._output.revoked(open_revocation(data, network=self._network), data)
             return ()
         if kind not in _DIRECT or author != peer:
-            raise Malformed("envelope", f"a {kind.value} of somebody else")
+            raise Malformed(
+                "envelope",
+                f"a {kind.value} from another author, or of a kind that is not sent directly",
+            )
         try:
             opened = envelope.open_envelope(
                 unopened,
@@ -454,7 +460,7 @@ class SyncEngine:
                 raise
             id_ = envelope.envelope_id(data, network=self._network)
             return (task_events.EnvelopeFromFuture(peer, id_, _ahead_min(early)),)
-        if kind is Kind.RECEIPT:  # it is dated when it leaves, and never sent again
+        if kind is Kind.RECEIPT:  # receipts are never resent, so their timestamp is current
             self.clocks.heard(peer, opened.issued_ms)
         if kind in _PEOPLE:
             self._output.for_people(peer, opened)
@@ -469,20 +475,22 @@ class SyncEngine:
     def letter(
         self, peer: bytes, hello: bytes, envelopes: Sequence[bytes], *, is_late: Callable[[], bool]
     ) -> int:
-        """Handle the envelopes of a letter until `is_late`; return how many need no other call.
+        """Handle the envelopes in a mail message until `is_late()`.
 
-        The commit waits for the disk, since the broker deletes the letter next. A broker can repeat
-        any letter, so a bad one costs its sender no link.
+        Return how many were consumed.
+
+        The commit is fsynced, because the broker deletes the message next. A broker can replay
+        mail, so an invalid message does not close the sender's link.
         """
         now = self._clock()
         handled = 0
         refusals: list[str] = []
         with self.transaction(fsync=True):
             try:
-                if self.tasks.mail.serves(peer):  # the hello of a link is newer
-                    said = unpack_hello(hello)
-                    self.support.remember(peer, said)
-                    self._take_in(task_events.PeerHello(peer, said.epoch), now)
+                if self.tasks.mail.serves(peer):  # if there is a link, its hello is more recent
+                    greeting = unpack_hello(hello)
+                    self.support.remember(peer, greeting)
+                    self._take_in(task_events.PeerHello(peer, greeting.epoch), now)
                 for data in envelopes:
                     handled += 1
                     for event in self._posted(peer, data, now):
@@ -490,18 +498,18 @@ class SyncEngine:
                     if is_late():
                         break
             except (IdentityError, MalformedTask) as wrong:  # the envelope has changed nothing
-                refusals.append(f"in a letter: {_reason(wrong)}")
+                refusals.append(f"in a mail message: {_reason(wrong)}")
                 handled = handled or len(envelopes)
         for why in refusals:
             self._output.refused(peer, why)
         return handled
 
     def _posted(self, peer: bytes, data: bytes, now: Moment) -> Sequence[task_events.Event]:
-        """Return the events of an envelope from a letter. Raises IdentityError."""
+        """Verify an envelope received by mail and return its events. Raises IdentityError."""
         unopened = envelope.unopened(data)
         kind, author = unopened.header
         if kind not in _BY_MAIL or author != peer or needs_link(data):
-            raise Malformed("envelope", f"this {kind.value} does not go by mail")
+            raise Malformed("envelope", f"this {kind.value} cannot be sent by mail")
         opening = partial(envelope.open_envelope, unopened, network=self._network, me=self.me)
         try:
             opened = opening(now_ms=now.wall_ms)
@@ -512,7 +520,7 @@ class SyncEngine:
         except Expired as late:
             if kind is not Kind.TASK:
                 raise
-            opened = opening(now_ms=late.expires_ms - 1)  # its sender wants to know what happened
+            opened = opening(now_ms=late.expires_ms - 1)  # accept it, to report the outcome
         if kind is Kind.CANCEL and self.holds_back(peer, opened):
             return ()
         is_task = kind is Kind.TASK
@@ -533,10 +541,12 @@ class SyncEngine:
                 self._output.flush_soon()
 
     def _hold(self, effect: Send) -> bool:
-        """Keep a message that must wait for the disk, or behind such a one; else return False."""
+        """Return whether a message must wait for an fsync or an earlier message, and queue it if
+        so.
+        """
         database = self._database
         must_wait = database.flushed < database.required or effect.peer in self._held
-        # What this node sends to itself follows in the same log.
+        # Messages to this node are committed later in the same WAL, so they need not wait.
         if not must_wait or effect.peer == self.me or not self.request_flush():
             return False
         is_kept = self._held.add(effect, until=database.required)
@@ -594,7 +604,7 @@ def _ahead_min(early: FromTheFuture) -> int:
 
 
 def _reason(refusal: Exception) -> str:
-    """Return why a message is refused, without times that would make each reason another one."""
+    """Describe a rejection without exact timestamps, so that repeated reasons compare equal."""
     if isinstance(refusal, FromTheFuture):
         return clock_ahead(_ahead_min(refusal))
-    return "expired before it came" if isinstance(refusal, Expired) else str(refusal)
+    return "expired before it arrived" if isinstance(refusal, Expired) else str(refusal)

@@ -1,21 +1,20 @@
 """The exceptions of `sync`.
 
-Choose a class by what the catcher must do, not by the place of the error:
+Choose a class by how the caller must react:
 
-    StorageUnavailable   the disk is full, read-only or locked  -> refuse new work, keep the node
-    StoreUnreadable      the system cannot read the database    -> tell the operator
+    StorageUnavailable   the disk is full, read-only or locked  -> refuse new work, keep running
+    StoreUnreadable      the database cannot be read            -> tell the operator
     StoreStopped         a query took too long                  -> tell the caller
-    DatabaseDamaged      the disk has lost something            -> serve nothing, run fsck
+    DatabaseDamaged      the database is corrupt                -> stop serving, run fsck
     MalformedTask,
     JournalError         a peer's message is invalid            -> drop its link
-                         or a caller's argument is              -> tell the caller
-    SubmitRefused        the task is not sent                   -> tell the caller
+                         a caller's argument is invalid         -> tell the caller
+    SubmitRefused        the task was not sent                  -> tell the caller
     PeerTooOld           the peer needs an upgrade              -> tell the caller
-    UnknownTask          there is no such task                  -> tell the caller
-    TooManyCalls         a task has stored too much             -> fail the task
+    UnknownTask          the task does not exist                -> tell the caller
+    TooManyCalls         a task stored too much                 -> fail the task
 
-A bug in this program is an `AssertionError` (or apsw's SQLError); only the edge of the node catches
-it.
+Bugs raise `AssertionError` or apsw's SQLError, which only the node's outermost handlers catch.
 """
 
 import errno
@@ -28,9 +27,9 @@ from identity.errors import AkshiError
 
 
 class StoreError(AkshiError):
-    """A database operation has failed, and the open transaction is rolled back.
+    """A database operation failed, and the open transaction was rolled back.
 
-    Only subclasses are raised. A handler of this class also gets `DatabaseDamaged`; to keep working
+    Only subclasses are raised. Catching this class also catches `DatabaseDamaged`; to keep running
     through a full disk, catch `StorageUnavailable`.
     """
 
@@ -41,23 +40,24 @@ class StoreError(AkshiError):
 
 
 class StorageUnavailable(StoreError):
-    """The database cannot be written now: no room, no right, a lock, or too many open files.
+    """The database is temporarily unwritable: it is full, read-only or locked, or too many files
+    are open.
 
-    Any write may raise it. Nothing was stored, so acknowledge nothing: refuse the request, or try
-    again later. `hint` is always set.
+    Nothing was stored, so do not acknowledge anything. Reject the request or retry later. `hint` is
+    always set.
     """
 
     hint: str
 
 
 class StoreFull(StorageUnavailable):
-    """The disk is full. Acknowledged data is safe; nothing new is accepted.
+    """The disk is full. Acknowledged data is safe, but nothing new is accepted.
 
-    A write that a peer's revocation causes catches it, and tries again with the disk reserve.
-    Other callers catch `StorageUnavailable`.
+    Storing a peer's revocation catches this and retries with the disk reserve. Other callers should
+    catch `StorageUnavailable`.
     """
 
-    hint = "free disk space; a running node continues by itself, else: akshi-node run"
+    hint = "free disk space; a running node recovers automatically, otherwise: akshi-node run"
 
 
 class StoreReadOnly(StorageUnavailable):
@@ -71,29 +71,26 @@ class StoreReadOnly(StorageUnavailable):
 
 
 class StoreUnreadable(StoreError):
-    """The database cannot be opened or read, for a reason outside its content.
+    """The database could not be opened or read because of an I/O error, a missing file or low
+    memory.
 
-    Raised for an I/O error, a missing file or a lack of memory. Refuse the request, and log the
-    reason for the operator.
+    Reject the request, and log the reason for the operator.
     """
 
     hint = "akshi-node doctor"
 
 
 class StoreStopped(StoreError):
-    """A query has exceeded its time limit, or its caller has gone.
+    """A query timed out or was cancelled. The database is intact."""
 
-    The database is intact. Tell the caller to ask for less.
-    """
-
-    hint = "ask for rarer words, or for fewer entries"
+    hint = "search for less common words, or request fewer entries"
 
 
 class DatabaseDamaged(StoreError):
-    """The content does not match its checksum or signature, or tables are missing.
+    """The database is corrupt: a checksum or signature does not match, or tables are missing.
 
-    Any read may raise it. Let it pass: a node must not serve damaged data, so it ends. Even
-    `contained` does not catch it.
+    Any read may raise this. Let it propagate, because a node must exit rather than serve corrupt
+    data. Even `contained` does not catch it.
     """
 
     hint = "akshi-node fsck"
@@ -102,7 +99,7 @@ class DatabaseDamaged(StoreError):
 MakeStoreError = Callable[[str, str], StoreError]  # from a path and a reason
 
 _too_many_files = partial(
-    StorageUnavailable, hint="raise the limit of open files, see ulimit -n, then: akshi-node run"
+    StorageUnavailable, hint="raise the open file limit (see ulimit -n), then: akshi-node run"
 )
 _BY_ERRNO: dict[int, MakeStoreError] = {
     errno.ENOSPC: StoreFull,
@@ -116,12 +113,12 @@ _BY_ERRNO: dict[int, MakeStoreError] = {
 
 
 def by_errno(number: int | None) -> MakeStoreError:
-    """Return what makes the error for the system's error `number`."""
+    """Return the StoreError constructor for an errno value."""
     return _BY_ERRNO.get(number or 0, StoreUnreadable)
 
 
 def store_error(path: str, failure: OSError) -> StoreError:
-    """Return the error for a `failure` of the file system at `path`."""
+    """Convert an OSError for `path` to the matching StoreError."""
     return by_errno(failure.errno)(path, (failure.strerror or str(failure)).lower())
 
 
@@ -129,9 +126,9 @@ def store_error(path: str, failure: OSError) -> StoreError:
 
 
 class MalformedTask(AkshiError, ValueError):
-    """A task, a result or a receipt is invalid.
+    """A task, result or receipt is invalid.
 
-    Raised when such a body is made or decoded. If a peer sent it, drop the link; else tell the
+    Raised when encoding or decoding one. If a peer sent it, drop the link; otherwise tell the
     caller.
     """
 
@@ -141,38 +138,28 @@ class MalformedTask(AkshiError, ValueError):
 
 
 class UnknownTask(AkshiError):
-    """No task with this id is known; it may have been deleted because of its age.
+    """No task has this ID. It may have been deleted because of its age.
 
-    Raised when a task is looked up or cancelled. Code that has kept an id goes on without the task;
-    the API answers 404.
+    Code that stored the ID should continue without the task. The API returns 404.
     """
 
     hint = "akshi-node task list"
 
     def __init__(self, task_id: bytes) -> None:
-        super().__init__(f"no task {task_id.hex()} is known here")
+        super().__init__(f"task {task_id.hex()} not found")
         self.task_id = task_id
 
 
 class SubmitRefused(AkshiError):
-    """The node refuses to send this task; nothing was stored.
-
-    Raised by `TaskEngine.submit`. The same task is refused again, unless the error is `OutboxFull`.
-    """
+    """The node refused to send a task, and stored nothing. Only `OutboxFull` is worth retrying."""
 
 
 class OutboxFull(SubmitRefused):
-    """Too many tasks wait for the peer.
-
-    Tell the caller that the same task may be accepted later.
-    """
+    """Too many tasks are queued for the peer. The caller may retry later."""
 
 
 class PeerTooOld(SubmitRefused):
-    """The peer runs a release that cannot do this; nothing was stored or sent.
-
-    `PeerSupport.require` raises it. Tell the caller; the same request works after the upgrade.
-    """
+    """The peer's release does not support this request, so nothing was stored or sent."""
 
     hint: str
 
@@ -184,15 +171,14 @@ class PeerTooOld(SubmitRefused):
 
 
 def upgrade_hint(name: str, wanted: str) -> str:
-    """Return what the owner of the node `name` must do to get the release `wanted`."""
+    """Return a hint to upgrade the node `name` to the release `wanted`."""
     return f"upgrade {name} to akshi-mesh {wanted} or later, and start it again"
 
 
 class TooManyCalls(AkshiError):
-    """The host calls of a task exceed the limits of their storage.
+    """A task's recorded host calls exceed their storage limit.
 
-    Raised when a call or its answer is stored. A call that is not stored cannot be repeated safely,
-    so the task fails.
+    An unrecorded call cannot be replayed safely, so the task fails.
     """
 
     def __init__(self, task_id: bytes, why: str) -> None:
@@ -205,24 +191,23 @@ class TooManyCalls(AkshiError):
 
 
 class EntriesRemoved(AkshiError):
-    """A proof needs entries that this node does not keep. It never leaves `sync.journal`."""
+    """A proof needs entries that this node no longer stores.
+
+    Always handled within `sync.journal`.
+    """
 
 
 class JournalError(AkshiError, ValueError):
-    """Something about a journal is invalid: a name, cursor, entry, checkpoint, proof or message.
+    """A journal name, cursor, entry, checkpoint, proof or message is invalid.
 
-    Raised when such data is decoded or checked, and when an entry cannot be added. If a peer sent
-    the data, drop the link. If an agent or a person gave it, refuse the call. `fsck` reports it for
-    stored data.
+    Also raised when an entry cannot be added. If a peer sent the data, drop the link. If it came
+    from an agent or user, reject the call. For stored data, `fsck` reports it.
     """
 
 
 class MalformedQuery(JournalError):
-    """A search by words has no word to look for.
-
-    A search that also goes by meaning catches it, and goes on without words.
-    """
+    """A keyword query contains no words. Hybrid search falls back to semantic search alone."""
 
     def __init__(self, text: str) -> None:
-        super().__init__(f"query {text[:80]!r}: no word to look for")
+        super().__init__(f"query {text[:80]!r} contains no words to search for")
         self.text = text

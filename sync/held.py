@@ -1,4 +1,4 @@
-"""Messages to peers that wait until the commit which they tell of is on the disk."""
+"""Outgoing messages that are held until the commit that caused them is fsynced."""
 
 from collections import deque
 from typing import Final
@@ -7,12 +7,14 @@ from sync.journal.messages import SendSync
 from sync.tasks.events import SendEnvelope
 
 Send = SendEnvelope | SendSync
-# For one peer while the disk hangs; more than the largest envelopes of a whole window.
+# The limit per peer while the disk is stalled. It exceeds a full window of maximum-size envelopes.
 HELD_BYTES_MAX: Final = 8 << 20
 
 
 class HeldMessages:
-    """One queue for each peer. A message waits for a position in the log of the database."""
+    """Per-peer queues of messages, each waiting for the database to be flushed to a given
+    position.
+    """
 
     def __init__(self) -> None:
         self._queues: dict[bytes, deque[tuple[int, Send]]] = {}
@@ -22,7 +24,7 @@ class HeldMessages:
         return peer in self._queues
 
     def add(self, message: Send, *, until: int) -> bool:
-        """Keep `message` until the log is flushed that far; return False if there is no room."""
+        """Queue `message` until position `until` is flushed. Return False if the queue is full."""
         size = self._bytes.get(message.peer, 0) + _size_of(message)
         if size > HELD_BYTES_MAX:
             return False
@@ -31,7 +33,7 @@ class HeldMessages:
         return True
 
     def take(self, flushed: int) -> list[Send]:
-        """Remove and return the messages that may leave; those of each peer are in order."""
+        """Remove and return the messages that are durable at `flushed`, in order for each peer."""
         released = []
         for peer, queue in list(self._queues.items()):
             while queue and queue[0][0] <= flushed:
@@ -42,7 +44,7 @@ class HeldMessages:
         return released
 
     def drop(self, peer: bytes) -> None:
-        """Forget the messages for a link that has ended."""
+        """Discard the messages for a peer whose link closed."""
         self._queues.pop(peer, None)
         self._bytes.pop(peer, None)
 

@@ -1,4 +1,4 @@
-"""How much of something the owner wants to keep: an age, or a size."""
+"""Retention limits, expressed as an age or a size."""
 
 import re
 from dataclasses import dataclass, field
@@ -11,7 +11,8 @@ _UNITS_BYTES: Final = {
     **{f"{prefix}b": 1_000**power for power, prefix in enumerate(("", *"kmgt"))},
     **{f"{prefix}ib": 1_024**power for power, prefix in enumerate("kmgt", start=1)},
 }
-# There is no unit "m": minutes would remove nearly all that months or megabytes were to keep.
+# "m" is not a unit: reading it as minutes would delete almost everything if the user meant months
+# or megabytes.
 _FORM: Final = re.compile(r"([0-9]{1,9}(?:\.[0-9]{1,3})?) ?([a-z]+)")
 _WORDS: Final = re.compile(r"(min)ute|(s)econd|(h)our|(d)ay|(w)eek|(y)ear")
 AGE_MS_MAX: Final = 100 * 366 * DAY_MS
@@ -19,7 +20,7 @@ AGE_MS_MAX: Final = 100 * 366 * DAY_MS
 
 @dataclass(frozen=True, slots=True)
 class Keep:
-    """A limit; exactly one of `age_ms` and `size_bytes` is above 0.
+    """A retention limit. Exactly one of `age_ms` and `size_bytes` is nonzero.
 
     >>> Keep.parse("90d").age_ms, Keep.parse("1.5 MB").size_bytes
     (7776000000, 1500000)

@@ -71,17 +71,18 @@ def inclusion_path(range_root: RangeRoot, index: int, size: int) -> list[bytes]:
 
 
 def root_from_path(leaf: bytes, path: Sequence[bytes], *, index: int, size: int) -> bytes:
-    """Return the head of the tree of `size` leaves in which `path` leads from leaf `index` up.
+    """Compute the root of a tree with `size` leaves from the leaf at `index` and its audit path.
 
     Raises:
-        JournalError: a hash is not 32 bytes, the index lies outside, or the path
-            has not exactly the length the RFC gives it.
+        JournalError: A hash is not 32 bytes, or the index or path length is invalid.
     """
     _check_hashes((leaf, *path))
     if not 0 <= index < size:
-        raise JournalError(f"no index {index} in a tree of {size}")
+        raise JournalError(f"index {index} is outside a tree of {size} leaves")
     if len(path) != path_length(index, size):
-        raise JournalError(f"path of {len(path)} hashes for index {index} of {size}")
+        raise JournalError(
+            f"a path of {len(path)} hashes has the wrong length for index {index} of {size}"
+        )
     at = index
     last = size - 1
     node = leaf
@@ -98,6 +99,8 @@ def root_from_path(leaf: bytes, path: Sequence[bytes], *, index: int, size: int)
 
 def path_length(index: int, size: int) -> int:
     """Return the number of hashes in the audit path of `index` in a tree of `size`."""
+    # The path has one hash per level until it joins the last leaf's path. Above that, it has a hash
+    # only where there is a left sibling.
     inner = (index ^ (size - 1)).bit_length()
     return inner + (index >> inner).bit_count()
 
@@ -143,13 +146,15 @@ class Frontier:
 
     def __post_init__(self) -> None:
         if self.size < 0 or len(self.peaks) != self.size.bit_count():
-            raise JournalError(f"{len(self.peaks)} peaks for {self.size} leaves")
+            raise JournalError(
+                f"invalid Merkle frontier: {len(self.peaks)} peaks for {self.size} leaves"
+            )
         if not all(len(peak) == HASH_BYTES for peak in self.peaks):
             raise JournalError("a hash is not 32 bytes")
 
     @classmethod
     def parse(cls, size: int, data: bytes) -> Self:
-        """Return the frontier of which `bytes` gave `data`; its size is stored separately."""
+        """Decode the result of `bytes(frontier)`. The tree's `size` is stored separately."""
         if len(data) % HASH_BYTES:
             raise JournalError("a hash is not 32 bytes")
         return cls(size, tuple(data[i : i + HASH_BYTES] for i in range(0, len(data), HASH_BYTES)))
@@ -173,6 +178,7 @@ class Frontier:
         peaks = list(self.peaks)
         for leaf in leaves:
             node = leaf
+            # Appending works like binary addition: each carry merges two equal-sized subtrees.
             carry = size
             while carry & 1:
                 node = hashlib.sha256(b"\x01" + peaks.pop() + node).digest()
@@ -183,7 +189,7 @@ class Frontier:
 
 
 def peak_ranges(size: int) -> Sequence[tuple[int, int]]:
-    """Return the first leaf and the number of leaves of each peak of a tree of `size` leaves."""
+    """Return (first leaf, leaf count) for each complete subtree that makes up a tree of `size`."""
     ranges = []
     start = 0
     for bit in reversed(range(size.bit_length())):
@@ -209,12 +215,12 @@ def join_path(before: Frontier, rights: Sequence[bytes], *, size: int) -> list[b
             path.append(lefts.pop())
         elif at < last:
             if not waiting:
-                raise JournalError("a path is too short")
+                raise JournalError("a Merkle path is too short")
             path.append(waiting.pop())
         at >>= 1
         last >>= 1
     if waiting or at or lefts:
-        raise JournalError("a path does not fit its tree")
+        raise JournalError("a Merkle path does not fit its tree")
     return path
 
 
@@ -237,6 +243,6 @@ def split_path(path: Sequence[bytes], *, index: int, size: int) -> tuple[Frontie
 
 def _check_hashes(hashes: Sequence[bytes]) -> None:
     if len(hashes) > PATH_HASHES_MAX + 2:
-        raise JournalError(f"{len(hashes)} hashes")
+        raise JournalError(f"a Merkle path is too long: {len(hashes)} hashes")
     if not all(type(node) is bytes and len(node) == HASH_BYTES for node in hashes):
         raise JournalError("a hash is not 32 bytes")

@@ -1,11 +1,11 @@
-"""Messages between nodes: their types, the events of links, and the author of envelopes.
+"""Message types, link events, and the hello message.
 
-A message has a type byte; its high nibble is its class for the transport.
+Each message has a type byte, whose high nibble selects its transport class.
 
-    0x10 HELLO     {1: epoch, 16 bytes: one run of this process, 2: newest attestation it reads,
-                    3: its release, 4: the names of its features}
-    0x20 ENVELOPE  one sealed envelope
-    0x30 SYNC      one message of a journal session
+    0x10 HELLO     {1: 16-byte epoch that identifies this process run, 2: newest supported
+                    attestation version, 3: release, 4: feature names, 5: current time}
+    0x20 ENVELOPE  one signed envelope
+    0x30 SYNC      one journal message
 """
 
 import re
@@ -27,7 +27,7 @@ _FEATURES: Final = 4
 _TIME: Final = 5
 FEATURES_MAX: Final = 256  # names that are read from one hello; they are stored for each peer
 _WORD: Final = re.compile(r"[a-z0-9][a-z0-9.+-]{0,31}")  # safe to show on a terminal
-# The highest version of attestations: signed by the agent's key, too; 1: by the node only.
+# Attestation version 2 is signed by both the node and the agent; version 1 only by the node.
 MUTUAL: Final = 2
 
 
@@ -40,14 +40,14 @@ class LinkUp:
 
 @dataclass(frozen=True, slots=True)
 class LinkDown:
-    """The link has ended; messages on their way are lost."""
+    """The link closed, and any messages in flight were lost."""
 
     peer: bytes
 
 
 @dataclass(frozen=True, slots=True)
 class LinkRoom:
-    """A link whose queue was full has room again."""
+    """A link whose send queue was full can accept messages again."""
 
     peer: bytes
 
@@ -70,7 +70,7 @@ def pack_hello(
     *,
     wall_ms: int | None = None,
 ) -> bytes:
-    """Return our first message; this release reads mutual attestations."""
+    """Encode this node's hello message."""
     support = {} if release is None else {_RELEASE: release, _FEATURES: sorted(features)}
     time = {} if wall_ms is None else {_TIME: wall_ms}
     return cbor.dumps({_EPOCH: epoch, _ATTESTATIONS: MUTUAL, **support, **time})
@@ -85,7 +85,7 @@ def unpack_hello(body: bytes) -> Hello:
     fields = cbor.loads(body)
     epoch = fields.get(_EPOCH) if isinstance(fields, dict) else None
     if type(epoch) is not bytes or len(epoch) != EPOCH_BYTES:
-        raise Malformed("cbor", "a hello expects an epoch of 16 bytes")
+        raise Malformed("cbor", "a hello must have an epoch of 16 bytes")
     assert isinstance(fields, dict)
     newest = fields.get(_ATTESTATIONS, 1)
     release = fields.get(_RELEASE)

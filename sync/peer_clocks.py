@@ -1,7 +1,7 @@
-"""Follow how far the clock of each linked peer is from ours, to tell the owner. No I/O.
+"""Track each connected peer's clock offset, for diagnostics.
 
-A hello has the time of its sender, and so has each receipt. Nothing decides by these times: a peer
-may say any.
+Hellos and receipts carry the sender's time. A peer can claim any time, so no decision depends on
+these values.
 """
 
 from collections.abc import Callable
@@ -14,15 +14,21 @@ CLOCK_HINT: Final = "compare the clocks of both machines: date"
 
 
 class PeerClocks:
-    """The last time that each linked peer has told. `clock` should count during sleep, too."""
+    """The last time reported by each connected peer.
+
+    `clock` should keep counting during suspend.
+    """
 
     def __init__(self, clock: Callable[[], Moment]) -> None:
         self._clock = clock
-        self._heard: dict[bytes, Moment] = {}  # its wall clock, at a time of our monotonic one
-        self.greeted: set[bytes] = set()  # peers whose hello had a time; they take further hellos
+        self._heard: dict[bytes, Moment] = {}  # our monotonic time, and the peer's wall time
+        self.greeted: set[bytes] = set()  # peers that sent a time, and so accept repeated hellos
 
     def heard(self, peer: bytes, wall_ms: int) -> None:
-        """Note the time of `peer`. A message that is read again, since it had to wait, is old."""
+        """Record a peer's time.
+
+        A repeated value comes from a reprocessed message, and is ignored.
+        """
         last = self._heard.get(peer)
         if last is None or last.wall_ms != wall_ms:
             self._heard[peer] = Moment(self._clock().mono_s, wall_ms)
@@ -32,7 +38,9 @@ class PeerClocks:
         self.greeted.discard(peer)
 
     def ahead_ms(self, peer: bytes) -> int:
-        """Return how far the clock of `peer` is ahead, or behind; 0 unless that stops envelopes."""
+        """Return the peer's clock offset (positive if ahead), or 0 if it is within the allowed
+        skew.
+        """
         heard = self._heard.get(peer)
         now = self._clock()
         if heard is None:
@@ -42,10 +50,10 @@ class PeerClocks:
 
 
 def clocks_differ(name: str, ahead_ms: int) -> str:
-    """Return the sentence about a peer whose clock is so far ahead.
+    """Describe a peer's clock offset.
 
     >>> clocks_differ("bob", -900_000)
-    'the clocks differ: that of bob is 15 min behind that of this machine'
+    'the clocks differ: bob is 15 min behind this machine'
     """
     minutes = round(abs(ahead_ms) / 60_000)
     span = f"{minutes} min"
@@ -53,4 +61,4 @@ def clocks_differ(name: str, ahead_ms: int) -> str:
         if minutes >= 2 * size:
             span = f"{round(minutes / size)} {unit}"
     way = "ahead of" if ahead_ms > 0 else "behind"
-    return f"the clocks differ: that of {name} is {span} {way} that of this machine"
+    return f"the clocks differ: {name} is {span} {way} this machine"

@@ -1,17 +1,16 @@
-"""Search journals by words and by meaning, with an index in a separate file.
+"""Keyword and semantic search over journals, with the index in a separate file.
 
     node.db ──read──▶ `catch_up` ──write──▶ cache/search-N.db
-    `find_words`, `find_near`: rank entries with the index, then look up in node.db which are in the
-        view
 
-Search runs in threads and never locks the node's database. The index only contains copies, so if it
-does not match the entries it is deleted and built again. It forgets removed entries, too.
+`find_words` and `find_near` rank entries with the index, then check their visibility in node.db.
+Search runs in threads and never locks the node's database. The index holds only derived data, so it
+is rebuilt if it does not match. Removed entries are also deleted from it.
 
-Each journal has its own table of words. BM25 weighs words by their frequency, so with one common
-table the scores of an agent's search would reveal words in journals of others.
+Each journal has its own full-text table. BM25 depends on word frequencies, so with a shared table
+an agent's scores would leak words from other journals.
 
-sqlite-vec compares the query with every vector of one journal (exact; measured: 100,000 in 0.2 s on
-a busy machine). A vector is compared with those of the same model only.
+sqlite-vec does an exact scan of a journal's embeddings (100,000 in 0.2 s on a busy machine). Only
+embeddings from the same model are compared.
 """
 
 import contextlib
@@ -35,10 +34,10 @@ from sync.journal.entry import Entry
 from sync.journal.view import JournalView, ViewedEntry
 from sync.storage.database import MEMORY, WAL_BYTES_KEPT, Database, Row
 
-FORMAT: Final = 1  # of the index; another format uses another file name
+FORMAT: Final = 1  # each index format has its own file name
 RESULTS_MAX: Final = 200
-WORDS_MAX: Final = 32  # of a query; the rest is ignored
-_SLICE: Final = 128  # entries of one commit
+WORDS_MAX: Final = 32  # per query; the rest are ignored
+_SLICE: Final = 128  # entries per commit
 _EMBEDDED: Final = 16  # entries embedded at a time; 5 to 15 ms with the built-in embedder
 _SPARE: Final = 64  # extra results, because some entries are not in the view
 _SEQ_BITS: Final = 40  # a row id holds a log's row and a sequence number
@@ -61,7 +60,7 @@ _SCHEMA: Final = (
         PRIMARY KEY (journal, log, seq)
     ) STRICT, WITHOUT ROWID""",
     "CREATE INDEX IF NOT EXISTS ids_place ON ids (log, seq)",
-    # The columns of these names in `journal_logs`, as far as the index has followed them.
+    # The values of these `journal_logs` columns when the index last processed them.
     """CREATE TABLE IF NOT EXISTS holes (
         log INTEGER PRIMARY KEY, removed INTEGER NOT NULL, filled INTEGER NOT NULL
     ) STRICT""",
@@ -79,7 +78,9 @@ class SearchHit:
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """A part of the index, the newest entries of each log first: `depth` matches below `below`."""
+    """A slice of the index to search: up to `depth` matches with row IDs under `below`,
+    descending.
+    """
 
     below: int = (1 << 62) - 1  # a row id
     depth: int = -1  # all
@@ -87,7 +88,7 @@ class Part:
 
 @dataclass(frozen=True, slots=True)
 class Ranking:
-    """The best entries of a `Part`; the next part is below `after`, if there is one."""
+    """The best hits in one slice of the index. If set, `after` is the next slice's `below`."""
 
     hits: list[SearchHit]
     after: int | None = None
@@ -98,7 +99,7 @@ WHOLE: Final = Part()
 
 @dataclass(slots=True)
 class _Log:
-    """The progress of the index in one log."""
+    """How many of a log's entries have been indexed for keywords and for embeddings."""
 
     key: bytes
     words: int = 0
@@ -166,7 +167,7 @@ class SearchIndex:
             return False
         if embeds:
             self._choose_model(database)
-        # Index all words before the first vector: a vector costs a hundred times as much.
+        # Index all keywords first, because an embedding costs a hundred times as much.
         for add in (self._add_words, self._add_vectors)[: 1 + embeds]:
             for log, key, journal, size in rows:
                 known = self._logs.setdefault(log, _Log(key))
@@ -178,7 +179,10 @@ class SearchIndex:
         return True
 
     def _follow_holes(self, database: Database, source: Database, until_s: float) -> bool:
-        """Forget removed entries, and look again at logs with filled holes; False if time is up."""
+        """Unindex removed entries, and rescan logs whose gaps were filled.
+
+        Return False on timeout.
+        """
         seen = {log: rest for log, *rest in database.rows("SELECT * FROM holes")}
         for log, journal, *now in source.rows(
             "SELECT id, journal, removed, filled FROM journal_logs WHERE removed OR filled"
@@ -199,13 +203,14 @@ class SearchIndex:
     def _forget(
         self, database: Database, source: Database, log: int, journal: int, end: int
     ) -> bool:
-        """Delete some entries of a log before `end`; return False if there are none."""
+        """Unindex one batch of a log's entries before `end`. Return False if none remain."""
         table = f"words_{journal}"
         sql = "SELECT seq FROM ids WHERE log = ? AND seq < ? ORDER BY seq LIMIT ?"
         seqs = [seq for (seq,) in database.rows(sql, (log, end, _SLICE))]
         form = database.value("SELECT sql FROM sqlite_schema WHERE name = ?", (table,)) or ""
         is_empty = not source.value("SELECT 1 FROM journal_entries WHERE journal = ?", (journal,))
-        # A deleted row leaves its words until FTS5 merges; an older table can delete none.
+        # FTS5 keeps a deleted row's words until it merges, and older tables cannot delete rows at
+        # all. So drop the whole table if it is old or the journal is now empty.
         is_dropped = bool(seqs) and (is_empty or "contentless_delete" not in form)
         others = source.rows("SELECT id FROM journal_logs WHERE journal = ?", (journal,))
         with database.transaction():
@@ -289,7 +294,7 @@ class SearchIndex:
         database.execute("INSERT OR REPLACE INTO logs VALUES (?, ?, ?, ?)", row)
 
     def _choose_model(self, database: Database) -> None:
-        """Delete the vectors of another model."""
+        """Delete the stored embeddings if they came from a different model."""
         if database.value("SELECT name FROM model") == self._embedder.model:
             return
         with database.transaction():
@@ -312,12 +317,12 @@ class SearchIndex:
         now_ms: int,
         part: Part = WHOLE,
     ) -> Ranking:
-        """Return entries with any word of `query`, best first; more and rarer words count more.
+        """Return the entries that contain any word in `query`, ranked by BM25.
 
-        Each match costs 1.7 µs, so a common word is costly without a `part`.
+        Each match costs 1.7 µs, so pass `part` to bound the work for common words.
 
         Raises:
-            MalformedQuery: the query contains no word.
+            MalformedQuery: The query contains no words.
         """
         words = _WORD.findall(query)[:WORDS_MAX]
         if not words:
@@ -350,7 +355,7 @@ class SearchIndex:
         now_ms: int,
         part: Part = WHOLE,
     ) -> Ranking:
-        """Return entries nearest to `query`; the score is the cosine of the angle, above 0.
+        """Return the entries most similar to `query`, scored by positive cosine similarity.
 
         Raises:
             StoreUnreadable: sqlite-vec is not installed.
@@ -378,7 +383,7 @@ class SearchIndex:
             return Ranking(hits, _end(index, last, params, part))
 
     def places(self, source: Database, nonce: bytes) -> list[tuple[int, int]]:
-        """Return log row and sequence number of each indexed entry with this nonce."""
+        """Return (log row, sequence number) for each indexed entry with this nonce."""
         with self._reading(source) as index:
             return [
                 (log, seq)
@@ -426,7 +431,6 @@ class SearchIndex:
         forget_index(Path(self._path))
 
     def close(self) -> None:
-        """Close the file."""
         if self._db is not None:
             self._db.close()
             self._db = None
@@ -440,7 +444,7 @@ def forget_index(path: Path) -> None:
 
 
 def _number(source: Database, journal: str) -> int:
-    """Return the row of a journal, or 0 if the journal is empty."""
+    """Return a journal's row ID, or 0 if it has no logs."""
     found: int | None = source.value("SELECT id FROM journal_names WHERE name = ?", (journal,))
     return found or 0
 
@@ -448,7 +452,7 @@ def _number(source: Database, journal: str) -> int:
 def _entries(
     source: Database, log: int, seqs: range, limit: int, indexed: Callable[[int, int], list[Row]]
 ) -> tuple[list[tuple[int, Entry]], int]:
-    """Return the first entries among `seqs` that are not `indexed`, and where the next begin."""
+    """Return the next unindexed entries in `seqs`, and the sequence number to continue from."""
     rows = source.rows(
         "SELECT seq, data FROM journal_entries WHERE log = ? AND seq >= ? AND seq < ?"
         " ORDER BY seq LIMIT ?",
@@ -460,7 +464,7 @@ def _entries(
 
 
 def _end(index: Database, last: str, params: Sequence[Any], part: Part) -> int | None:
-    """Return the last match of `part`, below which the next one begins; None if it has them all."""
+    """Return the row ID at which the next slice starts, or None if `part` covered all matches."""
     return None if part.depth < 1 else index.value(last, (*params, part.depth - 1))
 
 
@@ -471,7 +475,7 @@ def _best(
     limit: int,
     now_ms: int,
 ) -> list[SearchHit]:
-    """Return the first `limit` ranked entries that are in the view; equal scores in view order."""
+    """Return the top `limit` visible entries, breaking ties by journal order."""
     limit = max(0, min(limit, RESULTS_MAX))
     view = JournalView(source)
     count = limit + _SPARE
@@ -504,12 +508,12 @@ def fused(rankings: Sequence[Sequence[ThingT]]) -> list[tuple[ThingT, float]]:
     """
     scores: dict[ThingT, float] = {}
     for ranking in rankings:
-        for rank, thing in enumerate(ranking, start=1):
-            scores[thing] = scores.get(thing, 0.0) + 1 / (RANK_OFFSET + rank)
+        for rank, item in enumerate(ranking, start=1):
+            scores[item] = scores.get(item, 0.0) + 1 / (RANK_OFFSET + rank)
     return sorted(scores.items(), key=lambda scored: -scored[1])
 
 
-# --- texts as vectors -----------------------------------------------------------------------------
+# --- embeddings -----------------------------------------------------------------------------------
 
 _PIECES = (3, 4, 5)
 _PAIR = 0.5
@@ -518,31 +522,33 @@ _FACTOR = 0x9E3779B1  # golden ratio: spreads consecutive values of crc32
 
 
 class Embedder(Protocol):
-    """Turns texts into vectors. Vectors of different models cannot be compared."""
+    """A text embedding model. Embeddings from different models are not comparable."""
 
     @property
     def model(self) -> str:
-        """The name of the model, with everything that its vectors depend on."""
+        """An identifier that changes whenever the model's embeddings would change."""
 
     def embed(self, texts: Sequence[str]) -> list[bytes]:
-        """Return a vector for each text, as `quantised`, all of the same length. May block."""
+        """Return a fixed-length embedding for each string, encoded by `quantised`.
+
+        This may block.
+        """
 
 
 class HashingEmbedder:
-    """The built-in embedder, which works with word pieces and knows no language.
+    """The built-in, language-independent embedder, based on feature hashing.
 
-    It hashes the words of a text and their pieces into 512 numbers. So other forms of a word, and
-    misspellings, still match: "replicate" finds "replication". It does not know that a car is an
-    automobile; a trained model does (the extra `embeddings`). The same text gives the same bytes on
-    every machine, for ever.
+    It hashes words and character n-grams into 512 dimensions, so inflections and misspellings still
+    match: "replicate" finds "replication". Matching synonyms needs a trained model (the
+    `embeddings` extra). The output is stable across machines and releases.
 
-        word              weight 1, less if it is short
-        pairs of words    0.5
-        pieces of words   3, 4 and 5 characters of `^word$`, together as much as the word
+        words        weight 1, or less for short words
+        word pairs   weight 0.5
+        n-grams      3, 4 and 5 characters of `^word$`, together weighing as much as the word
 
-    The hash of a feature selects a position and a sign. The feature adds its weight there, scaled
-    by the logarithm of its count. Because of the random signs, collisions cancel out on average
-    (Weinberger et al., "Feature Hashing for Large Scale Multitask Learning", 2009).
+    A feature's hash selects a dimension and a sign, and its weight is scaled by the logarithm of
+    its count. The random signs make collisions cancel out on average (Weinberger et al., "Feature
+    Hashing for Large Scale Multitask Learning", 2009).
     """
 
     model = f"hashing-1-{DIMENSION}"
@@ -552,10 +558,9 @@ class HashingEmbedder:
 
 
 def quantised(vector: Sequence[float]) -> bytes:
-    """Return the direction of `vector` as signed bytes; a zero vector stays zero.
+    """Quantize `vector` to signed bytes, preserving its direction. A zero vector stays zero.
 
-    This changes the angle between two vectors by less than 0.003 (measured), and needs a quarter of
-    the space.
+    This uses a quarter of the space, and changes angles by less than 0.003 in our measurements.
     """
     largest = max(map(abs, vector), default=0.0) or 1.0
     return bytes(round(value / largest * 127) & 0xFF for value in vector)
@@ -577,7 +582,7 @@ def _features(text: str) -> Iterator[tuple[str, float]]:
         marked = f"^{word}$"
         pieces = [marked[at : at + n] for n in _PIECES for at in range(len(marked) - n + 1)]
         for piece in pieces:
-            # The square root, because the squares of the weights add up to that of the word.
+            # Scale the n-grams so that their combined L2 norm equals the word's weight.
             yield f"p{piece}", weight / math.sqrt(len(pieces))
     for (first, second), count in Counter(pairwise(words)).items():
         yield f"b{first} {second}", _PAIR * (1 + math.log(count))

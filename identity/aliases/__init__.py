@@ -1,8 +1,10 @@
-"""Names that the first release offered (docs/reference/compatibility.md). New code uses none.
+"""Compatibility names from the first release (docs/reference/compatibility.md).
 
-This file has what `identity` exported, and what its modules have lost. Each other file is a module
-of that release: `identity/__init__.py` adds this folder to its path, so `did.py` is `identity.did`.
-Nothing here is loaded until a program asks for such a name.
+Not for new code.
+
+This file holds the former exports of `identity` and names removed from its modules. The other files
+are whole legacy modules: `identity/__init__.py` adds this directory to the package path, so
+`did.py` imports as `identity.did`. Everything here is loaded on demand.
 """
 
 from importlib import import_module
@@ -53,7 +55,7 @@ _TRUST: Final = "CapRight DailySpend Right Scope TrustStore Trusted"
 _FORMATS: Final = "Body Cap Cbor Cid Cose Did Envelope Grant KeyFile Right Trust"
 _REFUSALS: Final = "GrantRefused KeyRevoked NotTrusted PetnameTaken TwinOfTrusted"
 
-# By module. An exception that is gone stands for the one that is raised in its place.
+# Legacy names by module. A removed exception class is an alias for its replacement.
 NAMES: Final[dict[str, dict[str, Any]]] = {
     "": {
         **{name: getattr(keys, name) for name in _KEYS.split()},

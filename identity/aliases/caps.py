@@ -1,4 +1,4 @@
-"""`identity.caps` of the first release: see `identity.trust`."""
+"""The legacy `identity.caps` module. Use `identity.trust` instead."""
 
 from identity import aliases  # gives the classes their old methods
 from identity.trust import (

@@ -1,4 +1,4 @@
-"""`identity.cose` of the first release: see `identity.envelope`."""
+"""The legacy `identity.cose` module. Use `identity.envelope` instead."""
 
 from identity.envelope import Sign1, byte_string, to_be_signed
 from identity.envelope import join_sign1 as join

@@ -1,3 +1,3 @@
-"""`identity.did` of the first release: see `identity.keys`."""
+"""The legacy `identity.did` module. Use `identity.keys` instead."""
 
 from identity.keys import PUBLIC_KEY_BYTES, Did

@@ -1,4 +1,4 @@
-"""`identity.key_file` of the first release: see `identity.keys`."""
+"""The legacy `identity.key_file` module. Use `identity.keys` instead."""
 
 from identity.keys import BOX_NONCE_BYTES as NONCE_BYTES
 from identity.keys import FILE_BYTES_MAX, SALT_BYTES

@@ -1,3 +1,3 @@
-"""`identity.revocation` of the first release: see `identity.attestation`."""
+"""The legacy `identity.revocation` module. Use `identity.attestation` instead."""
 
 from identity.attestation import open_revocation, seal_revocation

@@ -1,3 +1,3 @@
-"""`identity.rights` of the first release: see `identity.trust`."""
+"""The legacy `identity.rights` module. Use `identity.trust` instead."""
 
 from identity.trust import ACTS, TARGET_LENGTH_MAX, Right, matches

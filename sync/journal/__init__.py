@@ -1,6 +1,6 @@
-"""Journals: signed logs that merge into one order on every node. Begin with `engine.py`.
+"""Journals: signed logs that merge into the same order on every node. Start with `engine.py`.
 
-Each author appends to logs of its own, and signs checkpoints over them. Peers push new entries
-along a tree, compare what they have, and ask for what they lack (`wants.py`). Only entries below a
-checked signature are shown (`view.py`). No I/O in here. Spec: docs/spec/journal.md.
+Each author appends to its own logs and signs checkpoints over them. Peers push new entries along a
+tree, compare their state, and request missing entries (`wants.py`). Only entries covered by a
+verified signature are visible (`view.py`). This package does no I/O. See docs/spec/journal.md.
 """

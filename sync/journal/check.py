@@ -1,11 +1,11 @@
-"""Check journals against their signatures, and remove what is not proven.
+"""Verify stored journals against their signatures, and remove what cannot be verified.
 
-The check reads a log from its first entry, steps over its holes, hashes the entries, and compares
-the root at each stored checkpoint with the root that the author signed. Entries after the last
-valid checkpoint are not proven: `repair_journals` deletes them, and reconciliation fetches them
-again from peers. If a page of the file cannot be read, the log keeps the entries before that page.
-`salvage_journals` then copies the proven part into a new database, because a damaged file is never
-written to. The membership that is kept with a log must be its fleet's word about the author's node.
+The check hashes a log's entries in order, skipping gaps, and compares the Merkle root at each
+checkpoint with the signed root. It also verifies the author's stored fleet membership.
+
+`repair_journals` deletes the entries after the last valid checkpoint, and reconciliation fetches
+them again from peers. If a database page is unreadable, the entries before it are kept:
+`salvage_journals` copies them to a new database, because a corrupt file is never written to.
 """
 
 from collections.abc import Iterator, Sequence
@@ -29,22 +29,25 @@ from sync.journal.store import (
 from sync.merkle import Frontier, leaf_hash
 from sync.sql import SqlConnection
 
-_BAD_MEMBERSHIP: Final = "the membership of its author is damaged"
+_BAD_MEMBERSHIP: Final = "the author's membership is corrupt"
 _CHUNK: Final = 1_024  # entries read at a time
 
 
 @dataclass(frozen=True, slots=True)
 class LogCheck:
-    """The result for one log: the part that its author's signatures prove."""
+    """The verification result for one log.
+
+    `proven` of its `size` entries match their signatures.
+    """
 
     log: bytes
     journal: str
     author: bytes
     epoch: bytes
-    size: int  # without the entries in holes, as `proven`
+    size: int  # like `proven`, this excludes gaps
     proven: int
     why: str | None
-    membership: Membership | None = None  # of the author's node, if one is kept and proven
+    membership: Membership | None = None  # the author's fleet membership, if stored and valid
 
     @property
     def is_sound(self) -> bool:
@@ -93,10 +96,9 @@ def check_journals(
 
 
 def repair_journals(database: SqlConnection, *, network: str) -> JournalCheck:
-    """Delete the unproven end of every log. Call this in a transaction.
+    """Delete every log's unverifiable tail. Call this in a transaction.
 
-    Returns:
-        The results of the check before the repair; `lost` entries are now deleted.
+    Returns the check results from before the repair, in which `lost` counts the deleted entries.
     """
     if not database.has_table("journal_logs"):
         return JournalCheck(())
@@ -105,7 +107,7 @@ def repair_journals(database: SqlConnection, *, network: str) -> JournalCheck:
     for log in _logs(database, store):
         check, edge = _check(database, store, log, network)
         checks.append(check)
-        if check.why == _BAD_MEMBERSHIP:  # the entries are proven without it
+        if check.why == _BAD_MEMBERSHIP:  # the entries verify without the membership
             store.forget_membership(store.node_of(log.name.author))
         elif not check.is_sound:
             _cut(database, log, store.holes(log), edge)
@@ -114,13 +116,12 @@ def repair_journals(database: SqlConnection, *, network: str) -> JournalCheck:
 
 
 def salvage_journals(damaged: SqlConnection, fresh: SqlConnection, *, network: str) -> JournalCheck:
-    """Copy the proven part of a damaged database into an empty one. Call this in a transaction.
+    """Copy the verifiable entries from a corrupt database to an empty one, in a transaction.
 
-    Unsigned entries and staged entries are not copied: they belong to tasks, which peers send
-    again.
+    Unsigned and staged entries are not copied. They belong to tasks, which peers will resend.
 
     Raises:
-        DatabaseDamaged: the list of logs cannot be read; fetch everything from peers.
+        DatabaseDamaged: The list of logs is unreadable, so everything must come from peers.
     """
     source = JournalStore(damaged, network=network)
     target = JournalStore(fresh, network=network)
@@ -145,7 +146,7 @@ def salvage_journals(damaged: SqlConnection, fresh: SqlConnection, *, network: s
             vouched = source.attestation(log.name.author)
             node = source.vouched_by(log.name.author)
         except (DatabaseDamaged, JournalError, IdentityError):
-            continue  # peers send both again
+            continue  # peers will resend the fork proof and the attestation
         if vouched is not None and node is not None:
             is_mutual = source.is_mutual(log.name.author)
             target.keep_attestation(log.name.author, node, vouched, is_mutual=is_mutual)
@@ -153,10 +154,9 @@ def salvage_journals(damaged: SqlConnection, fresh: SqlConnection, *, network: s
 
 
 def kept_membership(database: SqlConnection, node: bytes, *, network: str) -> Membership | None:
-    """Return the membership that is kept with the logs of `node`, also an ended one.
+    """Return the stored fleet membership of `node`, even if expired.
 
-    Raises:
-        IdentityError: it is damaged.
+    Raises IdentityError if corrupt.
     """
     store = JournalStore(database, network=network)
     chain = store.membership(node) if has_memberships(database) else None
@@ -174,7 +174,7 @@ def _logs(database: SqlConnection, store: JournalStore) -> list[Log]:
 def _check(
     database: SqlConnection, store: JournalStore, log: Log, network: str
 ) -> tuple[LogCheck, Frontier]:
-    """Return the result for one log, and the frontier of its proven part."""
+    """Verify one log. Return the result and the Merkle frontier of its verified prefix."""
     proven = Frontier()
     why = None
     holes: list[Hole] = []
@@ -205,10 +205,9 @@ def _check(
 def _batches(
     database: SqlConnection, log: Log, holes: Sequence[Hole], size: int, network: str
 ) -> Iterator[tuple[Frontier, Batch, Checkpoint]]:
-    """Yield the first `size` entries in batches, between the frontier before and a checkpoint.
+    """Yield (preceding frontier, batch, checkpoint) for the first `size` entries.
 
-    Raises:
-        JournalError: the next batch is not proven.
+    Raises JournalError at the first batch that fails verification.
     """
     edge = Frontier()
     checkpoints = database.execute(
@@ -224,9 +223,9 @@ def _batches(
         grown = edge.extended(leaves)
         signed = Checkpoint.open(raw, network=network)
         if (signed.log, signed.size, signed.previous) != (log.name, end, log.previous):
-            raise JournalError(f"the checkpoint at {end} belongs elsewhere")
+            raise JournalError(f"the checkpoint at {end} is for a different log or position")
         if signed.root != grown.root:
-            raise JournalError(f"entries {edge.size} to {end - 1} do not have the signed root")
+            raise JournalError(f"entries {edge.size} to {end - 1} do not match the signed root")
         times = [Entry.time_of(data) for data in entries]
         _check_times(database, log, edge.size, times)
         yield edge, Batch(times, entries, leaves, grown), signed
@@ -236,7 +235,10 @@ def _batches(
 def _by_proof(
     database: SqlConnection, store: JournalStore, log: Log, proven: Frontier, network: str
 ) -> tuple[Frontier, str | None]:
-    """Return the proven frontier of a frozen log, whose end a fork proof covers."""
+    """Verify a forked log's tail against its fork proof.
+
+    Return the verified frontier and any error.
+    """
     raw = store.proof(log)
     if raw is None:
         return proven, f"no signature covers entries {proven.size} to {log.size - 1}"
@@ -246,7 +248,10 @@ def _by_proof(
     grown = edge.extended([leaf_hash(data) for data in entries])
     if grown == log.frontier == proof.frontier:
         return grown, None
-    return proven, f"entries {proven.size} to {log.size - 1} are not those before the fork"
+    return (
+        proven,
+        f"entries {proven.size} to {log.size - 1} do not match the history before the fork",
+    )
 
 
 def _entries(database: SqlConnection, log: Log, start: int, end: int) -> list[bytes]:
@@ -263,7 +268,7 @@ def _entries(database: SqlConnection, log: Log, start: int, end: int) -> list[by
 
 
 def _check_times(database: SqlConnection, log: Log, start: int, times: list[int]) -> None:
-    """Check that the columns that order the view contain the times of the entries."""
+    """Check that the indexed timestamps match the timestamps inside the entries."""
     rows = database.rows(
         "SELECT e.time FROM journal_entries e JOIN journal_logs l"
         " ON l.id = e.log AND l.journal = e.journal"
@@ -271,7 +276,7 @@ def _check_times(database: SqlConnection, log: Log, start: int, times: list[int]
         (log.row, start, start + len(times)),
     )
     if [time for (time,) in rows] != times:
-        raise JournalError(f"entries from {start} on are filed under the wrong time")
+        raise JournalError(f"entries starting at {start} are indexed under the wrong time")
 
 
 def _subtrees_hold(database: SqlConnection, log: Log, holes: Sequence[Hole]) -> bool:
@@ -285,7 +290,7 @@ def _subtrees_hold(database: SqlConnection, log: Log, holes: Sequence[Hole]) -> 
 def _subtrees(
     database: SqlConnection, log: Log, holes: Sequence[Hole], size: int
 ) -> Iterator[tuple[int, bytes]]:
-    """Yield number and root of each subtree that ends with one of the first `size` entries."""
+    """Yield (number, root) for each complete subtree within the first `size` entries."""
     holes = [hole for hole in holes if hole.end <= size]
     begins = [Frontier(), *(hole.after for hole in holes)]
     for begin, end in zip(begins, [*(hole.start for hole in holes), size], strict=True):

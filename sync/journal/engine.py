@@ -1,17 +1,16 @@
-"""The journal engine: exchanges entries with peers, stores the verified ones, and proves forks.
+"""The journal engine, which exchanges and verifies entries and detects forks.
 
-    link up ─▶ Names both ways ─▶ Digest ──equal──▶ quiet until the next, ~10 s later
+    link up ─▶ Names both ways ─▶ Digest ──equal──▶ idle until the next, ~10 s later
                                     └──differs──▶ Have ─▶ Want ─▶ Entries ─▶ … ─▶ equal
-    append … flush ─▶ one checkpoint ─▶ Entries to a few connected peers, who pass them on
+    append … flush ─▶ one checkpoint ─▶ Entries to a few connected peers, who forward them
 
-`JournalWriter` writes own entries, and `JournalEngine` adds the events and messages. `receiver.py`
-checks the entries of peers, and `sharing.py` has the state of each link. `push_tree.py` says where
-each step of Plumtree is.
+`JournalWriter` writes local entries, and `JournalEngine` adds event and message handling.
+`receiver.py` verifies peers' entries, `sharing.py` holds per-link state, and `push_tree.py` maps
+the Plumtree protocol to this code.
 
-Cost of one new entry for each node: about 330 bytes and the entry, one signature to make and one to
-check, one transaction on either side. Without the push: a digest of 38 bytes, 32 bytes for
-each log, a request of 30. Only links, requests and searches are kept in memory alone, and each of
-them is bounded.
+Pushing a new entry costs about 330 bytes of overhead, one signature, one verification, and one
+transaction on each side. Reconciliation costs a 38-byte digest, 32 bytes per log, and 30 bytes per
+request. Only links, requests and fork searches are not persisted, and all are bounded.
 """
 
 import math
@@ -93,12 +92,12 @@ from sync.merkle import Frontier, leaf_hash
 from sync.messages import LinkDown, LinkRoom, LinkUp, Randomness
 
 RECONCILE_S: Final = 10.0
-JITTER: Final = 0.2  # random part of the pause, so that nodes do not reconcile in step
-SOON_S: Final = 0.2  # pause after a full link has room again
-# Or this long for each row, if that is more; reading a row takes a hundredth of it.
+JITTER: Final = 0.2  # so that nodes do not all reconcile at the same moment
+SOON_S: Final = 0.2  # delay before reconciling after a full link drains
+# With many logs, wait this long per row instead. Reading a row takes about 1% of that.
 SOON_ROW_S: Final = 0.001
-HOLES_ASKED_MAX: Final = 32  # at one reconciliation
-STAGED_BYTES_MAX: Final = 16 << 20  # staged entries of one task; beyond this, an entry is refused
+HOLES_ASKED_MAX: Final = 32  # gaps requested per reconciliation
+STAGED_BYTES_MAX: Final = 16 << 20  # staged entries per task
 RELEASED_MAX: Final = 128  # entries of ended tasks that one flush signs: 5 to 10 ms (measured)
 RELEASED_BYTES_MAX: Final = 192 * 1024  # the same limit in bytes
 
@@ -106,13 +105,13 @@ _Unsealed = tuple[int, bytes]  # the time and the bytes of an entry
 
 
 class JournalWriter:
-    """Writes and signs the entries of this node and of its agents; `JournalEngine` shares them.
+    """Write and sign the entries of this node and its agents.
 
         stage ─▶ staged ──commit_staged──▶ released ─┐
-                   └──drop_staged──▶ gone            ├─▶ unsealed ──seal──▶ in the log, signed
+                   └──drop_staged──▶ deleted         ├─▶ unsealed ──seal──▶ in the log, signed
         append ──────────────────────────────────────┘
 
-    One checkpoint signs a whole stretch of entries.
+    One checkpoint signs a whole batch of entries.
     """
 
     def __init__(
@@ -170,11 +169,10 @@ class JournalWriter:
         originator: str,
         now: Moment,
     ) -> str:
-        """Store an entry that only its task sees, until `commit_staged` or `drop_staged`.
+        """Store an entry that only its task can see until `commit_staged`, and return its ID.
 
-        Staging the same call (task and number) again changes nothing.
-
-        Returns, raises: as `append`; also if the task or its agent has written too much.
+        This is idempotent for a given task and call number. Raises JournalError like `append`, and
+        when the task or its agent exceeds a quota.
         """
         nonce = self._random.randbytes(NONCE_BYTES)
         staged = Staged(check_name(journal), author, nonce, originator, tag, text)
@@ -195,12 +193,12 @@ class JournalWriter:
         if not self._staged_bytes.claim(task_id, len(staged.text)):
             raise JournalError(
                 f"one task may write at most {STAGED_BYTES_MAX} bytes into journals",
-                hint="write less in one task, or do the work in several",
+                hint="write less, or split the work into several tasks",
             )
         # The database counts only signed entries, so each running task may exceed the quota.
         if not self._written_bytes.claim(staged.author, counted_bytes(encoded)):
             raise JournalError(
-                f"the journal of this agent fills its {self._quota_mb} MiB; {RAISE_QUOTA}"
+                f"this agent's journal reached its quota of {self._quota_mb} MiB; {RAISE_QUOTA}"
             )
 
     def check_staged(self, task_id: bytes) -> None:
@@ -211,10 +209,9 @@ class JournalWriter:
             self._check_epochs(staged.journal, staged.author)
 
     def commit_staged(self, task_id: bytes) -> list[str]:
-        """Release the staged entries of a task to the next flushes, in order; return their ids.
+        """Queue a task's staged entries for signing, in order, and return their IDs.
 
-        The cost does not grow with the number of entries: each flush signs a few of them, and
-        `has_more` tells that another flush is needed.
+        Each flush signs a bounded batch, and `has_more` indicates that another flush is needed.
         """
         self._staged_bytes.forget(task_id)
         if task_id not in self._staging_tasks():
@@ -239,7 +236,7 @@ class JournalWriter:
         self._store.keep_attestation(agent, node, attestation, is_mutual=True)
 
     def accept_fork(self, author: bytes) -> None:
-        """Show the author's later logs again: the operator has accepted the fork proofs."""
+        """Accept the author's known forks, which makes its later logs visible again."""
         self._store.accept_forks(author)
 
     def rolled_back(self) -> None:
@@ -248,7 +245,10 @@ class JournalWriter:
         self.may_have_unsealed = True
 
     def seal(self, now: Moment) -> Iterator[tuple[Log, Entries]]:
-        """Sign all new entries; yield one checkpoint with its entries for each stretch."""
+        """Sign all new entries.
+
+        For each batch, yield the updated log and the message to send to peers.
+        """
         if not self.may_have_unsealed:
             return
         self._release(now)
@@ -259,7 +259,9 @@ class JournalWriter:
             self.may_have_unsealed = False
             return
         self._store.forget_unsealed()
-        self._store.database.require_flush()  # else a peer may keep what is written a second time
+        # Fsync before sending. Otherwise a peer could keep entries that this node loses in a crash
+        # and then writes again.
+        self._store.database.require_flush()
         for (journal, author), entries in waiting.items():
             log = self._own_log(journal, author)
             for stretch in _stretches(entries):
@@ -276,7 +278,7 @@ class JournalWriter:
 
     def _append(self, staged: Staged, task_id: bytes | None, now: Moment) -> str:
         check_name(staged.journal)
-        assert self._authors(staged.author) is not None, "only own authors write here"
+        assert self._authors(staged.author) is not None, "only local authors can append"
         self._check_epochs(staged.journal, staged.author)
         entry = _entry(staged, task_id, self._clock.tick(now.wall_ms))
         self._store.append(staged.journal, staged.author, entry)
@@ -288,12 +290,12 @@ class JournalWriter:
             return
         if self._store.epochs(author) >= EPOCHS_PER_AUTHOR_MAX:
             raise JournalError(
-                f"author {author.hex()} has {EPOCHS_PER_AUTHOR_MAX} epochs, no more are kept",
+                f"author {author.hex()} reached the limit of {EPOCHS_PER_AUTHOR_MAX} epochs",
                 hint="give the agent another name, or create a new node",
             )
 
     def _own_log(self, journal: str, author: bytes) -> Log:
-        """Return the log of this run; create it for the first entry, with a new epoch."""
+        """Return the author's log for the current process run, creating it on first use."""
         log = self._store.own_log(journal, author, self._run)
         if log is not None:
             return log
@@ -306,7 +308,7 @@ class JournalWriter:
 
     def _seal_stretch(self, log: Log, stretch: list[_Unsealed], now: Moment) -> tuple[Log, Entries]:
         author = self._authors(log.name.author)
-        assert author is not None, "only own authors write here"
+        assert author is not None, "only local authors can append"
         data = [data for _, data in stretch]
         leaves = [leaf_hash(entry) for entry in data]
         edge: Frontier = log.frontier.extended(leaves)
@@ -321,7 +323,7 @@ def _entry(staged: Staged, task_id: bytes | None, time: int) -> Entry:
 
 
 def _stretches(entries: list[_Unsealed]) -> Iterator[list[_Unsealed]]:
-    """Split the entries into stretches that one signature may cover."""
+    """Split entries into batches that are small enough for one checkpoint."""
     part: list[_Unsealed] = []
     size = 0
     for time, data in entries:
@@ -335,7 +337,10 @@ def _stretches(entries: list[_Unsealed]) -> Iterator[list[_Unsealed]]:
 
 
 class JournalEngine(JournalWriter):
-    """The journals of one node. Call it in a transaction; perform the effects afterwards."""
+    """One node's journal state machine.
+
+    Call it in a transaction, and perform its effects afterward.
+    """
 
     def __init__(
         self,
@@ -366,13 +371,15 @@ class JournalEngine(JournalWriter):
         self.retention = JournalRetention(store, quotas)
         self._wants = Wants()
         self._search = ForkSearch(store, network=network)
-        self._deadline: float | None = None  # each commit asks, and few are about journals
+        self._deadline: float | None = None  # cached, since it is read after every commit
 
     @property
     def deadline(self) -> float:
         """The time on the monotonic clock when `wake` is next due; ``inf`` if never."""
         if self._deadline is None:
-            times = (min(one.reconcile_at, one.announce_at) for one in self._sharing.links.values())
+            times = (
+                min(link.reconcile_at, link.announce_at) for link in self._sharing.links.values()
+            )
             self._deadline = min(self._wants.deadline, self._search.deadline, *times)
         return self._deadline
 
@@ -434,7 +441,7 @@ class JournalEngine(JournalWriter):
         return effects + self._ask(now)
 
     def flush(self, now: Moment) -> list[Effect]:
-        """Sign the new entries, one checkpoint for each stretch, and send them to peers."""
+        """Sign the new entries and return the effects that send them to peers."""
         effects: list[Effect] = []
         for log, entries in self.seal(now):
             if any(log.name.journal in link.mine for link in self._sharing.links.values()):
@@ -445,13 +452,15 @@ class JournalEngine(JournalWriter):
         return effects
 
     def note_room(self) -> None:
-        """Ask again for the entries that a quota has kept out, since `retention` has freed some."""
+        """Allow entries that were rejected by a quota to be requested again, after space was
+        freed.
+        """
         self._wants.skip_none()
 
     def turned_away(self, journal: str) -> dict[bytes, bytes]:
-        """Return the authors that peers have entries of, but this node does not admit.
+        """Return the authors whose entries peers offered but this node rejected.
 
-        Each author is mapped to the node that vouches for it, or to itself.
+        Each author maps to the node that attests to it, or to itself.
         """
         admission = self._sharing.admission
         authors = {
@@ -463,9 +472,10 @@ class JournalEngine(JournalWriter):
         return {author: admission.claims.get(author, author) for author in authors}
 
     def is_level(self, peer: bytes, journal: str) -> bool:
-        """Return whether `peer` has had the same entries as this node since `LevelAsked`.
+        """Return whether `peer` was seen to be in sync on `journal` since the last `LevelAsked`
+        event.
 
-        If one of the two only writes, that is about its own entries.
+        If either side is write-only, only that side's entries are compared.
         """
         link = self._sharing.links.get(peer)
         return link is not None and self._sharing.is_level(link, journal)
@@ -478,14 +488,14 @@ class JournalEngine(JournalWriter):
         }
 
     def announced(self) -> dict[bytes, tuple[frozenset[str], frozenset[str]]]:
-        """Return for each connected peer the journals that this node offers it, and its own."""
+        """Map each connected peer to (journals that we offer it, journals that it offers us)."""
         return {
             peer: (frozenset(link.mine), link.theirs or frozenset())
             for peer, link in self._sharing.links.items()
         }
 
     def offers_of(self, peer: bytes) -> list[str]:
-        """Return the journals that `peer` offers, and this node does not share with it."""
+        """Return the journals that `peer` offers but this node does not share with it."""
         mine, theirs = self.announced().get(peer, (frozenset(), frozenset()))
         return sorted(theirs - mine)
 
@@ -506,7 +516,7 @@ class JournalEngine(JournalWriter):
         self._search.lost(peer)
 
     def _policy_changed(self) -> list[Effect]:
-        self._wants.skip_none()  # an author may count for another quota now
+        self._wants.skip_none()  # an author may now fall under a different quota
         effects: list[Effect] = []
         for link in self._sharing.links.values():
             link.mine = self._sharing.names(link.peer, link.theirs or ())
@@ -520,7 +530,7 @@ class JournalEngine(JournalWriter):
             return []
         link.is_level = False
         if link.theirs is None or not link.reads_members or self._wants.is_asking(peer):
-            return []  # a digest comes by itself, or would differ
+            return []  # a digest will be sent anyway, or is certain to differ
         mine = digest(self._sharing.rows(link))
         return [link.send_effect(messages.Digest(mine, wants_answer=True))]
 
@@ -535,7 +545,7 @@ class JournalEngine(JournalWriter):
             soon = now.mono_s + pause_s * (1 + self._random.random())
             link.reconcile_at = min(link.reconcile_at, soon)
 
-    # --- messages of a peer -------------------------------------------------------------------
+    # --- peer messages ------------------------------------------------------------------------
 
     def _received(self, peer: bytes, body: bytes, now: Moment) -> list[Effect]:
         link = self._sharing.links.get(peer)
@@ -579,8 +589,8 @@ class JournalEngine(JournalWriter):
         mine = self._sharing.names(link.peer, names)
         effects: list[Effect] = []
         if mine != link.mine or (not first and not link.budget.names_answered):
-            # The second condition answers a peer that repeats its message: it may not have got our
-            # answer.
+            # If the peer repeats its message, our reply may have been lost. Reply only once per
+            # budget period, so that two nodes cannot loop.
             link.budget.names_answered = True
             link.mine = mine
             effects.append(self._sharing.send_names(link))
@@ -596,13 +606,13 @@ class JournalEngine(JournalWriter):
         mine = digest(rows)
         if mine == theirs.digest:
             link.is_level = True
-            if len(rows) <= KNOWN_MAX:  # more would be forgotten at once
+            if len(rows) <= KNOWN_MAX:  # any more would be evicted immediately
                 for row in rows:
                     link.note_size(row.log, row.size)
             # The peer's digest makes ours unnecessary: idle links cost one message per period.
             link.reconcile_at = self._next_reconcile(now)
             return [link.send_effect(messages.Digest(mine))] if theirs.wants_answer else []
-        # One side starts; otherwise both would send all their rows.
+        # Only the side with the lower key sends its rows, to avoid exchanging them twice.
         if self._me > link.peer:
             return [link.send_effect(messages.Digest(mine))]
         return [link.send_effect(have) for have in parts(rows)]
@@ -643,6 +653,7 @@ class JournalEngine(JournalWriter):
             effects.append(self._sharing.send_proof(link, log))
         common = min(row.size, log.size)
         if common and (log.disputed or (row.size == log.size and log.frozen_at is None)):
+            # The histories differ, so search for the entry at which they forked.
             if self._is_closed_to(link, log):
                 return effects
             probe = self._search.begin(link.peer, log, size=common, accuses=False, now_s=now.mono_s)
@@ -653,7 +664,7 @@ class JournalEngine(JournalWriter):
         return effects
 
     def _is_closed_to(self, link: JournalLink, log: Log) -> bool:
-        """Return whether `log` is that of a past member, which this peer may not change."""
+        """Return whether `log` belongs to a former fleet member and this peer may not update it."""
         admission = self._sharing.admission
         name = log.name
         is_taken = admission.takes(name.journal, name.author, EntrySource(link.peer))
@@ -676,7 +687,7 @@ class JournalEngine(JournalWriter):
         link.note_size(want.log, want.start)
         stretch = self._store.stretch(log, start)
         if stretch is None or (stretch.base is not None and not link.reads_holes):
-            # Of a forked log, this node may have nothing but the proof.
+            # For a forked log, this node may have only the proof.
             return [] if log.frozen_at is None else [self._sharing.send_proof(link, log)]
         bare = messages.Entries(log.id, start, stretch.entries, stretch.checkpoint, stretch.proof)
         entries = self._sharing.vouched(link, log.name.author, bare, again=want.needs_attestation)
@@ -690,7 +701,8 @@ class JournalEngine(JournalWriter):
         known = self._store.shared_log(message.log, link.shared)
         self._wants.answered(message.log, link.peer, message.start, now.mono_s)
         if known is not None:
-            # Only new entries are verified, and this node answers for what it passes on.
+            # Known entries are not verified again, so strip them rather than forward them
+            # unchecked.
             message = message.beyond(known.size)
         link.note_size(message.log, message.end)
         is_new = known is None or not self._store.has_open_fork(known)
@@ -760,7 +772,7 @@ class JournalEngine(JournalWriter):
         if stored.proof is not None:
             return effects + self._sharing.fork_found(log, stored.proof.raw, is_new=is_new)
         if message.peaks is not None:
-            return effects  # other peers may have what lies before; they ask for what they need
+            return effects  # do not push across a gap; peers will request what they need
         is_complete = not self._wants.expects_more(log.id)
         return effects + self._sharing.spread(
             log, message, now.mono_s, but=link.peer, is_complete=is_complete
@@ -769,7 +781,10 @@ class JournalEngine(JournalWriter):
     # --- holes --------------------------------------------------------------------------------
 
     def _ask_for_holes(self, link: JournalLink) -> list[Effect]:
-        """Ask for the entries in some holes; each link is asked once for each hole."""
+        """Request the entries for the next gaps in our logs.
+
+        Each gap is requested once per link.
+        """
         if not link.shared or not link.may_look(HOLES_ASKED_MAX):
             return []
         effects: list[Effect] = []
@@ -781,7 +796,7 @@ class JournalEngine(JournalWriter):
         return effects
 
     def _fill_hole(self, link: JournalLink, message: messages.Entries) -> list[Effect]:
-        """Store the entries of the message that a hole lacks, and ask for the next ones."""
+        """Store any entries in `message` that fill a gap, and request the next ones."""
         log = self._store.shared_log(message.log, link.shared)
         if log is None or max(message.start, log.removed) >= log.whole_from:
             return []
@@ -822,7 +837,7 @@ class JournalEngine(JournalWriter):
             case messages.Probe():
                 return [link.send_effect(outcome)]
             case UnsignedEntries():
-                return [Misbehaved(link.peer, "its entries do not have the signed root")]
+                return [Misbehaved(link.peer, "the peer's entries do not match the signed root")]
             case ForkLocated(proof):
                 log = self._store.log(proof.log.id)
                 assert log is not None
@@ -837,7 +852,7 @@ class JournalEngine(JournalWriter):
     # --- requests -----------------------------------------------------------------------------
 
     def _ask_ahead(self, link: JournalLink, log: Log, count: int, now: Moment) -> list[Effect]:
-        """Ask for the next stretches of a log, after the peer has sent `count` new entries."""
+        """Pipeline requests for a log's next batches, after receiving `count` new entries."""
         requests, until = self._wants.ahead(log.id, link.peer, _held(log), count, now.mono_s)
         if not requests:
             return []
@@ -855,9 +870,11 @@ class JournalEngine(JournalWriter):
 
 
 def _held(log: Log) -> int:
-    """Return the size of our log for requests; a frozen log requests nothing more.
+    """Return the log size to report to `Wants`, or SIZE_MAX for a log that is complete up to its
+    fork.
 
-    An empty log is requested as if it had an entry, and a proof alone answers that.
+    The minimum is 1, because an empty log is requested as if it had one entry, and a fork proof
+    alone satisfies that request.
     """
     is_whole = log.frozen_at is not None and log.size >= log.frozen_at
     return SIZE_MAX if is_whole else max(log.size, 1)

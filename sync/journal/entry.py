@@ -1,17 +1,17 @@
-"""The values that journals consist of: names, logs, entries, cursors, times and checkpoints.
+"""Journal value types: names, entries, cursors, timestamps, checkpoints and fork proofs.
 
-A journal has a name and many logs. Each (journal, author, epoch) is one append-only log. People
-read the journal as one list: its logs merged by (hybrid time, author, epoch, sequence).
+A journal consists of append-only logs, one per (journal, author, epoch). Readers see a single list,
+merged by (hybrid time, author, epoch, sequence).
 
-A hybrid time is one integer: milliseconds since 1970 shifted left by 16, plus a counter for entries
-of the same millisecond (Kulkarni and others 2014, "Logical Physical Clocks"). Spec:
-docs/spec/journal.md.
+A hybrid time is Unix milliseconds shifted left by 16 bits, plus a counter for entries in the same
+millisecond (Kulkarni et al. 2014, "Logical Physical Clocks").
 
-A fork is a log of which its author signed two histories; `ForkProof` proves it. A checkpoint is an
-envelope of kind `checkpoint`, signed by the log's author: it contains the size and the root of the
-log, so one signature covers all its entries. Its body is a map {1 journal, 2 epoch, 3 size, 4 root,
-5 previous log [epoch, size, root]}; field 5 is absent for the first log of an author, and is the
-same in every checkpoint of a log. Spec: docs/spec/journal.md.
+A checkpoint is an envelope in which the author signs the log's size and Merkle root, so one
+signature covers all its entries. Its body is {1 journal, 2 epoch, 3 size, 4 root, 5 previous log
+[epoch, size, root]}. Field 5 is absent in an author's first log, and is the same in all of a log's
+checkpoints.
+
+A log is forked if its author signed two different histories. See docs/spec/journal.md.
 """
 
 import hashlib
@@ -41,8 +41,8 @@ LOG_ID_BYTES: Final = 16
 EPOCHS_PER_AUTHOR_MAX: Final = 4_096
 LOGS_PER_NODE_MAX: Final = 16_384  # logs of one node and its agents; each needs about 6 KB of disk
 SIZE_MAX: Final = 1 << 40  # entries of one log; a row id holds the log and the sequence number
-# The maximum number of entries that one signature adds. One message holds them all, so no node
-# keeps unverified entries.
+# The most entries that one checkpoint may add. They all fit in one message, so a node never has to
+# buffer unverified entries.
 BATCH_ENTRIES_MAX: Final = 256
 BATCH_BYTES_MAX: Final = 48 * 1024
 _NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]{0,63}")
@@ -58,11 +58,9 @@ Root = Annotated[bytes, Length(HASH_BYTES)]
 
 
 def check_name(name: str) -> str:
-    """Return `name` if it is a valid journal name.
+    """Return `name` if it is a valid journal name, or raise JournalError.
 
-    Raises:
-        JournalError: empty, too long, or with a character that a right's glob,
-            a path or a shell would read as something else.
+    The allowed characters have no special meaning in globs, paths or shells.
     """
     if _NAME.fullmatch(name) is None:
         raise JournalError(f"journal name {name[:80]!r}: expected 1 to 64 of a-z A-Z 0-9 . _ -")
@@ -85,16 +83,16 @@ class LogName:
     @property
     def id(self) -> bytes:
         """The 16 bytes that identify the log in messages and in the database."""
-        spelled = cbor.dumps(["akshi-mesh/log", self.journal, self.author, self.epoch])
-        return hashlib.sha256(spelled).digest()[:LOG_ID_BYTES]
+        encoded = cbor.dumps(["akshi-mesh/log", self.journal, self.author, self.epoch])
+        return hashlib.sha256(encoded).digest()[:LOG_ID_BYTES]
 
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """An entry of a journal, as its author signed it.
+    """A journal entry, as signed by its author.
 
-    The encoding is written by hand: a declared record would add 2 µs to the 23 µs that an entry
-    costs two nodes.
+    The codec is hand-written for speed: `Record` would add 2 µs to the 23 µs that replicating an
+    entry takes.
     """
 
     time: int
@@ -106,7 +104,7 @@ class Entry:
 
     def __post_init__(self) -> None:
         if not 0 <= self.time <= TIME_MAX:
-            raise JournalError("time out of range")
+            raise JournalError("the entry's timestamp is out of range")
         if len(self.nonce) != NONCE_BYTES:
             raise JournalError("the nonce is not 16 bytes")
         if len(self.originator) > ORIGINATOR_CHARS_MAX:
@@ -118,17 +116,13 @@ class Entry:
 
     @classmethod
     def parse(cls, data: bytes) -> Self:
-        """Return the entry in `data`.
-
-        Raises:
-            JournalError: not exactly the result of `encode`.
-        """
+        """Decode an entry. Raises JournalError unless `data` is its canonical encoding."""
         try:
             fields = cbor.loads(data, size_max=ENTRY_BYTES_MAX)
         except Malformed as failure:
             raise JournalError(failure.why) from failure
         if type(fields) is not dict or not _FIELDS.issuperset(fields):
-            raise JournalError("not a map of the six fields")
+            raise JournalError("the entry is not a map, or has unknown fields")
         time = fields.get(1)
         nonce = fields.get(2)
         originator = fields.get(3)
@@ -146,12 +140,9 @@ class Entry:
 
     @classmethod
     def time_of(cls, data: bytes) -> int:
-        """Return the time of the entry in `data`, and check all of it as `parse` does.
+        """Validate an encoded entry as `parse` does, and return only its timestamp.
 
-        This reads the usual form by hand, in a sixth of the time; `parse` reads the others.
-
-        Raises:
-            JournalError: not exactly the result of `encode`.
+        A fast path for the usual encoding makes this six times faster. Raises JournalError.
         """
         try:
             time = _usual_time(data)
@@ -185,7 +176,7 @@ class Entry:
 
     @property
     def id(self) -> str:
-        """The id of the entry for people: its nonce, which only the author could use again."""
+        """The entry's user-facing ID: its random nonce in hex."""
         return self.nonce.hex()
 
     @property
@@ -198,9 +189,10 @@ _TASK_ID_HEAD: Final = b"\x06\x58\x20"  # key 6, and 32 bytes
 
 
 def _usual_time(data: bytes) -> int | None:
-    """Return the time of a valid entry whose time has 8 bytes; None if this needs another look.
+    """Return the timestamp of a valid entry in the usual layout, or None if it needs a full parse.
 
-    a5 or a6  01 1b time  02 50 nonce  03 originator  04 tag  05 text  06 58 20 task id
+    The layout is: a5 or a6, 01 1b time, 02 50 nonce, 03 originator, 04 tag, 05 text, 06 58 20 task
+    ID.
     """
     if len(data) > ENTRY_BYTES_MAX or data[1:3] != b"\x01\x1b" or data[11:13] != b"\x02\x50":
         return None
@@ -238,14 +230,12 @@ class Cursor:
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Return the cursor whose `str` is `text`.
-
-        Raises:
-            JournalError: not a cursor.
-        """
+        """Parse a cursor from its string form, or raise JournalError."""
         found = _CURSOR.fullmatch(text)
         if found is None or int(found[1], 16) > TIME_MAX:
-            raise JournalError(f"cursor {text[:80]!r}: not one that a read returned")
+            raise JournalError(
+                f"invalid cursor {text[:80]!r}: use a cursor returned by an earlier read"
+            )
         return cls(int(found[1], 16), bytes.fromhex(found[2]), int(found[3]))
 
     def __str__(self) -> str:
@@ -266,18 +256,20 @@ def wall_of(time: int) -> int:
 
 
 def due_until(wall_ms: int) -> int:
-    """Return the last hybrid time that the view shows now; later entries are held back."""
+    """Return the latest hybrid time that is visible at `wall_ms`. Later entries stay hidden."""
     return time_at(wall_ms + AHEAD_MS_MAX + 1) - 1
 
 
 class HybridClock:
-    """Gives each new entry a time after all entries that this node has seen."""
+    """A hybrid logical clock, which orders each new entry after all entries seen so far."""
 
     def __init__(self, last: int = 0) -> None:
         self._last = last
 
     def saw(self, *times: int, wall_ms: int) -> None:
-        """Take times of entries into account; times more than 5 minutes ahead are ignored."""
+        """Advance the clock past these timestamps, ignoring any more than 5 minutes in the
+        future.
+        """
         due = due_until(wall_ms)
         self._last = max(self._last, max((time for time in times if time <= due), default=0))
 
@@ -293,7 +285,7 @@ class HybridClock:
 
 @dataclass(frozen=True, slots=True, order=True)
 class Previous(Record):
-    """The head of the author's previous log, as far as the author still had it."""
+    """The last known head of the author's previous log."""
 
     epoch: Epoch
     size: Size
@@ -314,7 +306,7 @@ class _EntryBody(Record):
     def check(self) -> None:
         check_name(self.journal)
         if self.previous is not None and self.previous.epoch == self.epoch:
-            raise JournalError("a log cannot come before itself")
+            raise JournalError("a log cannot be its own predecessor")
 
 
 @dataclass(frozen=True, slots=True)
@@ -329,12 +321,12 @@ class Checkpoint:
 
     @property
     def body(self) -> bytes:
-        """Return the body of the envelope."""
+        """The encoded body of the checkpoint's envelope."""
         log = self.log
         return _EntryBody(log.journal, log.epoch, self.size, self.root, self.previous).encode()
 
     def sealed(self, author: Author, now: Moment) -> Self:
-        """Return the envelope of this checkpoint, signed by the log's author."""
+        """Return a copy of this checkpoint whose `raw` is an envelope signed by `author`."""
         assert author.public_key == self.log.author
         _, raw = author.seal(envelope.Kind.CHECKPOINT, self.body, issued_ms=now.wall_ms)
         return type(self)(self.log, self.size, self.root, self.previous, raw)
@@ -351,9 +343,11 @@ class Checkpoint:
         """
         opened = envelope.open_envelope(data, network=network, me=None, now_ms=_ANY_TIME_MS)
         if opened.kind is not envelope.Kind.CHECKPOINT:
-            raise JournalError(f"an envelope of kind {opened.kind.value}")
+            raise JournalError(
+                f"expected a checkpoint, got an envelope of kind {opened.kind.value}"
+            )
         if opened.topic is not None or opened.in_reply_to is not None:
-            raise JournalError("a checkpoint has no topic and answers nothing")
+            raise JournalError("a checkpoint must not have a topic or in_reply_to")
         body = _EntryBody.decode(opened.body)
         log = LogName(body.journal, opened.author, body.epoch)
         return cls(log, body.size, body.root, body.previous, data)
@@ -394,24 +388,23 @@ class Branch:
 
 @dataclass(frozen=True, slots=True)
 class ForkProof:
-    """A proof that an author signed two histories of one log. It has two forms:
+    """A verified proof that an author signed two histories of one log. There are two forms:
 
-        1  two checkpoints of one log which cannot both be true: equal size and different roots,
-           or different previous logs
-        2  two checkpoints, and two inclusion proofs of one index with different leaves; what lies
-           left of the index is given once, so the proof also shows that all before it is equal
+        1  Two contradictory checkpoints: the same size with different roots, or different
+           previous logs.
+        2  Two checkpoints with inclusion proofs for different leaves at the same index. They
+           share the hashes left of the index, which proves that all earlier entries match.
 
-    Form 2 names the first entry that differs. Form 1 does not (unless the size is 1): the log is
-    then frozen at the last place where the histories can diverge, until form 2 is found.
+    Form 2 identifies the first differing entry. Form 1 does not (unless the size is 1), so the log
+    is frozen at the last possible point of divergence until a form 2 proof is found.
 
-    Every instance is verified. `index` is the first entry that is not proven to be common. `head`
-    is one of the two checkpoints.
+    `index` is the position at which the log is frozen, and `head` is one of the two checkpoints.
     """
 
     head: Checkpoint
     index: int
     frontier: Frontier | None  # of the `index` entries before it; None if not known
-    rootless: bool  # the author named two previous logs: no entry is proven to be common
+    rootless: bool  # the previous logs differ, so no entry is known to be common
     previous: Previous | None
     raw: bytes
 
@@ -421,7 +414,10 @@ class ForkProof:
 
     @property
     def rank(self) -> tuple[int, bool, bool]:
-        """A sort key: the proof with the smaller rank says more; equal ranks are equivalent."""
+        """A sort key under which stronger proofs come first.
+
+        Proofs of equal rank are equivalent.
+        """
         return (self.index, not self.rootless, self.frontier is None)
 
     @classmethod
@@ -472,21 +468,21 @@ class ForkProof:
         except Malformed as failure:
             raise JournalError(failure.why) from failure
         if proof.one >= proof.two:
-            raise JournalError("not two checkpoints in order")
-        one = Checkpoint.open(proof.one, network=network)
-        two = Checkpoint.open(proof.two, network=network)
-        if one.log != two.log:
-            raise JournalError("two checkpoints of different logs")
+            raise JournalError("the fork proof's checkpoints are identical or not in order")
+        first = Checkpoint.open(proof.one, network=network)
+        second = Checkpoint.open(proof.two, network=network)
+        if first.log != second.log:
+            raise JournalError("the fork proof's checkpoints belong to different logs")
         if isinstance(proof, _Leaves):
-            return cls._of_leaves(one, two, proof, data)
-        return cls._of_heads(one, two, data)
+            return cls._of_leaves(first, second, proof, data)
+        return cls._of_heads(first, second, data)
 
     @classmethod
     def _of_heads(cls, one: Checkpoint, two: Checkpoint, raw: bytes) -> Self:
         if one.previous != two.previous:
             return cls(one, 0, Frontier(), True, None, raw)
         if one.size != two.size or one.root == two.root:
-            raise JournalError("both checkpoints can be true")
+            raise JournalError("the checkpoints do not contradict each other")
         index = one.size - 1
         return cls(one, index, None if index else Frontier(), False, one.previous, raw)
 
@@ -495,7 +491,7 @@ class ForkProof:
         index = proof.index
         before = Frontier(proof.index, proof.before)
         if proof.leaf_one == proof.leaf_two:
-            raise JournalError("not two different leaves")
+            raise JournalError("the fork proof's leaves are identical")
         for checkpoint, leaf, rights in (
             (one, proof.leaf_one, proof.rights_one),
             (two, proof.leaf_two, proof.rights_two),
@@ -505,5 +501,7 @@ class ForkProof:
             if root != checkpoint.root:
                 raise JournalError("a path does not lead to the signed root")
         if one.previous != two.previous:
-            raise JournalError("the previous logs differ, which the first form says")
+            raise JournalError(
+                "the previous logs differ, so the fork proof must use the first form"
+            )
         return cls(one, index, before, False, one.previous, raw)

@@ -22,15 +22,15 @@ from sync.journal.messages import Leaf, Probe
 from sync.journal.store import JournalStore, Log
 from sync.merkle import inclusion_path, peak_ranges, root_from_path, split_path
 
-# Searches at the same time; others wait for the next reconciliation. One peer may cause as many as
-# it leaves free.
+# Concurrent searches; others wait for the next reconciliation. A peer may start one only while it
+# holds fewer slots than remain free.
 SEARCHES_MAX: Final = 64
 ANSWER_S: Final = 5.0
 
 
 @dataclass(frozen=True, slots=True)
 class ForkLocated:
-    """The histories diverge; `proof` proves it."""
+    """The search found a fork, and produced `proof`."""
 
     proof: ForkProof
 
@@ -42,9 +42,9 @@ class UnsignedEntries:
 
 @dataclass(slots=True)
 class _Search:
-    index: int  # of the leaf that the peer was asked for
+    index: int  # the requested leaf
     accuses: bool  # see `ForkSearch.begin`
-    until_s: float  # when the answer is considered lost
+    until_s: float  # when the request times out
 
 
 Outcome: TypeAlias = Probe | ForkLocated | UnsignedEntries | None
@@ -65,10 +65,10 @@ class ForkSearch:
     def begin(
         self, peer: bytes, log: Log, *, size: int, accuses: bool, now_s: float
     ) -> Probe | None:
-        """Start to compare the first `size` entries of `log` with those of `peer`.
+        """Start comparing the first `size` entries of `log` with `peer`'s copy.
 
-        `accuses` means that the peer has sent entries that do not fit. If there is no fork, the
-        peer is at fault.
+        `accuses` means that the peer sent entries that did not verify. If no fork explains that,
+        the peer misbehaved.
         """
         key = (peer, log.id)
         own = sum(other == peer for other, _ in self._searches)
@@ -78,10 +78,11 @@ class ForkSearch:
         return Probe(log.id, size - 1)
 
     def answer(self, peer: bytes, leaf: Leaf, now_s: float) -> Outcome:
-        """Return the outcome of a peer's answer; None if there was no request.
+        """Process the peer's response to a probe.
 
-        Raises:
-            JournalError, IdentityError: the answer is invalid.
+        Return None if it is unsolicited or inconclusive.
+
+        Raises JournalError or IdentityError if the response is invalid.
         """
         theirs = Checkpoint.open(leaf.checkpoint, network=self._network)
         key = (peer, theirs.log.id)
@@ -100,7 +101,8 @@ class ForkSearch:
             return ForkLocated(ForkProof.of_heads(theirs, ours, network=self._network))
         try:
             return self._compare(peer, log, leaf, (theirs, ours), search, now_s)
-        except EntriesRemoved:  # they part before our first entry; only two heads can show that
+        # The fork precedes our stored entries, so only two checkpoints can prove it.
+        except EntriesRemoved:
             if theirs.size == ours.size and theirs.root != ours.root:
                 return ForkLocated(ForkProof.of_heads(theirs, ours, network=self._network))
             return None
@@ -117,13 +119,14 @@ class ForkSearch:
         """Compare the verified path of the peer with our tree."""
         theirs, ours = heads
         if leaf.index < log.whole_from:
-            raise EntriesRemoved(f"entry {leaf.index} is not kept here")
+            raise EntriesRemoved(f"entry {leaf.index} is not stored on this node")
         before, rights = split_path(leaf.path, index=leaf.index, size=theirs.size)
+        # The leftmost subtree that differs contains the fork. Probe its last leaf next.
         for (start, count), peak in zip(peak_ranges(leaf.index), before.peaks, strict=True):
             if self._store.subtree(log, start, start + count) != peak:
                 index = start + count - 1
                 if index < log.whole_from:
-                    raise EntriesRemoved(f"entry {index} is not kept here")
+                    raise EntriesRemoved(f"entry {index} is not stored on this node")
                 self._searches[peer, log.id] = _Search(index, search.accuses, now_s + ANSWER_S)
                 return Probe(log.id, index)
         mine = self._store.subtree(log, leaf.index, leaf.index + 1)
@@ -132,15 +135,17 @@ class ForkSearch:
         own_path = inclusion_path(partial(self._store.subtree, log), leaf.index, ours.size)
         if root_from_path(mine, own_path, index=leaf.index, size=ours.size) != ours.root:
             raise DatabaseDamaged(
-                f"journal {log.name.journal}", "entries do not have their signed root"
+                f"journal {log.name.journal}", "entries do not match their signed root"
             )
         _, own_rights = split_path(own_path, index=leaf.index, size=ours.size)
-        one = Branch(leaf.checkpoint, leaf.leaf, tuple(rights))
-        two = Branch(ours.raw, mine, tuple(own_rights))
-        return ForkLocated(ForkProof.of_leaves(before, one, two, network=self._network))
+        their_branch = Branch(leaf.checkpoint, leaf.leaf, tuple(rights))
+        our_branch = Branch(ours.raw, mine, tuple(own_rights))
+        return ForkLocated(
+            ForkProof.of_leaves(before, their_branch, our_branch, network=self._network)
+        )
 
     def wake(self, now_s: float) -> None:
-        """Drop searches whose peer does not answer."""
+        """Abandon searches that have timed out."""
         for key in [key for key, search in self._searches.items() if search.until_s <= now_s]:
             del self._searches[key]
 
@@ -150,7 +155,7 @@ class ForkSearch:
 
 
 def leaf_at(store: JournalStore, log: Log, index: int) -> Leaf | None:
-    """Return our answer to a probe, or None if no checkpoint covers it, or a hole follows."""
+    """Build the response to a probe, or None if the leaf has no checkpoint or precedes a gap."""
     over = store.checkpoint_over(log, index)
     if over is None or index < log.whole_from:
         return None

@@ -1,10 +1,10 @@
-"""What the journal engine asks about the members of fleets.
+"""The fleet membership policy that the journal engine consults.
 
     writer ──its own logs──▶ keeper ◀──all logs, each with its membership──▶ keeper ──▶ reader
 
-A *keeper* is a peer with the right `keeper:NAME`. The author dates its entries itself, so no
-signature shows that an entry is older than the end of a membership. Only a keeper can say that, and
-so only a keeper may bring entries of a member that has left. Spec: docs/spec/journal.md.
+A *keeper* is a peer with the permission `keeper:NAME`. Authors choose their own timestamps, so a
+signature cannot prove that an entry predates the end of a membership. Only a keeper can vouch for
+that, so only a keeper may supply a former member's entries. See docs/spec/journal.md.
 """
 
 from typing import NamedTuple, Protocol
@@ -13,36 +13,43 @@ from identity.membership import NUMBER_MAX, Membership, open_membership
 
 
 def open_any_time(chain: bytes, *, network: str, holder: bytes) -> Membership:
-    """Verify a membership whatever the clock says; raises as `open_membership`."""
+    """Like `open_membership`, but ignore the validity period."""
     return open_membership(
         chain, network=network, now_ms=NUMBER_MAX, holder=holder, may_be_over=True
     )
 
 
 class EntrySource(NamedTuple):
-    """The peer that has sent entries, and the membership that came with them."""
+    """The peer that sent some entries, and the membership certificate that came with them."""
 
     peer: bytes = b""
     chain: bytes | None = None
 
 
 class MemberPolicy(Protocol):
-    """The operator's decisions about fleets."""
+    """Decides which fleet members may write to, and supply, each journal."""
 
     def chain_of(self, node: bytes) -> bytes:
-        """Return the membership that `node` itself has shown here; empty if there is none."""
+        """Return the membership that `node` presented to this node, or empty bytes."""
 
     def open(self, chain: bytes, node: bytes) -> Membership | None:
-        """Return the membership of `node` in a fleet that is known here, also an ended one."""
+        """Verify `node`'s membership in a known fleet, even if it has expired.
+
+        Return None if invalid.
+        """
 
     def may_write(self, membership: Membership, journal: str) -> bool:
-        """Return whether the membership holds now, and a line for its tags shares `journal`."""
+        """Return whether the membership is currently valid and one of its tags may share
+        `journal`.
+        """
 
     def is_keeper(self, peer: bytes, journal: str) -> bool:
-        """Return whether `peer` may bring the entries of all members, present and past."""
+        """Return whether `peer` may supply the entries of all current and former members."""
 
     def only_writes(self, peer: bytes, journal: str) -> bool:
-        """Return whether this node wants no logs from `peer` now, except its own."""
+        """Return whether this node is write-only for `journal`, and wants only its own logs from
+        `peer`.
+        """
 
 
 class NoFleets:

@@ -74,7 +74,10 @@ Signed = Annotated[bytes, Length(1, SIGNED_BYTES_MAX)]
 
 @dataclass(frozen=True, slots=True)
 class Names(Record):
-    """Of the journals in `only_own`, the sender wants only its own logs and those of its agents."""
+    """The journals that the sender shares.
+
+    For those in `only_own`, it wants only its own node's logs.
+    """
 
     names: Annotated[tuple[str, ...], 1, Length(0, NAMES_MAX)]
     only_own: Annotated[tuple[str, ...], 2, OPTIONAL, Length(0, NAMES_MAX)] = ()
@@ -83,47 +86,56 @@ class Names(Record):
         for name in self.names:
             check_name(name)
         if not set(self.only_own) <= set(self.names):
-            raise JournalError("own logs of a journal that is not named")
+            raise JournalError("only_own lists a journal that is not in names")
 
 
 @dataclass(frozen=True, slots=True)
 class Digest(Record):
     digest: Annotated[Hash, 1]
-    wants_answer: Annotated[bool, 2, OPTIONAL] = False  # also if the digests are equal
+    wants_answer: Annotated[bool, 2, OPTIONAL] = False  # even if the digests are equal
 
 
 @dataclass(frozen=True, slots=True)
 class Have(Record):
-    """Rows in order of log id. With bounds, they are all rows between these ids (inclusive)."""
+    """The sender's logs, sorted by ID.
+
+    With `bounds`, the list is complete for that inclusive range.
+    """
 
     rows: tuple[Row, ...]
     bounds: tuple[bytes, bytes] | None
 
     def to_value(self) -> dict[int, cbor.Value]:
-        """Return the map, with all rows in one byte string, since a thousand rows are common."""
+        """Encode the message, packing the rows into one byte string since there are often a
+        thousand.
+        """
         rows = pack_rows(self.rows)
         return {1: rows} if self.bounds is None else {1: rows, 2: b"".join(self.bounds)}
 
     @classmethod
     def from_value(cls, value: Any) -> Self:
         if not {1} <= value.keys() <= {1, 2}:
-            raise JournalError("rows need the fields 1 and perhaps 2")
+            raise JournalError("a Have message must have field 1, and may have field 2")
         rows = _rows(value[1])
         if 2 not in value:
             return cls(rows, None)
         bounds = value[2]
         if type(bounds) is not bytes or len(bounds) != 2 * LOG_ID_BYTES:
-            raise JournalError("bounds are two ids of logs")
+            raise JournalError("bounds must be two log ids")
         first = bounds[:LOG_ID_BYTES]
         last = bounds[LOG_ID_BYTES:]
         if first > last or (rows and not first <= rows[0].log <= rows[-1].log <= last):
-            raise JournalError("rows lie outside their bounds")
+            raise JournalError("rows are outside their bounds")
         return cls(rows, (first, last))
 
 
 @dataclass(frozen=True, slots=True)
 class Want(Record):
-    """With `until`, it asks for the stretch behind the last answer, if that begins before it."""
+    """A request for a log's entries, starting at `start`.
+
+    With `until`, the request is pipelined: it asks for the batch after the previous response,
+    provided that this batch starts before `until`.
+    """
 
     log: Annotated[LogId, 1]
     start: Annotated[Size, 2]
@@ -141,7 +153,7 @@ class Entries(Record):
     checkpoint: Annotated[Signed | None, 4] = None
     proof: Annotated[Signed | None, 5] = None
     attestation: Annotated[bytes | None, 6, Length(1, ATTESTATION_BYTES_MAX)] = None
-    # The peaks of the entries before `start`, if the sender lacks the last of these.
+    # The Merkle frontier at `start`, included when the sender has a gap just before it.
     peaks: Annotated[bytes | None, 7, Length(HASH_BYTES, PATH_HASHES_MAX * HASH_BYTES)] = None
     membership: Annotated[bytes | None, 8, Length(1, CHAIN_BYTES_MAX)] = (
         None  # of the author's node
@@ -149,7 +161,7 @@ class Entries(Record):
 
     @property
     def has_room_for_membership(self) -> bool:
-        """Return False beside the largest fork proofs: the message might be too long."""
+        """Whether a membership fits in this message. It may not if the fork proof is very large."""
         return len(self.proof or b"") <= SIGNED_BYTES_MAX - CHAIN_BYTES_MAX
 
     @property
@@ -161,7 +173,7 @@ class Entries(Record):
         return self.start + len(self.entries)
 
     def beyond(self, size: int) -> Self:
-        """Return the message without the entries that a log of `size` has already."""
+        """Return the message with the entries before index `size` removed."""
         known = min(max(size - self.start, 0), len(self.entries))
         peaks = self.peaks if size < self.start else None
         return replace(self, start=self.start + known, entries=self.entries[known:], peaks=peaks)
@@ -169,15 +181,15 @@ class Entries(Record):
     def check(self) -> None:
         total = sum(map(len, self.entries))
         if total > BATCH_BYTES_MAX:
-            raise JournalError(f"{total} bytes of entries under one signature")
+            raise JournalError(f"{total} bytes of entries are too many for one signature")
         if (self.checkpoint is None) == (self.proof is None):
             raise JournalError("entries need one checkpoint or one proof")
         if self.base is not None and self.checkpoint is None:
-            raise JournalError("peaks without a checkpoint")
+            raise JournalError("the message has Merkle peaks without a checkpoint")
         if self.checkpoint is not None and not self.entries and self.peaks is None:
-            raise JournalError("a checkpoint without entries")
+            raise JournalError("the message has a checkpoint without entries")
         if self.end > SIZE_MAX:
-            raise JournalError("a size is out of range")
+            raise JournalError("a log size is out of range")
 
 
 @dataclass(frozen=True, slots=True)
@@ -212,15 +224,14 @@ def encode(message: Message) -> bytes:
     """Return `message` in CBOR, at most `MESSAGE_BYTES_MAX`; field 0 is its kind."""
     fields = cast("dict[int, cbor.Value]", message.to_value())
     data = cbor.dumps({0: _KINDS.index(type(message)), **fields})
-    assert len(data) <= MESSAGE_BYTES_MAX, "whoever built it kept to the limits"
+    assert len(data) <= MESSAGE_BYTES_MAX, "the message exceeds the size limit"
     return data
 
 
 def parse(data: bytes) -> Message:
-    """Return the message in `data`; nothing in it is verified.
+    """Decode a journal message without verifying signatures.
 
-    Raises:
-        JournalError: no correct node sends this.
+    Raises JournalError if it is malformed.
     """
     try:
         fields: Any = cbor.loads(data, size_max=MESSAGE_BYTES_MAX)
@@ -234,14 +245,14 @@ def parse(data: bytes) -> Message:
 
 def _rows(data: object) -> tuple[Row, ...]:
     if type(data) is not bytes or len(data) % ROW_BYTES or len(data) > ROWS_MAX * ROW_BYTES:
-        raise JournalError("rows are not whole rows")
+        raise JournalError("the packed rows have an invalid type or length")
     cut = (LOG_ID_BYTES, LOG_ID_BYTES + SIZE_BYTES, ROW_BYTES)
     rows = []
     for at in range(0, len(data), ROW_BYTES):
         row = data[at : at + ROW_BYTES]
         size = int.from_bytes(row[cut[0] : cut[1]])
         if size > SIZE_MAX:
-            raise JournalError("a size is out of range")
+            raise JournalError("a log size is out of range")
         rows.append(Row(row[: cut[0]], size, row[cut[1] :]))
     if any(a.log >= b.log for a, b in pairwise(rows)):
         raise JournalError("rows are not in order")
@@ -265,7 +276,7 @@ class OlderPeer:
 
 @dataclass(frozen=True, slots=True)
 class PeerSupports:
-    """The hello of the peer has named these features."""
+    """The journal features that the peer advertised in its hello."""
 
     peer: bytes
     windows: bool
@@ -275,14 +286,14 @@ class PeerSupports:
 
 @dataclass(frozen=True, slots=True)
 class LevelAsked:
-    """The node wants to know soon whether it has the same entries as `peer`."""
+    """A request to check promptly whether this node is in sync with `peer`."""
 
     peer: bytes
 
 
 @dataclass(frozen=True, slots=True)
 class PolicyChanged:
-    """Trust, rights or scopes have changed."""
+    """Trust, permissions or journal scopes changed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -291,7 +302,7 @@ class SendSync:
 
     peer: bytes
     body: bytes
-    is_answer: bool = False  # to a request: it should wait if the link is full
+    is_answer: bool = False  # responses are queued if the link is full, not dropped
 
 
 @dataclass(frozen=True, slots=True)
@@ -312,7 +323,7 @@ class EntryNotKept:
 
 @dataclass(frozen=True, slots=True)
 class ForkFound:
-    """The author signed two histories; the view shows nothing of the log from `index` on."""
+    """The author signed two histories, so the log's entries from `index` onward are hidden."""
 
     author: bytes
     journal: str
@@ -334,16 +345,20 @@ Effect: TypeAlias = SendSync | Misbehaved | EntryNotKept | ForkFound | EntriesAp
 
 
 class Policy(Protocol):
-    """The operator's decisions about sharing."""
+    """Decides which journals are shared with which peers, and whose entries are stored."""
 
     def mesh_journals(self) -> Collection[str]:
         """Return the journals that this node shares with any peer, including empty ones."""
 
     def may_sync(self, peer: bytes, journal: str) -> bool:
-        """Return whether the journal is shared and the peer has the right `journal:NAME`."""
+        """Return whether the journal is shared and the peer has the permission `journal:NAME`."""
 
     def author_admitted(self, journal: str, node: bytes) -> bool:
-        """Return whether entries of this node, and of agents that it vouches for, are stored."""
+        """Return whether to store entries written by `node` and by the agents that it attests
+        to.
+        """
 
     def sponsor_of(self, peer: bytes) -> bytes:
-        """Return the first holder of the grant that was passed on to `peer`, else `peer`."""
+        """Return whose quota `peer` uses: the first holder of its delegated grant, or `peer`
+        itself.
+        """

@@ -1,24 +1,24 @@
-"""Choose the peers that get new entries at once, so that each node gets them once.
+"""Choose which peers to push new entries to, so that each node receives them once.
 
-Sending new entries to all peers costs n² messages in a mesh of n nodes. Instead, entries travel
-along a tree, and each node announces them to one more peer (Plumtree, Leitão et al. 2007):
+Flooding would cost n² messages in a mesh of n nodes. Instead, entries travel along a tree, and each
+node also announces them to one other peer (Plumtree, Leitão et al. 2007):
 
-    new entries ─┬─▶ eager peers: the entries, at once
-                 └─▶ one lazy peer, a little later: the size of the log
+    new entries ─┬─▶ eager peers: the entries, immediately
+                 └─▶ one lazy peer, a little later: the log's size
 
-    a peer asks for announced entries       ─▶ it becomes eager (GRAFT)
+    a peer requests announced entries       ─▶ it becomes eager (GRAFT)
     a peer already had the pushed entries   ─▶ it becomes lazy (PRUNE)
 
-Plumtree learns its tree from the entries that a node gets twice. Here, the tree is known before:
-all nodes of a journal, ordered by key, form a heap. Nodes with different links see different trees;
-there, the two rules above correct it. So whoever withholds entries, or says that it has them
-already, delays the others once, by one announcement.
+Plumtree normally discovers its tree from duplicate deliveries. Here the initial tree is
+precomputed: a journal's nodes, sorted by key, form a heap. Nodes with different links compute
+different trees, which the two rules above correct. A peer that withholds entries, or falsely claims
+to have them, can cause only a single announcement's delay.
 
-Plumtree's messages are ordinary messages of journals here, which `engine.py` reads:
+Plumtree's messages map to ordinary journal messages, which `engine.py` handles:
 
     GOSSIP  `Entries`              sent by `Sharing.spread`        read by `_on_entries`
     IHAVE   `Have` without bounds  sent by `Sharing.announcement`  read by `_on_have`
-    GRAFT   `Want`                 sent as `Wants.asks` says       read by `_on_want`
+    GRAFT   `Want`                 scheduled by `Wants.asks`       read by `_on_want`
     PRUNE   `Have`, after a push   sent by `Sharing.had_already`   read by `_on_have`
 """
 
@@ -27,20 +27,20 @@ from typing import Final
 
 BRANCHES: Final = 4  # children of a node; with at most this many peers, all are eager
 PUSH_MAX: Final = 12  # eager peers for one entry; peers that ask for more entries have to wait
-LEARNED_MAX: Final = 8_192  # beyond this, all is forgotten and learned again
+LEARNED_MAX: Final = 8_192  # the table of corrections is cleared at this size
 
 Writer = tuple[str, bytes]  # a journal and one of its authors
 
 
 class PushTree:
-    """The eager peers of this node, for each writer. It sends nothing."""
+    """Track which peers are eager (pushed to immediately) for each writer."""
 
     def __init__(self, me: bytes) -> None:
         self._me = me
         self._learned: dict[tuple[bytes, Writer], bool] = {}  # whether the peer is eager
 
     def eager(self, writer: Writer, peers: Collection[bytes]) -> list[bytes]:
-        """Return the eager ones of `peers`, which are all linked peers that share the journal."""
+        """Return the peers to push to, given all connected `peers` that share the journal."""
         near = self._near(peers)
         others = [peer for peer in peers if peer not in near]
         eager = [peer for peer in near if self._learned.get((peer, writer), True)]
@@ -48,16 +48,16 @@ class PushTree:
         return eager[:PUSH_MAX]
 
     def next_lazy(self, peers: Collection[bytes]) -> bytes:
-        """Return the one of `peers`, all lazy, to which this node announces new entries.
+        """Choose which of the lazy `peers` to announce new entries to.
 
-        All nodes form a ring, in another order than in the tree. So each node has somebody who
-        announces to it, most likely not the one who pushes to it.
+        Nodes form a ring, ordered by reversed key so that it differs from the tree. Each node thus
+        has an announcer that is probably not the peer that pushes to it.
         """
         me = self._me[::-1]
         return min(peers, key=lambda peer: (peer[::-1] < me, peer[::-1]))
 
     def learn(self, writer: Writer, peer: bytes, *, is_eager: bool) -> None:
-        """Correct the tree for one writer and peer."""
+        """Override whether `peer` is pushed this writer's entries."""
         if len(self._learned) >= LEARNED_MAX:
             self._learned.clear()
         self._learned[peer, writer] = is_eager
@@ -67,7 +67,7 @@ class PushTree:
         self._learned.clear()
 
     def _near(self, peers: Collection[bytes]) -> list[bytes]:
-        """Return the neighbours of this node in the heap of all nodes."""
+        """Return this node's parent and children in the heap, or all peers if there are few."""
         if len(peers) <= BRANCHES:
             return list(peers)
         heap = sorted([self._me, *peers])

@@ -1,7 +1,7 @@
-"""Limit the disk space that journals take for each other node and for each own agent.
+"""Limit journal disk usage per remote node and per local agent.
 
-A quota that is used up stays so until the owner raises it, or entries are removed. The spec has the
-limits: docs/spec/journal.md §9.
+A full quota stays full until the owner raises it or entries are removed. See docs/spec/journal.md
+§9.
 """
 
 from collections.abc import Callable, Sequence
@@ -14,8 +14,8 @@ from sync.journal.messages import Policy
 from sync.journal.store import JournalStore
 
 QUOTA_MB_DEFAULT: Final = 1_024  # two million entries of 400 bytes
-ENTRY_OVERHEAD_BYTES: Final = 128  # an estimate of its row and its keys in indexes
-OWNERS_CACHED_MAX: Final = 1_024  # beyond this, all are counted again
+ENTRY_OVERHEAD_BYTES: Final = 128  # estimated size of the row and its index keys
+OWNERS_CACHED_MAX: Final = 1_024  # the cache is cleared at this size
 RAISE_QUOTA: Final = "raise journal_mb in [quota] of runtime.toml, and restart the node"
 
 
@@ -27,10 +27,10 @@ class Full:
 
 
 class Quota:
-    """A limit for each owner on an amount that is slow to count.
+    """A per-owner limit on a total that is expensive to compute.
 
-    It adds up the claims in memory, and calls `count` only for an owner that is new or seems to be
-    at the limit. So claims whose transaction has failed do no harm.
+    Claims are summed in memory, and `count` is called only for an owner that is new or appears to
+    be at the limit. That recount also corrects for claims from rolled-back transactions.
     """
 
     def __init__(self, limit: int, count: Callable[[bytes], int]) -> None:
@@ -55,10 +55,10 @@ class Quota:
 
 
 class NodeQuotas:
-    """Counts received logs and entries against the quota of a node.
+    """Charge received logs and entries to per-node quotas.
 
-    An agent counts for its node, and the holder of a passed-on grant for the first holder. Keys
-    cost nothing, so a quota for each key would limit nothing.
+    An agent is charged to its node, and a delegated grant's holder to the first holder. Keys are
+    free to create, so a per-key quota would be ineffective.
     """
 
     def __init__(self, store: JournalStore, policy: Policy, *, me: bytes, quota_mb: int) -> None:
@@ -71,23 +71,26 @@ class NodeQuotas:
     def claim(
         self, author: bytes, entries: Sequence[bytes] = (), *, is_new_log: bool = False
     ) -> Full | None:
-        """Count what the caller will store in this transaction; `Full` if it does not fit."""
+        """Charge the entries that the caller is about to store.
+
+        Return `Full` if they exceed a quota.
+        """
         node = self._store.vouched_by(author) or author
         sponsor = node if node == self._me else self._policy.sponsor_of(node)
         # This node gets its own entries back after a restore, and must not lose any of them.
         size = 0 if node == self._me else sum(map(counted_bytes, entries))
         if size and self._store.received_bytes(sponsor) + size > self._quota_mb << 20:
             return Full(
-                f"the journal entries of {Did(sponsor)} fill its {self._quota_mb} MiB"
-                f" on this node; {RAISE_QUOTA}"
+                f"the journal entries of {Did(sponsor)} reached their quota of "
+                f"{self._quota_mb} MiB on this node; {RAISE_QUOTA}"
             )
         if is_new_log:
             if self._store.epochs(author) >= EPOCHS_PER_AUTHOR_MAX:
                 return Full(
-                    f"{EPOCHS_PER_AUTHOR_MAX} epochs of one journal author are kept, no more"
+                    f"reached the limit of {EPOCHS_PER_AUTHOR_MAX} epochs per journal author"
                 )
             if not self._logs.claim(sponsor, 1):
-                return Full(f"{LOGS_PER_NODE_MAX} journal logs of one node are kept, no more")
+                return Full(f"reached the limit of {LOGS_PER_NODE_MAX} journal logs per node")
             if sponsor != node:
                 self._store.count_sponsored_log(sponsor)
         if size:
@@ -95,12 +98,12 @@ class NodeQuotas:
         return None
 
     def release(self, author: bytes, size: int) -> None:
-        """Give back what removed entries of `author` have counted."""
+        """Refund `size` bytes of quota after removing entries by `author`."""
         node = self._store.vouched_by(author) or author
         if node != self._me:
             self._store.count_received_bytes(self._policy.sponsor_of(node), -size)
 
 
 def counted_bytes(entry: bytes) -> int:
-    """Return how much of a quota an encoded entry takes."""
+    """Return the number of bytes that an encoded entry counts toward a quota."""
     return len(entry) + ENTRY_OVERHEAD_BYTES

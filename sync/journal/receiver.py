@@ -1,9 +1,8 @@
-"""Check entries of peers, and store them if their author is admitted.
+"""Verify entries from peers, and store them if their author is allowed.
 
-    size, form ─▶ known already? ─▶ shared, admitted ─▶ signature ─▶ entries ─▶ root ─▶ quota
+    size, form ─▶ already known? ─▶ shared, admitted ─▶ signature ─▶ entries ─▶ root ─▶ quota
 
-Only entries that their author has signed are stored. A message is stored whole or not at all, so no
-unverified entries wait.
+A message is stored completely or not at all, so unverified entries are never buffered.
 """
 
 from dataclasses import dataclass, replace
@@ -22,13 +21,13 @@ from sync.journal.quota import Full, NodeQuotas
 from sync.journal.store import Batch, JournalStore, Log
 from sync.merkle import Frontier, leaf_hash
 
-HOLES_MAX: Final = 256  # of one log; entries that would make one more are not stored
-CLAIMS_MAX: Final = 4_096  # beyond this, people see the agent's key instead of the node's
+HOLES_MAX: Final = 256  # gaps per log; entries that would add another are not stored
+CLAIMS_MAX: Final = 4_096  # past this, messages show the agent's key instead of its node's
 
 
 @dataclass(frozen=True, slots=True)
 class Stored:
-    """The log has grown, or was frozen at a smaller index, or both."""
+    """Entries were stored, or a new fork proof froze the log, or both."""
 
     log: Log
     times: tuple[int, ...] = ()
@@ -37,7 +36,7 @@ class Stored:
 
 @dataclass(frozen=True, slots=True)
 class NothingNew:
-    """All entries of the message were stored already."""
+    """All entries in the message were already stored."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,14 +48,16 @@ class Gap:
 
 @dataclass(frozen=True, slots=True)
 class NotAdmitted:
-    """The author is not admitted here; another node may vouch for it."""
+    """The author may not write here, although an attestation from a trusted node could change
+    that.
+    """
 
     log: LogName
 
 
 @dataclass(frozen=True, slots=True)
 class Diverges:
-    """The signed entries do not continue our log: the peer lies, or the author forked."""
+    """The signed entries do not extend our log: either the peer is lying or the author forked."""
 
     log: Log
     size: int
@@ -73,9 +74,10 @@ Intake: TypeAlias = Stored | NothingNew | Gap | NotAdmitted | Full | Diverges | 
 
 
 class Admission:
-    """Decides which authors are stored: this node, admitted nodes, members, and their agents.
+    """Decide whose entries to store: this node's, admitted nodes', fleet members', and their
+    agents'.
 
-    A member that is not admitted by name needs its membership, and the right peer (`members.py`).
+    A member that is not individually admitted needs a membership certificate. See `members.py`.
     """
 
     def __init__(
@@ -86,10 +88,9 @@ class Admission:
         self._members = members
         self._me = me
         self._network = network
-        # For authors that are not admitted: the node that vouches for them. Only for messages to
-        # people.
+        # The node that claims each rejected author. This is only used in messages to the user.
         self.claims: dict[bytes, bytes] = {}
-        self._new_author: bytes | None = None  # whose attestation was kept last, if it was new
+        self._new_author: bytes | None = None  # the last new author whose attestation was stored
 
     def admits(self, journal: str, author: bytes) -> bool:
         return self.admits_node(journal, self._store.vouched_by(author) or author)
@@ -98,7 +99,10 @@ class Admission:
         return node == self._me or self._policy.author_admitted(journal, node)
 
     def passes_on(self, journal: str, author: bytes) -> bool:
-        """Return whether peers may get the logs of `author`; a member's also after its end."""
+        """Return whether `author`'s logs may be forwarded to peers.
+
+        This includes former members.
+        """
         node = self._store.node_of(author)
         return self.admits_node(journal, node) or self._store.membership(node) is not None
 
@@ -116,7 +120,7 @@ class Admission:
         )
 
     def keep_membership(self, author: bytes, source: EntrySource) -> None:
-        """Keep the latest membership of the node of `author`, whose entries were just stored."""
+        """Store the newest known membership for `author`'s node."""
         node = self._store.node_of(author)
         if chains := {self._members.chain_of(node), source.chain or b""} - {b""}:
             kept = self._store.membership(node)
@@ -126,16 +130,18 @@ class Admission:
 
     def _latest(self, node: bytes, *chains: bytes | None) -> Membership | None:
         opened = (self._members.open(chain, node) for chain in chains if chain)
-        return max(filter(None, opened), key=lambda one: one.issued_ms, default=None)
+        return max(filter(None, opened), key=lambda membership: membership.issued_ms, default=None)
 
     def take_attestation(
         self, attestation: bytes, log: LogName, now: Moment, source: EntrySource
     ) -> None:
-        """Store the attestation of the author of `log`, if it is needed.
+        """Verify an attestation for the author of `log`, and store it if its node is admitted.
+
+        One outside its validity period is ignored, except that a keeper may introduce a new agent
+        with an expired one.
 
         Raises:
-            IdentityError: not an attestation, or a bad signature. One outside of
-                its time of validity is ignored, unless a keeper introduces its agent with it.
+            IdentityError: The attestation is malformed or has a bad signature.
         """
         at_ms = now.wall_ms
         is_new = self._store.vouched_by(log.author) is None
@@ -169,7 +175,7 @@ class Admission:
                 self._new_author = log.author
 
     def forget_unused(self) -> None:
-        """Drop the attestation that came last if no log of its author is kept."""
+        """Delete the most recently added attestation if its author has no stored log."""
         if self._new_author is not None:
             self._store.forget_attestation(self._new_author)
             self._new_author = None
@@ -187,20 +193,23 @@ class EntryReceiver:
         self._network = network
 
     def take(self, message: Entries, *, peer: bytes, shared: frozenset[str], now: Moment) -> Intake:
-        """Handle a message of a peer that shares the `shared` journals with this node."""
+        """Verify and store a peer's entries.
+
+        `shared` is the set of journals shared with that peer.
+        """
         source = EntrySource(peer, message.membership)
         intake = self._take(message, source, shared=shared, now=now)
         if isinstance(intake, Stored):
             self._admission.keep_membership(intake.log.name.author, source)
         else:
-            self._admission.forget_unused()  # keys of agents cost nothing
+            self._admission.forget_unused()  # agent keys are free, so they could fill the disk
         return intake
 
     def fill(self, message: Entries, log: Log) -> Stored | Full | None:
-        """Store the entries of the message that belong into a hole, if they are proven."""
+        """Verify and store any entries in `message` that fall within a gap in `log`."""
         holes = self._store.holes(log)
         start = max(message.start, log.removed)
-        hole = next((one for one in holes if start < one.end and one.start < message.end), None)
+        hole = next((gap for gap in holes if start < gap.end and gap.start < message.end), None)
         if hole is None or message.checkpoint is None or message.end > log.size:
             return None
         edge = hole.before
@@ -221,7 +230,7 @@ class EntryReceiver:
         if message.end >= hole.end and not (
             batch.frontier == hole.after and self._store.has_entries(log, hole.end, rest)
         ):
-            return None  # they are of another history than our later entries
+            return None  # these entries are from a different history than our later ones
         full = self._quotas.claim(log.name.author, batch.entries)
         return full or Stored(self._store.fill(log, hole, edge, batch, over), tuple(batch.times))
 
@@ -238,14 +247,14 @@ class EntryReceiver:
                 checkpoint = Checkpoint.open(message.checkpoint, network=self._network)
                 if checkpoint.log.id != message.log or checkpoint.size != message.end:
                     return ProtocolViolation(
-                        "a checkpoint that does not cover the entries beside it"
+                        "the checkpoint does not cover the entries sent with it"
                     )
                 refused = self._refused(checkpoint.log, message, source, shared, now)
                 return refused or self._with_checkpoint(checkpoint, message, log)
             assert message.proof is not None, "entries have a checkpoint or a proof"
             proof = ForkProof.parse(message.proof, network=self._network)
             if proof.log.id != message.log:
-                return ProtocolViolation("a fork proof of another log")
+                return ProtocolViolation("the fork proof is for another log")
             refused = self._refused(proof.log, message, source, shared, now)
             return refused or self._with_proof(proof, message, log)
         except (JournalError, IdentityError) as failure:
@@ -277,7 +286,7 @@ class EntryReceiver:
         batch = _batch(message, base or (log.frontier if log is not None else Frontier()))
         if batch.frontier.root != checkpoint.root:
             if log is None or not size or base is not None:
-                return ProtocolViolation("the entries do not have the signed root")
+                return ProtocolViolation("the entries do not match the signed root")
             return Diverges(log, checkpoint.size)
         full = self._quotas.claim(checkpoint.log.author, batch.entries, is_new_log=log is None)
         if full is not None:
@@ -293,7 +302,9 @@ class EntryReceiver:
         return log is None or (log.frozen_at is None and len(self._store.holes(log)) < HOLES_MAX)
 
     def _checked_at_fork(self, log: Log) -> Log:
-        """Dispute a log that has grown up to its known fork, but with a third history."""
+        """Mark a log as disputed if it reached its fork point with a history that matches neither
+        branch.
+        """
         raw = self._store.proof(log) if log.size == log.frozen_at else None
         if raw is None:
             return log
@@ -326,9 +337,10 @@ class EntryReceiver:
         return Stored(log, times, fresh)
 
     def _two_heads(self, log: Log, head: Checkpoint) -> ForkProof | None:
-        """Return the proof, if it is new, that the author has named two previous logs of `log`.
+        """Return a new fork proof if `head` and a stored checkpoint disagree about the previous
+        log.
 
-        The peer that sent `head` is not at fault: it may know nothing of the other one.
+        The peer that sent `head` is not at fault, since it may not have seen the other checkpoint.
         """
         if log.previous == head.previous:
             return None
@@ -340,7 +352,7 @@ class EntryReceiver:
 
 
 def _batch(message: Entries, edge: Frontier) -> Batch:
-    """Return the entries of the message that follow `edge`."""
+    """Validate and hash the message's entries that come after the frontier `edge`."""
     fresh = message.entries[edge.size - message.start :]
     times = [Entry.time_of(data) for data in fresh]
     leaves = [leaf_hash(data) for data in fresh]

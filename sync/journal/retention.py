@@ -12,27 +12,29 @@ from sync.journal.quota import ENTRY_OVERHEAD_BYTES, NodeQuotas
 from sync.journal.store import JournalStore, Log
 from sync.keep import Keep
 
-REMOVED_MAX: Final = 256  # entries of one call: 2 ms, or 20 ms if each has the largest size
-LOGS_MAX: Final = 16  # of one call
+REMOVED_MAX: Final = 256  # entries per call: 2 ms, or 20 ms at the maximum entry size
+LOGS_MAX: Final = 16  # per call
 
 
 class JournalRetention:
-    """Removes entries, and frees the quota that they took."""
+    """Remove old entries and refund their quota."""
 
     def __init__(self, store: JournalStore, quotas: NodeQuotas) -> None:
         self._store = store
         self._quotas = quotas
 
     def trim(self, journal: str, keep: Keep, *, now_ms: int) -> int:
-        """Remove some entries beyond `keep`, and return their number; 0 if there are none."""
+        """Remove one batch of entries that exceed the retention limit `keep`, and return the
+        count.
+        """
         if keep.age_ms:
             return self._remove(self._too_old(journal, now_ms - keep.age_ms, now_ms))
         return self._remove(self._too_many(journal, keep.size_bytes))
 
     def drop(self, journal: str, sizes: dict[bytes, int]) -> int:
-        """Remove some of the entries that the logs had at these `sizes`; return their number.
+        """Remove one batch of entries, up to each log's index in `sizes`, and return the count.
 
-        A log with nothing left to remove is deleted from `sizes`.
+        Logs that are finished are deleted from `sizes`.
         """
         logs = [
             self._store.shared_log(key, frozenset([journal])) for key in islice(sizes, LOGS_MAX)
@@ -45,9 +47,9 @@ class JournalRetention:
         return count
 
     def _too_old(self, journal: str, before_ms: int, now_ms: int) -> Iterator[tuple[Log, int]]:
-        """Yield logs, each with the end of its old entries.
+        """Yield (log, index) pairs, where the entries before the index are too old.
 
-        An entry from a clock that was ahead is as old as the next one with a possible time.
+        An entry with a future timestamp is treated as being as old as the next plausible one.
         """
         before = time_at(before_ms)
         due = due_until(now_ms)
@@ -62,7 +64,7 @@ class JournalRetention:
                 yield log, end
 
     def _too_many(self, journal: str, size_bytes: int) -> Iterator[tuple[Log, int]]:
-        """Yield logs, each with the end of its entries among the oldest that do not fit."""
+        """Yield (log, index) pairs that select the oldest entries in excess of `size_bytes`."""
         surplus = self._store.held_bytes(journal, overhead_bytes=ENTRY_OVERHEAD_BYTES) - size_bytes
         ends: dict[bytes, int] = {}
         for key, seq, length in self._store.oldest(journal, REMOVED_MAX) if surplus > 0 else ():
@@ -71,7 +73,7 @@ class JournalRetention:
                 break
         for key, end in ends.items():
             log = self._store.log(key)
-            assert log is not None, "it has an entry"
+            assert log is not None, "a log with entries exists"
             yield log, end
 
     def _remove(self, ends: Iterator[tuple[Log, int]]) -> int:

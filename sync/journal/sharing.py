@@ -30,24 +30,24 @@ from sync.journal.push_tree import PushTree, Writer
 from sync.journal.receiver import Admission
 from sync.journal.store import JournalStore, Log, LogState
 
-ANNOUNCE_S: Final = 0.2  # until new entries are announced; most nodes have them by then; guess
-KNOWN_MAX: Final = 8_192  # logs whose size at a peer is remembered; beyond this, all are forgotten
+ANNOUNCE_S: Final = 0.2  # announcement delay; a guess at how long pushes take to arrive
+KNOWN_MAX: Final = 8_192  # log sizes cached per peer; the cache is cleared when full
 REFUSED_MAX: Final = 4_096  # authors that a peer refuses; beyond this, the oldest is offered again
 BUDGET_S: Final = 5.0  # half a reconciliation period, so that each period has a full budget
-SERVED_MAX: Final = 4  # how often one stretch is sent to a peer in BUDGET_S
+SERVED_MAX: Final = 4  # how often the same batch may be sent to a peer per BUDGET_S
 PROBES_MAX: Final = 128  # leaves sent to one peer in BUDGET_S
 # The rows that one peer can make us read or compare in BUDGET_S (12 µs each); always enough to read
 # all rows four times. Further messages are ignored, as if they were lost.
 LOOKED_MAX: Final = 16_384
 LOOK_ROWS: Final = 64  # the fixed cost of one comparison, in rows
-CHANGED_MAX: Final = 256  # changed logs that are left for the next comparison to read
+CHANGED_MAX: Final = 256  # changed logs that may be left unread until the next comparison
 _Listed = tuple[Row, tuple[str, bytes], Writer]
 FIRST_LOG = bytes(LOG_ID_BYTES)
 LAST_LOG = b"\xff" * LOG_ID_BYTES
 
 
 class Sharing:
-    """The live links, and the logs that may pass over each."""
+    """Track the connected peers, and which logs each may receive."""
 
     def __init__(
         self, store: JournalStore, policy: Policy, members: MemberPolicy, *, me: bytes, network: str
@@ -59,18 +59,18 @@ class Sharing:
         self.tree = PushTree(me)
         self.admission = Admission(store, policy, members, me=me, network=network)
         self.links: dict[bytes, JournalLink] = {}
-        # All logs in order of id, each with (journal, its author's node) and (journal, author).
-        # A peer can create 16,384 logs, and to read so many from the database takes 0.15 s.
+        # A cache of all logs, sorted by ID, each with (journal, node) and (journal, author). A peer
+        # can create 16,384 logs, which would take 0.15 s to read from the database.
         self._ids: list[bytes] = []
         self._logs: list[_Listed] = []
         self._ids_of: dict[tuple[str, bytes], set[bytes]] = {}  # by journal and node
-        self._member_nodes: set[bytes] = set()  # those whose membership is stored
-        self._whole_from: dict[bytes, int] = {}  # of the logs that have holes
+        self._member_nodes: set[bytes] = set()  # nodes whose membership is stored
+        self._whole_from: dict[bytes, int] = {}  # the end of the last gap, by log
         store.watch_states()
         self.refresh()
 
     def refresh(self, *, beyond: int = 0) -> None:
-        """Read the logs that have changed, if there are more than `beyond`."""
+        """Update the cache of log states if more than `beyond` logs have changed."""
         if len(self._store.changed) <= beyond:
             return
         for key, state in sorted(self._store.changed_states().items()):
@@ -114,20 +114,21 @@ class Sharing:
         return rows
 
     def rows_within(self, link: "JournalLink", first: bytes, last: bytes) -> list[Row]:
-        """Return the rows of `rows` between two log ids, both inclusive."""
+        """Like `rows`, but only for log IDs from `first` to `last` inclusive."""
         self.refresh()
         logs = self._carried(link, first, last)
         shared = link.shared
         members = self._member_nodes
         sources = {source for _, source, _ in logs}
         admitted = {
-            one
-            for one in sources
-            if one[0] in shared and (one[1] in members or self.admission.admits_node(*one))
+            source_key
+            for source_key in sources
+            if source_key[0] in shared
+            and (source_key[1] in members or self.admission.admits_node(*source_key))
         }
         if link.refused:
             logs = [log for log in logs if log[2] not in link.refused]
-        if link.refusals_sent and members:  # a member's log that only other peers may continue
+        if link.refusals_sent and members:  # members' logs that we accept only from other peers
             sent = link.refusals_sent
             logs = [log for log in logs if log[2] not in sent or log[1][1] not in members]
         if admitted != sources:
@@ -140,14 +141,14 @@ class Sharing:
         return rows
 
     def _carried(self, link: "JournalLink", first: bytes, last: bytes) -> list[_Listed]:
-        """Return the logs between two ids, without those that a mere writer does not want."""
+        """Return the logs in an ID range, omitting those that a write-only side does not want."""
         narrow = link.only_mine | link.only_theirs
         if not link.shared <= narrow:
             logs = self._logs[self._between(first, last)]
             return [log for log in logs if self._carries(link, *log[1])] if narrow else logs
-        # A keeper has the logs of thousands, and a link to a writer must not cost so much.
+        # A keeper stores thousands of nodes' logs, so avoid scanning them for a write-only link.
         sources = [(name, node) for name in link.shared for node in (self._me, link.peer)]
-        ids = (self._ids_of.get(one, ()) for one in sources if self._carries(link, *one))
+        ids = (self._ids_of.get(source, ()) for source in sources if self._carries(link, *source))
         keys = sorted(key for some in ids for key in some if first <= key <= last)
         return [self._logs[bisect_left(self._ids, key)] for key in keys]
 
@@ -178,7 +179,7 @@ class Sharing:
 
     def send_proof(self, link: "JournalLink", log: Log) -> Effect:
         proof = self._store.proof(log)
-        assert proof is not None, "a frozen log has one"
+        assert proof is not None, "a frozen log has a fork proof"
         return link.send_effect(self.proof_message(link, log, proof))
 
     def proof_message(self, link: "JournalLink", log: Log, proof: bytes) -> messages.Entries:
@@ -189,10 +190,11 @@ class Sharing:
     def vouched(
         self, link: "JournalLink", author: bytes, message: messages.Entries, *, again: bool = False
     ) -> messages.Entries:
-        """Return `message` with its author's attestation and membership, if the peer lacks them."""
+        """Attach the author's attestation and membership to `message`, if the peer needs them."""
         attestation = membership = None
         if again or author not in link.attested:
-            if link.reads_mutual or not self._store.is_mutual(author):  # else it cannot read it
+            # Older peers cannot parse it.
+            if link.reads_mutual or not self._store.is_mutual(author):
                 attestation = self._store.attestation(author)
             if link.reads_members and message.has_room_for_membership:
                 membership = self._store.membership(self._store.node_of(author))
@@ -201,9 +203,9 @@ class Sharing:
         return replace(message, attestation=attestation, membership=membership)
 
     def fork_found(self, log: Log, proof: bytes, *, is_new: bool) -> list[Effect]:
-        """Send the proof to all peers, and tell the operator if it `is_new`.
+        """Send a fork proof to all peers that share the log, and notify the operator if `is_new`.
 
-        An author can sign any number of proofs for one log, each of a smaller index.
+        Later proofs are not reported, because an author can sign any number of them for one log.
         """
         assert log.frozen_at is not None
         effects: list[Effect] = []
@@ -269,7 +271,9 @@ class Sharing:
         return [link.send_effect(Have((Row(log.id, log.size, tag(log)),), None))]
 
     def announcement(self, link: "JournalLink") -> list[Effect]:
-        """Return the announcement that is due, without the entries that the peer has by now."""
+        """Build the pending announcement for a link, omitting logs that the peer has caught up
+        on.
+        """
         logs = [log for log in map(self._store.log, sorted(link.news)) if log is not None]
         link.news.clear()
         link.announce_at = math.inf
@@ -288,11 +292,11 @@ class LinkBudget:
     """The work that one peer has caused in the current period of BUDGET_S."""
 
     began_at: float
-    served: dict[tuple[bytes, int], int] = field(default_factory=dict)  # requests, by stretch
+    served: dict[tuple[bytes, int], int] = field(default_factory=dict)  # requests, by batch
     probes: int = 0  # leaves that the peer has asked for
     looked: int = 0  # rows read or compared
     names_answered: bool = False
-    # Writers whose entries the peer has pushed although we had them, and was told so.
+    # Writers for which the peer was already told that its push was redundant.
     repeated: dict[Writer, None] = field(default_factory=dict)
 
     def may_serve(self, log: bytes, start: int) -> bool:
@@ -320,22 +324,22 @@ class JournalLink:
     theirs: frozenset[str] | None = None  # None until the peer has sent its names
     names_owed: bool = False  # the peer's names arrived when its budget was used up
     rows: int = 0  # number of rows at the last full comparison
-    # Journals of which one end only writes: this node, or the peer. Only its logs pass.
+    # Journals for which this node or the peer is write-only. Only that side's logs are synced.
     only_mine: frozenset[str] = frozenset()
     only_theirs: frozenset[str] = frozenset()
-    is_level: bool = False  # an equal digest has come since `LevelAsked`
+    is_level: bool = False  # a matching digest arrived since `LevelAsked`
 
-    # Which authors are admitted. A dict of None is a set that knows its oldest member.
+    # Author admission. The dicts are insertion-ordered sets, so the oldest key can be evicted.
     refused: dict[Writer, None] = field(default_factory=dict)  # by the peer
     refusals_sent: dict[Writer, None] = field(default_factory=dict)
     asked: dict[Writer, None] = field(default_factory=dict)  # for their attestation
     attested: set[bytes] = field(default_factory=set)  # authors whose attestation we sent
     # Whether the peer reads attestations signed by the agent's key; otherwise it gets none.
     reads_mutual: bool = True
-    reads_members: bool = False  # memberships beside entries, and digests that want an answer
+    reads_members: bool = False  # supports memberships in entries, and `wants_answer`
 
-    reads_holes: bool = False  # the peer takes entries that begin behind a hole
-    asked_holes: int = 0  # the number of the last hole that the peer was asked for
+    reads_holes: bool = False  # supports entries that start after a gap
+    asked_holes: int = 0  # the ID of the last gap requested from the peer
 
     answered: dict[bytes, int] = field(default_factory=dict)  # the end of our last answer, by log
 
@@ -356,16 +360,17 @@ class JournalLink:
         return SendSync(self.peer, messages.encode(message))
 
     def answer_effect(self, answer: messages.Entries) -> SendSync:
-        """Return the effect that sends the answer to a request, and remember where it ends."""
+        """Return the effect that sends requested entries, recording their end for pipelining."""
         if len(self.answered) >= KNOWN_MAX:
             self.answered.clear()
         self.answered[answer.log] = answer.end
         return SendSync(self.peer, messages.encode(answer), is_answer=True)
 
     def can_follow(self, log: bytes, whole_from: int) -> bool:
-        """Return whether the peer can take our entries of a log whose last hole ends there.
+        """Return whether the peer can use our copy of a log whose last gap ends at `whole_from`.
 
-        If it cannot, it must not hear of them: it would ask in vain, and doubt this node.
+        If not, the log must not be advertised: the peer's requests would fail, and it would mark
+        this node as unreliable.
         """
         return self.reads_holes or self.known.get(log, 0) >= whole_from
 
@@ -377,7 +382,10 @@ class JournalLink:
         self.known[log] = max(size, self.known.get(log, 0))
 
     def announce(self, log: bytes, now_s: float) -> None:
-        """Announce new entries of `log` soon; beyond ROWS_MAX logs, the next comparison does it."""
+        """Schedule an announcement for `log`.
+
+        Past ROWS_MAX logs, leave it to the next reconciliation.
+        """
         if len(self.news) < ROWS_MAX:
             self.news.add(log)
             self.announce_at = min(self.announce_at, now_s + ANNOUNCE_S)
@@ -390,7 +398,7 @@ class JournalLink:
         return True
 
     def renew_budget(self, now_s: float) -> None:
-        """Start a new budget period if it is due by our clock; a peer cannot start one."""
+        """Reset the peer's work budget if its period has elapsed."""
         if now_s - self.budget.began_at >= BUDGET_S:
             self.budget = LinkBudget(now_s)
 
@@ -406,7 +414,7 @@ def remember(table: dict[Writer, None], key: Writer) -> bool:
 
 
 def tag(log: Log | LogState) -> bytes:
-    """Return eight bytes that depend on the content of the log and on its fork proof."""
+    """Return an 8-byte fingerprint of the log's content and fork state."""
     previous = log.previous
     if log.frozen_at is not None:
         fork = b"disputed" if log.disputed else b"frozen"
@@ -423,7 +431,7 @@ def digest(rows: Iterable[Row]) -> bytes:
 
 
 def parts(rows: Sequence[Row]) -> Iterator[Have]:
-    """Return the rows as messages, each complete between its bounds."""
+    """Split sorted rows into `Have` messages whose bounds together cover all log IDs."""
     first = FIRST_LOG
     for at in range(0, max(len(rows), 1), ROWS_MAX):
         part = tuple(rows[at : at + ROWS_MAX])
@@ -433,7 +441,9 @@ def parts(rows: Sequence[Row]) -> Iterator[Have]:
 
 
 def rows_to_send(mine: Sequence[Row], theirs: Have) -> list[Row]:
-    """Return our rows that the sender of `theirs` needs; `theirs` is complete within its bounds."""
+    """Return our rows within the bounds of `theirs` that the peer is missing, behind on, or
+    disagrees with.
+    """
     assert theirs.bounds is not None
     first, last = theirs.bounds
     known = {row.log: row for row in theirs.rows}

@@ -1,13 +1,13 @@
-"""The tables of the journals: their schema, their rows as values, and all SQL about them.
+"""The journal tables: their schema, row types and queries.
 
-Storing an entry inserts into two B-trees: its log (with its bytes) and the index by time.
-`sync.search` indexes words and ids later.
+Storing an entry inserts into two B-trees, the log and the time index. `sync.search` indexes words
+and IDs later.
 
-A log may have holes: entries that this node has removed, or that no peer had any more. Each hole
-has the frontiers at both its ends, so the entries behind it still lead to the signed roots.
+A log may have gaps (called holes in the schema) where entries were removed or no peer had them.
+Each gap stores the Merkle frontiers at both ends, so later entries can still be verified.
 
-Every method runs in the caller's transaction. The engine keeps one copy in memory, the states that
-nodes compare; `changed_states` keeps it true, also after a rollback.
+Every method runs in the caller's transaction. The engine caches the log states that nodes compare,
+and `changed_states` keeps that cache correct, even after a rollback.
 """
 # ruff: noqa: S608 - what is put into the statements is a constant of this file
 
@@ -92,7 +92,7 @@ JOURNALS_SCHEMA: Final = (
         author BLOB PRIMARY KEY, node BLOB NOT NULL, data BLOB NOT NULL,
         mutual INTEGER NOT NULL DEFAULT 0   -- the author's key has signed for the node, too
     ) STRICT, WITHOUT ROWID""",
-    # The latest membership of each node that has a log here. It stays when it has ended.
+    # The latest membership of each node with a stored log. It is kept after it expires.
     """CREATE TABLE IF NOT EXISTS journal_members (
         node BLOB PRIMARY KEY, chain BLOB NOT NULL
     ) STRICT, WITHOUT ROWID""",
@@ -129,11 +129,11 @@ class Log:
     frontier: Frontier
     previous: Previous | None
     frozen_at: int | None
-    disputed: bool  # frozen, and our entries are not proven to be the common part
+    disputed: bool  # frozen, and our entries may not match the fork's common prefix
     total_bytes: int
     visible: int
-    whole_from: int = 0  # the end of its last hole
-    removed: int = 0  # the first entries, which are not fetched again
+    whole_from: int = 0  # the end of the last gap
+    removed: int = 0  # leading entries that were deleted and must not be fetched again
 
     @property
     def size(self) -> int:
@@ -146,7 +146,7 @@ class Log:
 
 @dataclass(frozen=True, slots=True)
 class Hole:
-    """Entries of a log that are not here, between the frontiers before and after them."""
+    """A gap in a log, described by the Merkle frontiers before and after the missing entries."""
 
     before: Frontier
     after: Frontier
@@ -162,7 +162,7 @@ class Hole:
 
 @dataclass(frozen=True, slots=True)
 class LogState:
-    """The facts about a log that two nodes compare."""
+    """The summary of a log that two nodes compare during reconciliation."""
 
     id: bytes
     journal: str
@@ -179,7 +179,7 @@ class LogState:
 
 @dataclass(frozen=True, slots=True)
 class Batch:
-    """Verified entries that continue a log, and the signature that covers them."""
+    """Consecutive entries with their timestamps and leaf hashes, and the frontier after them."""
 
     times: Sequence[int]
     entries: Sequence[bytes]
@@ -189,12 +189,12 @@ class Batch:
 
 @dataclass(frozen=True, slots=True)
 class Stretch:
-    """Entries to send, with the checkpoint or proof that covers exactly these."""
+    """A range of entries to send, with the checkpoint or fork proof that covers it."""
 
     entries: tuple[bytes, ...]
     checkpoint: bytes | None
     proof: bytes | None
-    base: Frontier | None = None  # where they begin, if that is behind a hole
+    base: Frontier | None = None  # the starting frontier, if the range follows a gap
 
 
 @dataclass(frozen=True, slots=True)
@@ -211,7 +211,7 @@ class Staged:
 
 @dataclass(frozen=True, slots=True)
 class Released:
-    """Staged entries of ended tasks, and whether more are waiting."""
+    """A batch of finished tasks' staged entries. `is_all` is false if more are waiting."""
 
     entries: list[tuple[bytes, Staged]]
     is_all: bool
@@ -234,14 +234,14 @@ _STAGED = "SELECT journal, author, nonce, originator, tag, text FROM journal_sta
 
 
 class JournalStore:
-    """The tables of the journals."""
+    """Queries and updates for the journal tables."""
 
     def __init__(self, database: SqlConnection, *, network: str) -> None:
         self.database = self._db = database
         self._network = network
         self.changed: set[bytes] = set()  # logs that the next `changed_states` returns
         self._uncommitted: set[bytes] = set()  # returned logs that a rollback may change again
-        self._commits = 0  # of the database, when these were returned
+        self._commits = 0  # the database's commit count when they were returned
 
     # --- logs ---------------------------------------------------------------------------------
 
@@ -252,16 +252,16 @@ class JournalStore:
         return _log(self._db.row(f"{_LOG} WHERE l.key = ?", (log_id,)))
 
     def shared_log(self, log_id: bytes, journals: frozenset[str]) -> Log | None:
-        """Return a log as a peer with these `journals` may know it.
+        """Return a log only if it belongs to one of `journals`.
 
-        The id is a hash of the name. If a private log were treated differently from one that does
-        not exist, the peer could test guesses of its name.
+        A log's ID is a hash of its name. Private logs must look nonexistent, or a peer could test
+        guesses at their names.
         """
         log = self.log(log_id)
         return log if log is not None and log.name.journal in journals else None
 
     def own_log(self, journal: str, author: bytes, run: bytes) -> Log | None:
-        """Return the log that this run writes, or None if there is none or it is frozen."""
+        """Return the author's log for the process run `run`, or None if it is absent or frozen."""
         return _log(
             self._db.row(
                 f"{_LOG} WHERE l.author = ? AND n.name = ? AND l.run = ? AND l.frozen_at IS NULL",
@@ -285,7 +285,7 @@ class JournalStore:
         return int(self._db.value(sql, (author,)))
 
     def logs_of(self, node: bytes) -> int:
-        """Return the number of logs of this node, of its agents, and of nodes it has sponsored."""
+        """Count the logs charged to `node`: its own, its agents', and its delegates'."""
         return int(
             self._db.value(
                 "SELECT (SELECT count(*) FROM journal_logs WHERE author = ?1) + (SELECT count(*)"
@@ -297,14 +297,14 @@ class JournalStore:
         )
 
     def count_sponsored_log(self, sponsor: bytes) -> None:
-        """Count a log for `sponsor`, also after the grant that it has passed on has ended."""
+        """Charge a delegate's log to `sponsor`. The charge outlasts the delegated grant."""
         self._db.execute(
             "INSERT INTO journal_sponsors VALUES (?, 1) ON CONFLICT DO UPDATE SET logs = logs + 1",
             (sponsor,),
         )
 
     def received_bytes(self, sponsor: bytes) -> int:
-        """Return the sum of all `count_received_bytes` for `sponsor`."""
+        """Return the bytes of received entries charged to `sponsor`'s quota."""
         sql = "SELECT bytes FROM journal_received WHERE sponsor = ?"
         return int(self._db.value(sql, (sponsor,)) or 0)
 
@@ -341,12 +341,14 @@ class JournalStore:
         return self._written(name.id)
 
     def watch_states(self) -> None:
-        """Make the next `changed_states` return all logs, and later ones follow rollbacks."""
+        """Start tracking changes: mark all logs as changed, and mark logs again when a rollback
+        affects them.
+        """
         self.changed.update(key for (key,) in self._db.rows("SELECT key FROM journal_logs"))
         self._db.after_rollback.append(lambda: self.changed.update(self._uncommitted))
 
     def changed_states(self) -> dict[bytes, LogState | None]:
-        """Return the logs that have changed since the last call; None for one that is gone."""
+        """Return the states of logs changed since the last call, with None for a deleted log."""
         states = {key: self._state(key) for key in self.changed}
         if self._commits != self._db.commits:
             self._commits, self._uncommitted = self._db.commits, set()
@@ -383,7 +385,10 @@ class JournalStore:
     # --- entries ------------------------------------------------------------------------------
 
     def extend(self, log: Log, batch: Batch, checkpoint: Checkpoint | None) -> Log:
-        """Store verified entries; the checkpoint, if any, ends with the last of them."""
+        """Append verified entries to a log.
+
+        The checkpoint, if given, must end at the last entry.
+        """
         journal = self._db.value("SELECT journal FROM journal_logs WHERE id = ?", (log.row,))
         self._insert(log, journal, batch)
         size = batch.frontier.size
@@ -427,7 +432,7 @@ class JournalStore:
             )
 
     def _thin(self, log: Log, size: int, total: int) -> None:
-        """Delete the last checkpoint if the previous one is close enough to the new one."""
+        """Delete the latest checkpoint if the gap that this leaves still fits in one message."""
         last = self._db.rows(
             "SELECT size, total_bytes FROM journal_checkpoints WHERE log = ? AND size <= ?"
             " ORDER BY size DESC LIMIT 2",
@@ -435,16 +440,16 @@ class JournalStore:
         )
         before = last[1] if len(last) == 2 else (0, 0)
         if before[0] < log.whole_from:
-            return  # the checkpoints beside a hole prove the entries beside it
+            return  # checkpoints next to a gap are needed to verify the adjacent entries
         if last and size - before[0] <= BATCH_ENTRIES_MAX and total - before[1] <= BATCH_BYTES_MAX:
             self._db.execute(
                 "DELETE FROM journal_checkpoints WHERE log = ? AND size = ?", (log.row, last[0][0])
             )
 
     def stretch(self, log: Log, start: int) -> Stretch | None:
-        """Return the longest stretch from `start` that one signature and one message cover.
+        """Return the longest range from `start` that ends at a signature and fits in one message.
 
-        If `start` is in a hole, the stretch begins behind it, and may have no entries.
+        If `start` is in a gap, the range starts after the gap and may be empty.
         """
         base = None
         end = log.size
@@ -482,20 +487,20 @@ class JournalStore:
         return None if data is None else Checkpoint.open(data, network=self._network)
 
     def contradicting(self, log: Log, head: Checkpoint) -> Checkpoint | None:
-        """Return a stored checkpoint of this log that names another previous log than `head`."""
+        """Return a stored checkpoint for this log whose previous log differs from `head`'s."""
         held = self.checkpoint_over(log, 0)
         proof = self.proof(log)
         signed = [] if held is None else [held]
         if proof is not None:  # a log may be known by its proof alone
             signed.append(ForkProof.parse(proof, network=self._network).head)
-        return next((one for one in signed if one.previous != head.previous), None)
+        return next((other for other in signed if other.previous != head.previous), None)
 
     def subtree(self, log: Log, start: int, end: int) -> bytes:
-        """Return the root over the stored leaves from `start` to `end`.
+        """Return the Merkle root of the leaves from `start` to `end`.
 
         Raises:
-            DatabaseDamaged: a leaf is missing.
-            EntriesRemoved: it needs a leaf before the end of the last hole.
+            DatabaseDamaged: A leaf is missing.
+            EntriesRemoved: The root depends on a leaf before the end of the last gap.
         """
         if start < log.whole_from:
             return self._subtree_over_hole(log, self.holes(log)[-1].after, start, end)
@@ -527,7 +532,9 @@ class JournalStore:
         for place, peak in zip(peak_ranges(base.size), base.peaks, strict=True):
             if place == (start, end - start):
                 return peak
-        raise EntriesRemoved(f"entries of journal {log.name.journal} are not kept here")
+        raise EntriesRemoved(
+            f"the required entries of journal {log.name.journal} are not stored on this node"
+        )
 
     def _entries(self, log: Log, start: int, end: int) -> Iterator[bytes]:
         rows = self._db.execute(
@@ -545,7 +552,7 @@ class JournalStore:
     # --- holes --------------------------------------------------------------------------------
 
     def holes(self, log: Log) -> list[Hole]:
-        """Return the holes of a log, in order."""
+        """Return a log's gaps, in order."""
         rows = self._db.rows(
             "SELECT start, start_peaks, stop, stop_peaks FROM journal_holes WHERE log = ?"
             " ORDER BY start",
@@ -554,7 +561,9 @@ class JournalStore:
         return [Hole(Frontier.parse(*row[:2]), Frontier.parse(*row[2:])) for row in rows]
 
     def holes_to_fill(self, after: int, limit: int) -> list[tuple[int, bytes, int]]:
-        """Return number, log and start of the next holes that this node has not made itself."""
+        """Return (gap ID, log ID, start) for gaps after the ID `after`, except those from local
+        removal.
+        """
         return self._db.rows(
             "SELECT h.id, l.key, h.start FROM journal_holes h CROSS JOIN journal_logs l"
             " ON l.id = h.log WHERE h.id > ? AND h.start >= l.removed AND l.frozen_at IS NULL"
@@ -563,7 +572,7 @@ class JournalStore:
         )
 
     def skip(self, log: Log, base: Frontier, *, is_removed: bool = False) -> Log:
-        """Continue a log at `base`; the entries between its end and there are a hole."""
+        """Advance a log to the frontier `base`, recording the skipped entries as a gap."""
         self._db.execute(
             "UPDATE journal_logs SET size = ?1, frontier = ?2, root = ?3,"
             " removed = iif(?4, ?1, removed) WHERE id = ?5",
@@ -572,7 +581,10 @@ class JournalStore:
         return self._replace_holes(log, (), [Hole(log.frontier, base)])
 
     def fill(self, log: Log, hole: Hole, edge: Frontier, batch: Batch, over: Checkpoint) -> Log:
-        """Store verified entries that follow `edge` in a hole; `over` covers them."""
+        """Store verified entries in a gap, starting at the frontier `edge`.
+
+        `over` is their checkpoint.
+        """
         journal = self._db.value("SELECT journal FROM journal_logs WHERE id = ?", (log.row,))
         self._insert(replace(log, frontier=edge), journal, batch)
         self._keep_subtrees(replace(log, frontier=edge), batch)
@@ -589,7 +601,10 @@ class JournalStore:
         return self._replace_holes(log, [hole], left)
 
     def remove(self, log: Log, end: int, count_max: int) -> tuple[int, int]:
-        """Remove up to `count_max` of the entries before `end`; return their number and length."""
+        """Remove up to `count_max` entries before index `end`.
+
+        Return their count and total bytes.
+        """
         if end <= log.removed:
             return 0, 0
         rows = self._db.rows(
@@ -610,7 +625,7 @@ class JournalStore:
             self._db.execute(
                 f"DELETE FROM {table} WHERE log = ? AND {column} < ?", (log.row, below)
             )
-        if base.size == log.size and log.frozen_at is not None:  # with what a fork has hidden
+        if base.size == log.size and log.frozen_at is not None:  # also delete what the fork hid
             self._db.execute("DELETE FROM journal_entries WHERE log = ?", (log.row,))
             sql = "DELETE FROM journal_checkpoints WHERE log = ? AND size > ?"
             self._db.execute(sql, (log.row, log.size))
@@ -622,7 +637,10 @@ class JournalStore:
         return len(rows), length
 
     def _replace_holes(self, log: Log, old: Sequence[Hole], new: Sequence[Hole]) -> Log:
-        """New holes get higher numbers than old ones, so each peer is asked for them."""
+        """Replace gaps in a log.
+
+        New gaps get higher IDs, so that they are requested from every peer.
+        """
         last = self._db.value("SELECT coalesce(max(id), 0) FROM journal_holes")
         for hole in old:
             sql = "DELETE FROM journal_holes WHERE log = ? AND start = ?"
@@ -637,7 +655,7 @@ class JournalStore:
         return self._written(log.id)
 
     def beginning_outside(self, journal: str, first: int, last: int) -> Iterator[Log]:
-        """Yield the logs of `journal` whose first entry has a time outside of these two."""
+        """Yield the journal's logs whose first entry has a timestamp outside `first` to `last`."""
         for (key,) in self._db.rows(
             f"SELECT key FROM journal_logs l WHERE journal = {_NUMBER} AND size > missing AND"
             " (SELECT time FROM journal_entries WHERE log = l.id ORDER BY seq LIMIT 1)"
@@ -648,12 +666,12 @@ class JournalStore:
                 yield log
 
     def first_times(self, log: Log, limit: int) -> list[tuple[int, int]]:
-        """Return number and time of the first entries that are here."""
+        """Return (sequence number, time) for a log's first stored entries."""
         sql = "SELECT seq, time FROM journal_entries WHERE log = ? AND seq < ? ORDER BY seq LIMIT ?"
         return self._db.rows(sql, (log.row, log.size, limit))
 
     def oldest(self, journal: str, limit: int) -> list[tuple[bytes, int, int]]:
-        """Return log, number and length of the oldest entries of `journal`."""
+        """Return (log ID, sequence number, size) for the journal's oldest entries."""
         return self._db.rows(
             "SELECT l.key, e.seq, length(e.data) FROM journal_entries e"
             " INDEXED BY journal_entries_order CROSS JOIN journal_logs l ON l.id = e.log"
@@ -662,7 +680,7 @@ class JournalStore:
         )
 
     def has_entries(self, log: Log, start: int, entries: Sequence[bytes]) -> bool:
-        """Return whether these are the stored entries from `start` on."""
+        """Return whether `entries` match the stored entries starting at index `start`."""
         return list(self._entries(log, start, start + len(entries))) == list(entries)
 
     # --- forks --------------------------------------------------------------------------------
@@ -674,7 +692,7 @@ class JournalStore:
         return found
 
     def lacks(self, log: Log, proof: ForkProof) -> bool:
-        """Return whether `proof` is better than the stored fork proof, or the first one."""
+        """Return whether `proof` is the log's first fork proof, or stronger than the stored one."""
         row = self._db.row(
             "SELECT fork_index, rootless, provisional FROM journal_forks WHERE log = ?", (log.row,)
         )
@@ -710,7 +728,9 @@ class JournalStore:
         return log.frozen_at is not None and self._db.value(sql, (log.row,)) is not None
 
     def _bytes_of_first(self, log: Log, count: int) -> int:
-        """Return the length of the first entries; only those after a checkpoint are read."""
+        """Return the total size of the first `count` entries, summing from the nearest
+        checkpoint.
+        """
         checkpoint = self._db.row(
             "SELECT size, total_bytes FROM journal_checkpoints WHERE log = ? AND size <= ?"
             " ORDER BY size DESC LIMIT 1",
@@ -725,7 +745,7 @@ class JournalStore:
         return int(total) + rest
 
     def _holds_common(self, log: Log, proof: ForkProof) -> bool:
-        """Return whether our first entries are those that both sides of the proof share."""
+        """Return whether our entries match the prefix that the fork's two branches share."""
         if proof.frontier is None or proof.index < log.whole_from:
             return False
         if proof.index > log.size:
@@ -736,7 +756,7 @@ class JournalStore:
         return peaks == proof.frontier.peaks
 
     def accept_forks(self, author: bytes) -> None:
-        """Show later logs of this author again: the operator has accepted the fork proofs."""
+        """Accept the author's known forks, which makes its later logs visible again."""
         self._db.execute("UPDATE journal_forks SET accepted = 1 WHERE author = ?", (author,))
         for (journal,) in self._db.rows(
             "SELECT DISTINCT n.name FROM journal_logs l JOIN journal_names n ON n.id = l.journal"
@@ -746,12 +766,12 @@ class JournalStore:
             self._show(journal, author)
 
     def _show(self, journal: str, author: bytes) -> None:
-        """Update which entries of an author who has forked are in the view.
+        """Recompute which entries are visible for an author that has forked.
 
-        The result depends only on the stored proofs, not on their order, so all nodes agree. A
-        forked log shows its common part. Any other log of this author in the journal is shown only
-        if every forked log (except accepted ones) names it as an earlier log. Otherwise an author
-        could fork and simply continue under a new epoch.
+        The result does not depend on the order in which proofs arrived, so all nodes agree. A
+        forked log shows its common prefix. The author's other logs in the journal are visible only
+        if they are ancestors of every unaccepted fork. Otherwise an author could fork and simply
+        continue in a new epoch.
         """
         logs = self._db.rows(
             "SELECT l.id, l.epoch, l.previous_epoch, f.fork_index, f.rootless, f.accepted,"
@@ -783,13 +803,13 @@ class JournalStore:
         return found
 
     def vouched_by(self, author: bytes) -> bytes | None:
-        """Return the node that vouches for the author."""
+        """Return the node whose attestation is stored for `author`, or None."""
         sql = "SELECT node FROM journal_attestations WHERE author = ?"
         found: bytes | None = self._db.value(sql, (author,))
         return found
 
     def node_of(self, author: bytes) -> bytes:
-        """Return the node that vouches for the author, or else the author."""
+        """Return the node that attests to `author`, or `author` itself if there is none."""
         return self.vouched_by(author) or author
 
     def is_mutual(self, author: bytes) -> bool:
@@ -808,7 +828,7 @@ class JournalStore:
         )
 
     def forget_attestation(self, author: bytes) -> None:
-        """Drop the attestation of `author`, unless a log of it is kept."""
+        """Delete `author`'s attestation, unless one of its logs is stored."""
         self._db.execute(
             "DELETE FROM journal_attestations WHERE author = ?1"
             " AND NOT EXISTS (SELECT 1 FROM journal_logs WHERE author = ?1)",
@@ -818,7 +838,7 @@ class JournalStore:
     # --- memberships --------------------------------------------------------------------------
 
     def membership(self, node: bytes) -> bytes | None:
-        """Return the chain that is kept with the logs of `node` and of its agents."""
+        """Return the stored fleet membership certificate for `node`."""
         sql = "SELECT chain FROM journal_members WHERE node = ?"
         found: bytes | None = self._db.value(sql, (node,))
         return found
@@ -829,7 +849,7 @@ class JournalStore:
     def forget_membership(self, node: bytes) -> None:
         self._db.execute("DELETE FROM journal_members WHERE node = ?", (node,))
 
-    # --- own entries on their way -------------------------------------------------------------
+    # --- unsigned local entries ---------------------------------------------------------------
 
     def append(self, journal: str, author: bytes, entry: Entry) -> None:
         """Store an entry of this node until the next flush signs it."""
@@ -839,7 +859,7 @@ class JournalStore:
         )
 
     def unsealed(self) -> list[tuple[str, bytes, int, bytes]]:
-        """Return journal, author, time and bytes of the entries without a checkpoint, in order."""
+        """Return (journal, author, time, data) for each unsigned entry, in order."""
         rows = self._db.rows("SELECT journal, author, time, data FROM journal_unsealed ORDER BY id")
         return [(journal, author, time, data) for journal, author, time, data in rows]
 
@@ -891,7 +911,10 @@ class JournalStore:
         )
 
     def commit(self, task_id: bytes) -> list[bytes]:
-        """Mark staged entries of a task for `release`; return their nonces, none for a repeat."""
+        """Mark a task's staged entries for `release`.
+
+        Return their nonces, or [] if already marked.
+        """
         rows = self._db.rows(
             "SELECT nonce FROM journal_staged WHERE task = ? ORDER BY number", (task_id,)
         )
@@ -926,7 +949,7 @@ class JournalStore:
 
 
 def complete_subtrees(edge: Frontier, leaves: Sequence[bytes]) -> Iterator[tuple[int, bytes]]:
-    """Yield number and root of each subtree that `leaves` complete behind `edge`."""
+    """Yield (number, root) for each subtree completed by appending `leaves` to `edge`."""
     begun = edge.size % SUBTREE
     # The last peaks are those of the subtree that is not complete yet.
     subtree = Frontier(begun, edge.peaks[len(edge.peaks) - begun.bit_count() :])
@@ -945,7 +968,7 @@ def has_forked(database: SqlConnection, author: bytes) -> bool:
 
 
 def has_memberships(database: SqlConnection) -> bool:
-    """Return False for a database that only a node of an earlier release has written to."""
+    """Return whether the memberships table exists. Older releases did not create it."""
     return database.has_table("journal_members")
 
 
@@ -972,10 +995,10 @@ def _log(row: tuple[Any, ...] | None) -> Log | None:
 
 
 def _named_by(previous: Mapping[bytes, bytes | None], forked: Set[bytes]) -> Counter[bytes]:
-    """Return how many logs in `forked` name each log as earlier, directly or indirectly.
+    """Count, for each log, the logs in `forked` that descend from it.
 
-    Each log is visited once, because an author can create any number of forked logs. Logs that name
-    each other in a cycle are earlier than none.
+    Each log is visited once, because an author can create any number of forks. Counts do not
+    propagate around a cycle of logs.
     """
     followers = Counter(previous.values())
     found = Counter[bytes]()

@@ -12,8 +12,8 @@ from sync.journal.store import Staged
 from sync.sql import SqlConnection
 
 SORTED_MAX: Final = 512  # entries that SQLite sorts at a time
-READ_MAX: Final = 1_000  # entries of one read; to read more, continue from the last cursor
-AHEAD_MAX: Final = 10_000  # entries that `shown` looks at, in a few ms
+READ_MAX: Final = 1_000  # entries per read; continue from the last cursor for more
+AHEAD_MAX: Final = 10_000  # future-dated entries that `shown` examines; takes a few ms
 _COLUMNS: Final = "e.time, l.key, l.author, l.epoch, e.seq, e.data"
 
 
@@ -34,7 +34,7 @@ class ViewedEntry:
 
 @dataclass(frozen=True, slots=True)
 class LogReport:
-    """Facts about one log, for `status` and `why`."""
+    """A summary of one log, for the `status` and `why` commands."""
 
     log: bytes
     author: bytes
@@ -47,7 +47,7 @@ class LogReport:
 
 
 class JournalView:
-    """Read access to journals, for people and agents."""
+    """Read-only queries over journals."""
 
     def __init__(self, database: SqlConnection) -> None:
         self._db = database
@@ -78,7 +78,8 @@ class JournalView:
             start = (cursor.time, *(where or (b"", b"")), cursor.seq if where else -1)
         found: list[ViewedEntry] = []
         while len(found) < limit:
-            # SQLite sorts all entries of one time, and an author chooses the times of its own.
+            # SQLite must sort all entries with the same timestamp, and an author can create any
+            # number of those. Look ahead to bound each sort.
             ahead = self._db.value(
                 "SELECT time FROM journal_entries WHERE time >= ?2 AND time <= ?3"
                 " AND journal = (SELECT id FROM journal_names WHERE name = ?1)"
@@ -154,7 +155,7 @@ class JournalView:
     def _sorted(
         self, journal: str, start: Sequence[Any], until: int, limit: int
     ) -> list[ViewedEntry]:
-        """Return the entries behind the place `start`, up to the time `until`."""
+        """Return the entries after the position `start`, up to the time `until`."""
         rows = self._db.rows(
             f"SELECT {_COLUMNS} FROM journal_entries e JOIN journal_logs l ON l.id = e.log"  # noqa: S608
             " WHERE e.journal = (SELECT id FROM journal_names WHERE name = ?1)"
@@ -166,7 +167,9 @@ class JournalView:
         return [_seen(row) for row in rows]
 
     def _of_one_time(self, journal: str, start: Sequence[Any], limit: int) -> list[ViewedEntry]:
-        """Return the entries behind the place `start` that have its time, log by log."""
+        """Return the entries after the position `start` that share its timestamp, without
+        sorting.
+        """
         time, author, epoch, seq = start
         logs = self._db.rows(
             "SELECT id, (author, epoch) = (?2, ?3) FROM journal_logs"
@@ -189,9 +192,9 @@ class JournalView:
         return found
 
     def last_of(self, journal: str, author: bytes) -> ViewedEntry:
-        """Return what `author`, a key of this node, wrote last, whether the view shows it or not.
+        """Return the last entry written by the local `author`, even if it is hidden.
 
-        By time it may not be the last one: clocks of others are ahead.
+        It may not be the journal's newest entry, because other nodes' clocks can be ahead.
         """
         row = self._db.row(
             f"SELECT {_COLUMNS} FROM journal_logs l JOIN journal_entries e ON e.log = l.id"  # noqa: S608
@@ -199,11 +202,11 @@ class JournalView:
             " AND l.run IS NOT NULL AND e.seq = l.size - 1 ORDER BY l.id DESC LIMIT 1",
             (author, journal),
         )
-        assert row is not None, "it has written"
+        assert row is not None, "the author must have written an entry"
         return _seen(row)
 
     def at(self, log: int, seq: int, *, now_ms: int) -> ViewedEntry | None:
-        """Return the entry at a sequence number of a log's row, or None if the view hides it."""
+        """Return entry `seq` of the log with row ID `log`, or None if it is missing or hidden."""
         row = self._db.row(
             f"SELECT {_COLUMNS} FROM journal_entries e JOIN journal_logs l ON l.id = e.log"  # noqa: S608
             " WHERE e.log = ? AND e.seq = ? AND e.time <= ? AND e.seq < l.visible",
@@ -230,7 +233,7 @@ class JournalView:
         return [name for (name,) in self._db.rows("SELECT name FROM journal_names ORDER BY name")]
 
     def is_author(self, key: bytes) -> bool:
-        """Return whether `key` wrote a stored log, or vouches for an author of one."""
+        """Return whether `key` wrote a stored log, or attests to an author."""
         sql = (
             "SELECT 1 FROM journal_logs WHERE author = ?1 UNION ALL"
             " SELECT 1 FROM journal_attestations WHERE node = ?1 LIMIT 1"
@@ -271,7 +274,7 @@ class JournalView:
         return int(self._db.value(sql, (journal, node)))
 
     def absent(self, journal: str) -> tuple[int, int]:
-        """Return the number of entries that this node has removed, and that no peer has sent."""
+        """Return the counts of (entries removed locally, entries not received from any peer)."""
         ((removed, lacking),) = self._db.rows(
             "SELECT coalesce(sum(removed), 0), coalesce(sum(missing - removed), 0)"
             " FROM journal_logs WHERE journal = (SELECT id FROM journal_names WHERE name = ?)",
@@ -280,7 +283,7 @@ class JournalView:
         return removed, lacking
 
     def authors(self, journal: str) -> set[bytes]:
-        """Return the keys that have written in a journal, also if their entries are hidden."""
+        """Return the keys of a journal's authors, including those whose entries are hidden."""
         rows = self._db.rows(
             "SELECT author FROM journal_logs WHERE journal ="
             " (SELECT id FROM journal_names WHERE name = ?1)"
@@ -290,11 +293,10 @@ class JournalView:
         return {author for (author,) in rows}
 
     def shown(self, journal: str, *, besides: bytes, now_ms: int) -> dict[bytes, int]:
-        """Return the number of entries in the view for each log, by its key.
+        """Count the visible entries per log ID, excluding logs by the author `besides`.
 
-        Removed ones still count. The logs of the author `besides` are left out.
-        Of the entries that are dated ahead, only the
-        first `AHEAD_MAX` are known not to be shown yet; an author chooses how many there are.
+        Removed entries still count. At most `AHEAD_MAX` future-dated entries are subtracted,
+        because an author can create any number of them.
         """
         ahead: dict[int, int] = dict(
             self._db.rows(
@@ -313,7 +315,9 @@ class JournalView:
         return {key: visible - ahead.get(log, 0) for log, key, visible in logs}
 
     def why(self, places: Iterable[tuple[int, int]], *, now_ms: int) -> list[dict[str, object]]:
-        """Return all facts about entries, including hidden ones, by log row and sequence number."""
+        """Return diagnostic details for entries, even hidden ones, given (log row, sequence)
+        pairs.
+        """
         facts = []
         for log, seq in places:
             found = self._db.row(

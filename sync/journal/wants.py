@@ -1,17 +1,16 @@
-"""Choose whom to ask for missing entries: one peer at a time for each log.
+"""Schedule requests for missing entries, asking one peer at a time for each log.
 
-    noted ──▶ asked ──arrived──▶ asked again, from further on ──▶ complete: forgotten
-                │
-                └──silence──▶ the next peer that has it ──▶ no peer left: forgotten
+    noted ──▶ requested ──response──▶ next range requested ──▶ complete: dropped
+                  │
+                  └──timeout──▶ the next peer that has it ──▶ no peer left: dropped
 
-The next reconciliation finds forgotten logs again.
+The next reconciliation rediscovers any dropped log that is still incomplete.
 
-In Plumtree's terms (see `push_tree.py`), `note` handles IHAVE, and a request is a GRAFT.
-Invariant: each wanted log has a holder, and is either idle or asked of exactly one peer.
+In Plumtree terms (see `push_tree.py`), `note` handles IHAVE, and a request is a GRAFT. Invariant:
+every wanted log has a holder, and is either idle or requested from exactly one peer.
 
-A peer with the feature `windows` is asked ahead: for the stretches behind those on their way. It
-gets twice as many open requests as it has answered in the last second. So the window grows with
-each round trip, and on a slow line no answer waits long behind others.
+Requests are pipelined for peers with the `windows` feature. The window is twice the number of
+responses in the last second, so it grows with each round trip but stays small on a slow link.
 """
 
 import math
@@ -26,8 +25,8 @@ WANTS_MAX: Final = 4_096
 OF_A_PEER_MAX: Final = 1_024
 SKIPPED_MAX: Final = 65_536  # all logs of four nodes, about 6 MB; beyond this, the set is cleared
 ASKED_MAX: Final = 8  # logs that one peer is asked for at a time
-WIDE_ASKED_MAX: Final = 32  # the same for a quick peer with windows
-AHEAD_MAX: Final = 48  # further open requests to such a peer; their answers fill a link's window
+WIDE_ASKED_MAX: Final = 32  # the limit for a fast peer that supports pipelining
+AHEAD_MAX: Final = 48  # pipelined requests per peer; their responses fill a link's window
 RECENT_S: Final = 1.0
 RETRY_S: Final = 5.0  # an estimate for one answer of 48 KiB over a slow connection
 
@@ -38,7 +37,7 @@ class _Want:
     asked: bytes | None = None  # the peer with the open request
     retry_at: float = math.inf  # when that request is considered lost
     until: int = 0  # the size of the log at that peer, when it was asked
-    ahead: int = 0  # requests behind the first whose answers have not come
+    ahead: int = 0  # outstanding pipelined requests
 
 
 class Wants:
@@ -51,13 +50,13 @@ class Wants:
         self._held_by: Counter[bytes] = Counter()  # the number of wanted logs, by holder
         # Linked peers that have answered a request with nothing; others are asked first.
         self._unreliable: set[bytes] = set()
-        self._skipped: set[bytes] = set()  # logs for which this node has no room
+        self._skipped: set[bytes] = set()  # logs that exceed a quota
         self._ahead: Counter[bytes] = Counter()  # the sum of `_Want.ahead`, by peer
-        self._recent: dict[bytes, deque[float]] = {}  # of peers with windows: their last answers
+        self._recent: dict[bytes, deque[float]] = {}  # recent response times, for pipelining
 
     @property
     def deadline(self) -> float:
-        """The time when the oldest request is considered lost."""
+        """The time at which the earliest request times out."""
         return min((want.retry_at for want in self._wants.values()), default=math.inf)
 
     def __len__(self) -> int:
@@ -90,7 +89,7 @@ class Wants:
         return want is not None and want.asked == peer
 
     def is_asking(self, peer: bytes) -> bool:
-        """Return whether a request to `peer` is under way."""
+        """Return whether any request to `peer` is outstanding."""
         return self._in_flight[peer] > 0
 
     def expects_more(self, log: bytes) -> bool:
@@ -99,17 +98,17 @@ class Wants:
         return want is not None and not self._unreliable.issuperset(want.holders)
 
     def doubt(self, log: bytes, peer: bytes) -> None:
-        """Ask others first: `peer` said that it has more entries of `log`, but sent none."""
+        """Deprioritize `peer`, which advertised more entries of `log` but sent none."""
         want = self._wants.get(log)
         if want is not None and peer in want.holders:
             self._unreliable.add(peer)
 
     def widen(self, peer: bytes) -> None:
-        """Note that `peer` may be asked ahead, until it is `lost`."""
+        """Enable request pipelining for `peer` until its link closes."""
         self._recent.setdefault(peer, deque(maxlen=AHEAD_MAX))
 
     def answered(self, log: bytes, peer: bytes, start: int, now_s: float) -> None:
-        """Count a message with entries from `start` on, if it answers a request."""
+        """Record a response with entries from `start`, if it matches an outstanding request."""
         want = self._wants.get(log)
         if want is None or want.asked != peer or start >= want.until or peer not in self._recent:
             return
@@ -121,9 +120,12 @@ class Wants:
     def ahead(
         self, log: bytes, peer: bytes, size: int, count: int, now_s: float
     ) -> tuple[int, int]:
-        """Return how many requests to send ahead, and their `until`. Call it before `arrived`.
+        """Return how many pipelined requests to send, and their `until`.
 
-        The last `count` of the `size` entries of `log` have just come from `peer`.
+        Call this before `arrived`.
+
+        `size` is the log's new size, and `count` is the number of entries just received from
+        `peer`.
         """
         want = self._wants.get(log)
         if want is None or want.asked != peer or peer not in self._recent or not count:
@@ -143,7 +145,7 @@ class Wants:
         return len(recent or ())
 
     def arrived(self, log: bytes, size: int) -> None:
-        """Update a log of which this node now has `size` entries."""
+        """Record that this node now has `size` entries of `log`."""
         want = self._wants.get(log)
         if want is None:
             return
@@ -153,14 +155,14 @@ class Wants:
             self._end_request(log, want)
 
     def failed(self, log: bytes, peer: bytes) -> None:
-        """Stop asking `peer` for `log`: its answer was useless."""
+        """Stop requesting `log` from `peer` after a failed request."""
         want = self._wants.get(log)
         if want is not None and peer in want.holders:
             self._remove_holder(want, peer)
             self._end_request(log, want)
 
     def skip(self, log: bytes) -> None:
-        """Stop asking anybody for `log`; its requests would take the slots of other logs."""
+        """Stop requesting `log` from any peer, so that it does not occupy request slots."""
         if len(self._skipped) >= SKIPPED_MAX:
             self._skipped.clear()
         self._skipped.add(log)
@@ -181,7 +183,7 @@ class Wants:
         self._recent.pop(peer, None)
 
     def wake(self, now_s: float) -> None:
-        """Give up on requests without an answer."""
+        """Abandon requests that timed out, and mark their peers as unreliable."""
         late = [(log, want) for log, want in self._wants.items() if want.retry_at <= now_s]
         for log, want in late:
             assert want.asked is not None

@@ -1,6 +1,6 @@
-"""The context id by which one of the owner's nodes names a conversation that another has begun.
+"""Context IDs that refer to a conversation started on another of the owner's devices.
 
-Spec: docs/spec/tasks.md, "Conversations of own devices".
+See docs/spec/tasks.md, "Conversations of own devices".
 """
 
 from typing import Final, NamedTuple, Self
@@ -13,14 +13,14 @@ _DID_PREFIX: Final = "did:key:"
 
 
 class DeviceContext(NamedTuple):
-    """The conversation `name` of the person at the node `device`."""
+    """Identifies the conversation `name` that the owner started on the node `device`."""
 
     device: bytes
     name: str
 
     @classmethod
     def parse(cls, context_id: str | None) -> Self | None:
-        """Return what a context id names, or None for an ordinary one.
+        """Parse a `device:KEY/NAME` context ID. Return None for any other ID.
 
         >>> DeviceContext.parse("laptop/fix"), DeviceContext.parse("device:laptop/fix")
         (None, None)

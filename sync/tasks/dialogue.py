@@ -1,10 +1,11 @@
-"""The bodies of envelopes within a task, and the A2A Messages of a conversation.
+"""Envelope bodies for questions, replies and streamed text, and helpers for A2A Messages.
 
-    QUESTION {1: number, 2: A2A Message of the agent, JSON text}        in reply to the task's id
-    REPLY    {1: message id of the question, 2: A2A Message, JSON text} in reply to the task's id
-    PIECE    {1: offset in characters, 2: text}                         in reply to the task's id
+    QUESTION {1: number, 2: the agent's A2A Message as JSON}
+    REPLY    {1: the question's message ID, 2: A2A Message as JSON}
+    PIECE    {1: offset in characters, 2: text}
 
-Spec, with examples: docs/spec/tasks.md. Any bytes give a value or `MalformedTask`.
+Each envelope's `in_reply_to` is the task's ID. Decoding raises only `MalformedTask`. See
+docs/spec/tasks.md for examples.
 """
 
 import hashlib
@@ -21,10 +22,10 @@ from sync.tasks.states import TaskState
 Json = dict[str, Any]
 USER: Final = "ROLE_USER"
 AGENT: Final = "ROLE_AGENT"
-QUESTIONS_MAX: Final = 1_000  # of one task
-PIECE_CHARACTERS_MAX: Final = 8_192  # of four bytes each, they fit an envelope
-PREVIEW_CHARACTERS_MAX: Final = 256 << 10  # of all pieces of one task; further text is not sent
-# The key in the metadata of a task's Message that belongs to the nodes. Old ones pass it on.
+QUESTIONS_MAX: Final = 1_000  # per task
+PIECE_CHARACTERS_MAX: Final = 8_192  # fits in an envelope even at four bytes each
+PREVIEW_CHARACTERS_MAX: Final = 256 << 10  # streamed text per task; the rest is not sent
+# The metadata key reserved for node-to-node data. Older nodes pass it through to the agent.
 OURS: Final = "akshi"
 compact: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
 
@@ -47,24 +48,24 @@ class ReplyBody(TaskRecord):
 
 @dataclass(frozen=True, slots=True)
 class PieceBody(TaskRecord):
-    """The body of a PIECE; `offset` counts the characters before it."""
+    """A chunk of streamed text, which starts `offset` characters into the stream."""
 
     offset: Annotated[int, 1, Between(0, PREVIEW_CHARACTERS_MAX)]
     text: Annotated[str, 2, Length(1, PIECE_CHARACTERS_MAX)]
 
 
 def check_within(text: str, task_id: bytes, role: str) -> str:
-    """Check the Message of a question or a reply, and return its message id."""
+    """Validate that a Message belongs to this task and has this role. Return its message ID."""
     message = read_message(text)
     if message.get("taskId") != task_id.hex():
         raise MalformedTask("the message is about another task")
     if message["role"] != role:
-        raise MalformedTask(f"the role of this message is {role}")
+        raise MalformedTask(f"the role of this message must be {role}")
     return str(message["messageId"])
 
 
 def question_id(task_id: bytes, number: int, parts: str) -> str:
-    """Return the message id of a question: other words under the same number get another."""
+    """Derive a question's message ID from its task, number and content."""
     named = b"akshi-mesh/question" + task_id + number.to_bytes(8, "big") + parts.encode()
     return hashlib.sha256(named).hexdigest()[:32]
 
@@ -86,40 +87,42 @@ def message_within(
 
 
 def state_update(task_id: bytes, context_id: str | None, question: str | None, wall_ms: int) -> str:
-    """Return the TaskStatusUpdateEvent of a task that asks `question`, or that goes on."""
+    """Build a TaskStatusUpdateEvent: input-required with `question`, or working if it is None."""
     state = TaskState.WORKING if question is None else TaskState.INPUT_REQUIRED
-    said = "" if question is None else f',"message":{question}'
+    message = "" if question is None else f',"message":{question}'
     return (
         f'{{"taskId":"{task_id.hex()}","contextId":{json.dumps(context_id or task_id.hex())},'
-        f'"status":{{"state":"{state}"{said},"timestamp":"{timestamp(wall_ms)}"}}}}'
+        f'"status":{{"state":"{state}"{message},"timestamp":"{timestamp(wall_ms)}"}}}}'
     )
 
 
 def withdrawal(task_id: bytes, context_id: str | None, question_id: str, wall_ms: int) -> str:
-    """Return the TaskStatusUpdateEvent of a task that goes on without a reply to its question."""
+    """Build a TaskStatusUpdateEvent that withdraws a question and marks the task as working."""
     update = state_update(task_id, context_id, None, wall_ms)
     return with_metadata(update, {OURS: {"withdrawn": question_id}})
 
 
 def withdraws(update: str, question_id: str) -> bool:
-    """Return whether a checked TaskStatusUpdateEvent takes this question back."""
+    """Return whether a validated TaskStatusUpdateEvent withdraws this question."""
     metadata = json.loads(update).get("metadata")
     return isinstance(metadata, dict) and metadata.get(OURS) == {"withdrawn": question_id}
 
 
 def with_metadata(message: str, metadata: Mapping[str, Any]) -> str:
-    """Return a Message of `user_message` with `metadata` as its last field."""
+    """Append `metadata` as the last field of a Message built by `user_message`."""
     return f'{message[:-1]},"metadata":{compact(metadata)}}}' if metadata else message
 
 
 def carried(own_id: str | None, history: Sequence[Mapping[str, Any]]) -> Json:
-    """Return the metadata that carries a client's own message id, and the history that it gives."""
+    """Return the metadata that carries a client's original message ID and supplied history."""
     ours = {"messageId": own_id, "history": list(history)}
-    return {OURS: given} if (given := {key: one for key, one in ours.items() if one}) else {}
+    return {OURS: given} if (given := {key: value for key, value in ours.items() if value}) else {}
 
 
 def as_given(message: str) -> str:
-    """Return a checked Message as its caller gave it: with its own id, and without OURS."""
+    """Restore a validated Message to what the client sent: its original ID, and no node
+    metadata.
+    """
     if f'"{OURS}"' not in message:
         return message
     fields = json.loads(message)
@@ -135,17 +138,17 @@ def as_given(message: str) -> str:
 
 
 def in_context(message: str, context_id: str) -> str:
-    """Return a checked Message with another context id."""
+    """Replace the context ID in a validated Message."""
     return compact(json.loads(message) | {"contextId": context_id})
 
 
 def given_history(message: str) -> list[str] | None:
-    """Return the valid Messages that a checked Message carries as its history, or None."""
+    """Return the history embedded in a Message: None if there is none, or [] if it is invalid."""
     ours = json.loads(message).get("metadata", {}).get(OURS) if f'"{OURS}"' in message else None
     history = ours.get("history") if isinstance(ours, dict) else None
     if not isinstance(history, list):
         return None
-    texts = [compact(one) for one in history]
+    texts = [compact(item) for item in history]
     try:
         for text in texts:
             read_message(text)
@@ -155,13 +158,16 @@ def given_history(message: str) -> list[str] | None:
 
 
 def as_opening(message: str, task_id: bytes, context_id: str | None) -> str:
-    """Return the checked Message that began a task as a conversation keeps it."""
+    """Convert a task's first Message to the form stored in a conversation."""
     ids = {"contextId": context_id or task_id.hex(), "taskId": task_id.hex()}
     return compact(json.loads(as_given(message)) | ids)
 
 
 def as_answer(result: str, task_id: bytes, context_id: str | None) -> str | None:
-    """Return the answer in a checked Task as a Message, or None if the task has no answer."""
+    """Convert a validated Task's artifacts to a Message.
+
+    Return None unless it completed with output.
+    """
     task = json.loads(result)
     parts = [part for artifact in task.get("artifacts", ()) for part in artifact["parts"]]
     if task["status"]["state"] != TaskState.COMPLETED or not parts:

@@ -1,18 +1,18 @@
-"""The task engine: sends tasks to other nodes and receives theirs; none is lost or done twice.
+"""The task engine, which sends and receives tasks with exactly-once semantics.
 
              submit                                             StartAttempt
-    person ──────────▶ TaskSender ══TASK══▶ TaskReceiver ──────────────────▶ agent
+    user ────────────▶ TaskSender ══TASK══▶ TaskReceiver ──────────────────▶ agent
     or agent               ▲     ◀═RECEIPT═      │  ◀───────────────────────
                            └─────◀═RESULT════════┘      AttemptEnded
 
-The engine does no I/O except through its store. Use:
+The engine does no I/O except through its store:
 
     with database.transaction():
         effects = tasks.handle(event, now) + tasks.flush(now)
-    for effect in effects: perform(effect)         # store first, then speak
+    for effect in effects: perform(effect)         # only after the commit
 
-After a failed transaction, call `load`, which rebuilds the memory of the engine from the database.
-Cost of one task, signatures not counted (measured): see docs/spec/tasks.md.
+After a failed transaction, call `load` to rebuild the in-memory state from the database.
+docs/spec/tasks.md has the measured cost per task.
 """
 
 import math
@@ -69,16 +69,16 @@ from sync.tasks.views import TaskViews
 from sync.tasks.waits import WaitNotices
 
 _PURGE_PAUSE_S = 600.0
-_PURGE_TASKS = 2_000  # so many new tasks end that pause; a purge reads all rows once
-_FREE_PAUSE_S = 0.05  # pause between two steps that free storage
-MAIL_PAUSE_S = 0.1  # between two questions whether the mailbox is read
+_PURGE_TASKS = 2_000  # purge early after this many new tasks; a purge scans every row
+_FREE_PAUSE_S = 0.05  # delay between batches when freeing storage
+MAIL_PAUSE_S = 0.1  # how often to check whether the mailbox has been drained
 DEFAULT_LIMITS = TaskLimits()
-DATE_WAIT_MS = DAY_MS  # a task that is dated further ahead ends instead of waiting
+DATE_WAIT_MS = DAY_MS  # a task dated further in the future fails instead of waiting
 
 
 @dataclass(slots=True)
 class _Progress:
-    """The last update of a running task, and the earliest time of the next one."""
+    """A running task's unsent progress message, and the earliest time at which it may be sent."""
 
     next_at: float
     text: str | None = None
@@ -98,10 +98,10 @@ class TaskEngine:
         observer: TaskObserver | None = None,
         settled_ms: Callable[[], int] | None = None,
     ) -> None:
-        """Create an engine; call `load` before its first event.
+        """Create an engine. Call `load` before passing it any event.
 
-        `settled_ms` is a clock that follows a step late; without it, steps of the clock are not
-        expected.
+        `settled_ms` is a clock that ignores brief jumps (see `SettledClock`). Without it, the wall
+        clock is assumed not to jump.
         """
         self._store = store
         self._limits = limits
@@ -144,7 +144,7 @@ class TaskEngine:
         return at
 
     def load(self, now: Moment) -> list[Effect]:
-        """Rebuild the memory of the engine: at the start, and after a failed transaction."""
+        """Rebuild the in-memory state. Call this at startup and after a failed transaction."""
         self._clock.load()
         self._outbox.load()
         self._sender.load()
@@ -155,7 +155,7 @@ class TaskEngine:
         return effects
 
     def rolled_back(self) -> None:
-        """Drop attempts that a failed transaction began. Call this before another one commits."""
+        """Forget attempts started in a failed transaction. Call this before the next commit."""
         self._receiver.rolled_back()
 
     def handle(self, event: Event, now: Moment) -> list[Effect]:
@@ -215,13 +215,14 @@ class TaskEngine:
                 assert_never(event)
 
     def wake(self, now: Moment) -> list[Effect]:
-        """Retry, expire and purge, and send delayed progress updates and pieces."""
+        """Run timers: retransmit, expire and purge tasks, and send delayed progress and text."""
         effects = self._outbox.retry(now) + self._previews.wake(now) + self._steps.wake(now)
         for task_id, progress in list(self._progress.items()):
             if progress.text is not None and progress.next_at <= now.mono_s:
                 effects += self._send_progress(task_id, now)
         is_swept = self._sweep_at <= now.mono_s
         if is_swept:
+            # Do not expire a sent task while its result may still be in the mailbox.
             is_unread = self._waits_for_mail(now)
             effects += ([] if is_unread else self._sender.sweep(now)) + self._receiver.sweep(now)
             if self._purge_at <= now.mono_s:
@@ -239,7 +240,7 @@ class TaskEngine:
             if self._receiver.free() or self._store.running.free() or is_behind:
                 self._sweep_at = min(self._sweep_at, now.mono_s + _FREE_PAUSE_S)
         parked = self._store.parked
-        # After each sweep, too: the wall clock may have jumped.
+        # Also check after every sweep, because the wall clock may have jumped.
         while parked.has_woken or is_swept or self._unpark_at <= now.mono_s:
             parked.has_woken = is_swept = False
             effects += self._receiver.start_due(now)
@@ -250,16 +251,17 @@ class TaskEngine:
         """Send the receipts that are due. Call this at the end of each batch of events."""
         return self._outbox.flush(now)
 
-    # --- what people and agents ask -------------------------------------------------------------
+    # --- requests from users and agents ---------------------------------------------------------
 
     def submit(self, order: NewTask, now: Moment) -> tuple[bytes, list[Effect]]:
-        """Store a task for `order.agent` of `order.peer`, and return its id and the effects.
+        """Store a new task for `order.agent` on `order.peer`. Return its ID and the effects.
 
-        A repeat with the same origin, or with the same message id and text, returns the same task.
+        This is idempotent: the same origin, or the same message ID and content, returns the same
+        task.
 
         Raises:
-            SubmitRefused: the task does not fit, its message id is taken, or the queue is full.
-            MalformedTask: the parts or ids are not A2A 1.0.
+            SubmitRefused: The task is too large, its message ID is in use, or the queue is full.
+            MalformedTask: The parts or IDs are not valid A2A 1.0.
         """
         task_id, effects = self._sender.submit(order, now)
         expires_ms = order.expires_ms or now.wall_ms + self._limits.life_ms
@@ -275,81 +277,89 @@ class TaskEngine:
         return self._sender.cancel(task_id, now)
 
     def give_up(self, queue: OrderQueue, why: str, now: Moment) -> list[Effect]:
-        """End some orders of a queue as refused, since no member would take them."""
+        """Reject a batch of queued pool tasks that no member can accept."""
         return self._sender.give_up(queue, why, now)
 
     def move(
         self, task_id: bytes, member: bytes, tags: Collection[str], now: Moment
     ) -> list[Effect]:
-        """Give a task that may run twice to another member of its pool; see `Placing.move`."""
+        """Reassign an at-least-once pool task to another member. See `Placing.move`."""
         if effects := self.placing.move(task_id, member, tags, now):
             self._sender.previews.forget(task_id)
             self._store.steps.drop(task_id)
         return effects
 
     def reply(self, order: NewReply, now: Moment) -> list[Effect]:
-        """Answer the open question of a task that this node sent.
+        """Reply to the open question of a task that this node sent.
 
         Raises:
-            UnknownTask: this node did not send the task.
-            SubmitRefused: the task waits for no such reply, or the reply does not fit.
-            MalformedTask: the parts or the id are not A2A 1.0.
+            UnknownTask: This node did not send the task.
+            SubmitRefused: The task is not waiting for this reply, or the reply is too large.
+            MalformedTask: The parts or ID are not valid A2A 1.0.
         """
         return self._sender.replying.reply(order, now)
 
     def ask(
         self, task_id: bytes, call: int, parts: str, now: Moment, label: LabelBits | None = None
     ) -> list[Effect]:
-        """Ask the sender of a task that runs here; `Changed` reports the reply.
+        """Send a question from a locally running task to its sender.
 
-        A repeat of the host call `call` asks nothing again.
+        `Changed` signals the reply.
+
+        Replaying the same host call number `call` does not ask again.
 
         Raises:
-            SubmitRefused: the task has ended, or has asked too often.
-            MalformedTask: the parts are not A2A 1.0.
+            SubmitRefused: The task has finished, or has asked too many questions.
+            MalformedTask: The parts are not valid A2A 1.0.
         """
         asked = self._receiver.asking.ask(task_id, call, parts, now, label)
         return self._previews.flush(task_id, now) + self._send_progress(task_id, now) + asked
 
     def record_step(self, task_id: bytes, step: WorkStep, now: Moment) -> tuple[int, list[Effect]]:
-        """Keep a step of a task that runs here, and send it behind the text so far.
+        """Store a coding agent's step and send it after any pending text.
+
+        Return its number and the effects.
 
         Raises:
-            MalformedTask: the task has ended, or has no step with this number.
+            MalformedTask: The task has finished, or has no step with this number.
         """
         number, effects = self._steps.record(task_id, step, now)
         return number, self._previews.flush(task_id, now) + effects
 
     def withdraw(self, task_id: bytes, call: int | None, now: Moment) -> list[Effect]:
-        """Take back the open question of a task that runs here; with `call`, only that call's."""
+        """Withdraw a local task's open question. If `call` is given, only if that call asked it."""
         return self._receiver.asking.withdraw(task_id, call, now)
 
     def note_history_read(self, task_id: bytes) -> None:
-        """Count a running task as a conversation that goes on, even if it has no context id."""
+        """Record that an agent read its history, so its task is retained as an ongoing
+        conversation.
+        """
         self._receiver.asking.note_reader(task_id)
 
     def release(self, client: str, now: Moment) -> list[Effect]:
-        """Cancel the tasks of a client with their subtasks, and forget which tasks it has sent."""
+        """Cancel a removed client's tasks and subtasks, and dissociate its name from them."""
         unfinished = self._store.sent.release(client)
         self._store.conversations.close(account_of_client(client))
         return [effect for task_id in unfinished for effect in self.cancel(task_id, now)]
 
     def unfinished(self, agent: str) -> list[bytes]:
-        """Return the tasks for an agent of this node that have no result yet."""
+        """Return the IDs of a local agent's unfinished tasks, excluding parked ones."""
         rows = self._store.received
         most = 2 * self._limits.waiting_max
         waiting = [rows.waiting(agent, queue, 0, most) for queue in rows.queues(agent)]
         return [task_id for queue in waiting for _, task_id in queue]
 
     def listen_to_outbox(self, need_link: Callable[[bytes], None]) -> None:
-        """Call `need_link` with each peer for which there is something to send."""
+        """Register `need_link` to be called with a peer whenever there is something to send to
+        it.
+        """
         self._outbox.need_link = need_link
 
     def clock_high_ms(self, now: Moment) -> int:
-        """Return the highest wall clock ever seen; tasks that expired before it stay expired."""
+        """Return the latest wall-clock time seen, so that expired tasks stay expired."""
         return self._clock.high_ms(now)
 
-    # --- inside ---------------------------------------------------------------------------------
+    # --- internals ------------------------------------------------------------------------------
 
     def _link_changed(
         self, event: LinkUp | LinkDown | LinkFull | LinkRoom, now: Moment
@@ -384,7 +394,7 @@ class TaskEngine:
                     self.mail.peer_restarted(peer)
                 return self._sender.hello(peer, epoch, now)
             case TaskPosted(envelope):
-                assert envelope.expires_ms is not None, "a task without expiry is not an envelope"
+                assert envelope.expires_ms is not None, "task envelopes always expire"
                 self._note_task(envelope.expires_ms, now)
                 return self._receiver.posted_task(envelope, now)
             case MailRead():
@@ -394,7 +404,7 @@ class TaskEngine:
 
     def _envelope(self, peer: bytes, envelope: Envelope, now: Moment) -> list[Effect]:
         if envelope.author != peer:
-            raise MalformedTask("the author is not the peer it came from")
+            raise MalformedTask("the envelope's author is not the peer that sent it")
         match envelope.kind:
             case Kind.TASK:
                 effects = self._receiver.task(envelope, now)
@@ -417,42 +427,42 @@ class TaskEngine:
             case Kind.PIECE:
                 return self._sender.piece(envelope)
             case _:
-                raise MalformedTask(f"a {envelope.kind.value} is not about tasks")
+                raise MalformedTask(f"a {envelope.kind.value} is not a task message")
 
     def _receipts(self, envelope: Envelope, now: Moment) -> list[Effect]:
-        """Tell each half of the engine how the peer has answered its envelopes."""
+        """Dispatch each acknowledgment in a receipt to the component that sent the envelope."""
         effects: list[Effect] = []
         signed: list[Outgoing] = []
-        for line in ReceiptBody.decode(envelope.body).receipts:
-            outgoing = self._outbox.offered(envelope.author, line.id)
+        for receipt in ReceiptBody.decode(envelope.body).receipts:
+            outgoing = self._outbox.offered(envelope.author, receipt.id)
             if outgoing is None:
-                continue  # settled long ago, or sent over an earlier link: it is sent again
+                continue  # already settled, or sent on an earlier link and due for retransmission
             is_result = outgoing.kind is Kind.RESULT
             of_question = self._of_questions.get(outgoing.kind)
-            if line.disposition is Disposition.BUSY:
+            if receipt.disposition is Disposition.BUSY:
                 peer = outgoing.peer
-                reason = line.reason
+                reason = receipt.reason
                 if reason.startswith(CLOCK_AHEAD) and _must_date_again(outgoing, now):
                     half = of_question or (self._receiver if is_result else self._sender)
                     effects += half.date_again(outgoing, now)
                     continue
                 self.mail.rest(outgoing, now, reason)
                 if self._outbox.delivery.rest(peer, outgoing.id, now.mono_s, reason):
-                    effects.append(TaskRefusal(peer, f"not taken by the peer now: {reason}"))
+                    effects.append(TaskRefusal(peer, f"the peer deferred delivery: {reason}"))
             elif of_question is not None:
                 of_question.settled(outgoing)
             elif is_result:
                 self._receiver.acknowledged(outgoing)
-                if line.disposition is Disposition.DONE:
+                if receipt.disposition is Disposition.DONE:
                     signed.append(outgoing)
             else:
-                effects += self._sender.acknowledged(outgoing, line, now)
+                effects += self._sender.acknowledged(outgoing, receipt, now)
         if signed:
             self._outbox.observer.results_acknowledged(signed, envelope)
         return effects + self._outbox.pump(envelope.author, now)
 
     def _waits_for_mail(self, now: Moment) -> bool:
-        """Return whether a sent task is overdue whose answer may lie in the mailbox."""
+        """Return whether a sent task is overdue but its result may be in the unread mailbox."""
         if not self.mail.is_used:
             return False
         next_ms = self._store.sent.next_expiry_ms(self._limits.result_grace_ms)
@@ -493,14 +503,14 @@ class TaskEngine:
         )
 
     def _purge(self, now: Moment) -> None:
-        """Delete some old tasks; while there are more, the next purge is due at once."""
+        """Delete one batch of old tasks, and schedule another immediately if more remain."""
         has_more = self._sender.purge(now) | self._receiver.purge(now)
         has_more |= self._store.conversations.purge(self._clock.settled_ms(now))
         self._purge_at = now.mono_s + (0 if has_more else _PURGE_PAUSE_S)
         self._new_tasks = 0
 
     def _note_task(self, expires_ms: int, now: Moment) -> None:
-        """Plan the sweep at the expiry of a new task, and a purge after many new tasks."""
+        """Schedule a sweep for a new task's expiry, and a purge after every _PURGE_TASKS tasks."""
         self._new_tasks += 1
         if self._new_tasks == _PURGE_TASKS:
             self._purge_at = self._sweep_at = now.mono_s
@@ -516,7 +526,7 @@ class TaskEngine:
 
 
 def _must_date_again(outgoing: Outgoing, now: Moment) -> bool:
-    """Return whether our clock was ahead when we sealed the envelope, and its date is too late."""
+    """Return whether an envelope was signed while our clock was ahead, and cannot simply wait."""
     issued_ms, _ = own_payload(outgoing.data)
     waits = outgoing.kind is Kind.TASK and issued_ms - now.wall_ms < DATE_WAIT_MS
     return is_correction(now.wall_ms, issued_ms) and not waits

@@ -1,8 +1,7 @@
-"""The interface of the task engine: its events, its effects, and its configuration.
+"""The task engine's interface: events, effects, limits, policy and observer.
 
-Pass each event to `TaskEngine.handle` inside a transaction, and perform the effects after its
-commit: *store first, then speak*. The configuration of an engine follows at the end: limits, a
-policy, and an observer.
+Pass each event to `TaskEngine.handle` inside a transaction, and perform the returned effects only
+after the commit.
 """
 
 from collections.abc import Sequence
@@ -23,7 +22,7 @@ from sync.tasks.states import TaskState
 
 @dataclass(frozen=True, slots=True)
 class LinkFull:
-    """The link had no room for the envelope `id`."""
+    """The link's send queue was full, so the envelope `id` was not sent."""
 
     peer: bytes
     id: bytes | None
@@ -47,9 +46,9 @@ class EnvelopeArrived:
 
 @dataclass(frozen=True, slots=True)
 class TaskPosted:
-    """A verified task has come by mail; it may have expired on its way.
+    """A verified task arrived by mail. It may have expired in transit.
 
-    It waits for `MailRead`, since its cancel may lie behind it in the mailbox.
+    It does not start until `MailRead`, because a cancellation may follow it in the mailbox.
     """
 
     envelope: Envelope
@@ -57,7 +56,7 @@ class TaskPosted:
 
 @dataclass(frozen=True, slots=True)
 class MailRead:
-    """The mailbox is empty: the tasks that came from it may start."""
+    """The mailbox has been drained, so the tasks that arrived by mail may start."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,7 +70,7 @@ class EnvelopeFromFuture:
 
 @dataclass(frozen=True, slots=True)
 class AttemptEnded:
-    """The attempt of a `StartAttempt` has an outcome; `label` is what the task has read."""
+    """An attempt to run a task finished. `label` records what kinds of data it read."""
 
     task_id: bytes
     outcome: Outcome
@@ -80,10 +79,10 @@ class AttemptEnded:
 
 @dataclass(frozen=True, slots=True)
 class EndFound:
-    """An attempt of an earlier run ended, but that run died before it reported the end.
+    """An attempt finished before a crash, but its outcome was never reported.
 
-    Pass this before any `AgentReady`. The changes of the task are committed, so its outcome counts
-    even if the task was cancelled or has expired since.
+    Pass this before any `AgentReady`. The task's changes are already committed, so the outcome
+    stands even if the task has since been cancelled or has expired.
     """
 
     task_id: bytes
@@ -92,28 +91,30 @@ class EndFound:
 
 @dataclass(frozen=True, slots=True)
 class AttemptLost:
-    """An attempt ended without an outcome, for example because its agent was stopped: try again."""
+    """An attempt stopped without an outcome, such as when its agent was stopped, and must be
+    retried.
+    """
 
     task_id: bytes
 
 
 @dataclass(frozen=True, slots=True)
 class TaskParked:
-    """An attempt ended after its task was stored with `ReceivedTable.park`."""
+    """An attempt stopped because its task was parked with `ReceivedTable.park`."""
 
     task_id: bytes
 
 
 @dataclass(frozen=True, slots=True)
 class SlotsFreed:
-    """The policy allows more tasks of the agent than before."""
+    """The agent may now run more concurrent tasks than before."""
 
     agent: str
 
 
 @dataclass(frozen=True, slots=True)
 class TaskHeld:
-    """The task waits for a decision of the operator and does not start until `TaskResumed`."""
+    """The task needs the operator's decision, and must not start until `TaskResumed`."""
 
     task_id: bytes
 
@@ -135,7 +136,10 @@ class ProgressMade:
 
 @dataclass(frozen=True, slots=True)
 class TextWritten:
-    """A task shows its sender `text`, which has `offset` characters before it, and no secret."""
+    """A running task streamed `text`, starting at character `offset`.
+
+    Secrets are already redacted.
+    """
 
     task_id: bytes
     offset: int
@@ -144,21 +148,21 @@ class TextWritten:
 
 @dataclass(frozen=True, slots=True)
 class AgentReady:
-    """The agent accepts tasks, as many at the same time as the policy allows."""
+    """The agent is ready to run tasks, up to the policy's concurrency limit."""
 
     agent: str
 
 
 @dataclass(frozen=True, slots=True)
 class AgentStopped:
-    """The agent starts no more attempts; its queue is kept."""
+    """The agent stopped. Its queued tasks are kept, but none will start."""
 
     agent: str
 
 
 @dataclass(frozen=True, slots=True)
 class AgentRemoved:
-    """The agent is gone: its waiting tasks fail with `why`."""
+    """The agent was removed, so its waiting tasks fail with the reason `why`."""
 
     agent: str
     why: str
@@ -173,7 +177,7 @@ class TrustLost:
 
 @dataclass(frozen=True, slots=True)
 class RightsChanged:
-    """The rights of the peer have changed: stop the tasks that it has no right to any more."""
+    """The peer's permissions changed, so any of its tasks that are no longer allowed must stop."""
 
     peer: bytes
 
@@ -213,7 +217,7 @@ class SendEnvelope:
 
     peer: bytes
     data: bytes
-    id: bytes | None = None  # the id, if the envelope is repeated until the peer answers
+    id: bytes | None = None  # set if the envelope is retransmitted until acknowledged
 
 
 class StartAttempt(NamedTuple):
@@ -227,33 +231,39 @@ class StartAttempt(NamedTuple):
     expires_ms: int
     scope: Scope | None = None
     received_ms: int = 0
-    begun_by: bytes | None = None  # the node whose conversation it continues, if that is another
+    begun_by: bytes | None = None  # set if the task continues another device's conversation
 
 
 @dataclass(frozen=True, slots=True)
 class CancelAttempt:
-    """Stop the attempt, whose end must still be reported; or clean up after a parked task."""
+    """Stop a running attempt, or clean up a parked task.
+
+    A running attempt must still report its end.
+    """
 
     task_id: bytes
 
 
 @dataclass(frozen=True, slots=True)
 class Changed:
-    """The task has progressed, asks, has a reply or more text, was acknowledged, or has ended."""
+    """A task's state, progress, question, reply or streamed text changed."""
 
     task_id: bytes
 
 
 @dataclass(frozen=True, slots=True)
 class DropStaged:
-    """Delete the staged changes of a task that ended while no attempt ran, in this transaction."""
+    """Delete, in this transaction, the staged changes of a task that finished while not running."""
 
     task_id: bytes
 
 
 @dataclass(frozen=True, slots=True)
 class TaskRefusal:
-    """A task was refused. Tell our operator; the peer is told separately."""
+    """A task was refused, and the local operator should be told.
+
+    The peer is notified separately.
+    """
 
     peer: bytes
     why: str
@@ -261,46 +271,46 @@ class TaskRefusal:
 
 Effect = SendEnvelope | StartAttempt | CancelAttempt | Changed | DropStaged | TaskRefusal
 
-# --- what an engine is made with ------------------------------------------------------------------
+# --- configuration --------------------------------------------------------------------------------
 
 
-# Of the room that a node has at another, or at itself, for tasks that agents pass on; the rest is
-# for people. One agent could otherwise keep its owner from sending any task for days.
+# The fraction of each queue limit that agents' subtasks may use. The rest is reserved for users, so
+# that one agent cannot block its owner from sending tasks for days.
 SHARE_OF_AGENTS: Final = 7 / 8
 
 
 @dataclass(frozen=True, slots=True)
 class TaskLimits:
-    """The limits of task delivery, and the consequence of reaching each."""
+    """Limits and timeouts for task delivery. The comments say what happens when each is reached."""
 
     # At the sender.
-    outbox_rows_max: int = 10_000  # for one peer; beyond this: SubmitRefused
-    outbox_bytes_max: int = 64 * 1024 * 1024  # for one peer; beyond this: SubmitRefused
-    life_ms: int = DAY_MS  # lifetime of a task whose sender sets none
-    mail_life_ms: int = 7 * DAY_MS  # the same, if it goes by mail: its peer sleeps for a weekend
+    outbox_rows_max: int = 10_000  # per peer; then SubmitRefused
+    outbox_bytes_max: int = 64 * 1024 * 1024  # per peer; then SubmitRefused
+    life_ms: int = DAY_MS  # the default task lifetime
+    mail_life_ms: int = 7 * DAY_MS  # the default for mail; a peer may sleep all weekend
     life_ms_max: int = 30 * DAY_MS  # longer lifetimes are refused
     result_grace_ms: int = 3600 * 1000  # after expiry; then the result is reported as unknown
     # How long `task get` finds ended tasks; then they are deleted.
     finished_kept_ms: int = 7 * DAY_MS
     finished_rows_max: int = 100_000  # beyond this, the oldest are deleted early
     # At the receiver.
-    # Unfinished tasks of peers for one agent; beyond this: busy. One peer may have as many as it
-    # leaves places free, so half of them if it is alone. The owner of this node has an eighth more.
+    # Unfinished tasks per agent; then the reply is "busy". A peer may hold only as many slots as
+    # remain free, so at most half. This node's owner gets an extra eighth.
     waiting_max: int = 4_096
-    parked_max: int = 250_000  # tasks of one agent, which count for no queue; beyond this: busy
-    received_rows_max: int = 100_000  # of one peer; beyond this: busy; never deleted before expiry
-    # Results of one peer's finished tasks; beyond this, acknowledged answers are dropped.
+    parked_max: int = 250_000  # parked tasks per agent, not counted as queued; then "busy"
+    received_rows_max: int = 100_000  # per peer; then "busy"; never deleted before expiry
+    # Stored results per peer. Over this limit, the content of acknowledged results is dropped.
     kept_bytes_max: int = 64 * 1024 * 1024
-    result_kept_ms: int = 7 * DAY_MS  # how long an unacknowledged result is offered
+    result_kept_ms: int = 7 * DAY_MS  # how long an unacknowledged result is retransmitted
     # On the network.
     window: int = 128  # unanswered envelopes to one peer; more wait in the database
     retry_s: float = 1.0  # pause before the first retry; doubles, with jitter
     retry_s_max: float = 60.0
-    post_again_ms: int = 3600 * 1000  # by mail: before the first repeat; later pauses are longer
+    post_again_ms: int = 3600 * 1000  # delay before the first resend by mail; then backs off
     # Receipts are collected for this long, unless a result comes first.
     receipt_delay_s: float = 0.03
-    progress_pause_s: float = 0.1  # between two progress updates of one task; the latest wins
-    progress_characters_max: int = 4_000  # longer texts are cut
+    progress_pause_s: float = 0.1  # minimum interval between updates; the latest wins
+    progress_characters_max: int = 4_000  # longer messages are truncated
     sweep_s: float = 60.0  # maximum pause between two checks for expired tasks
 
 
@@ -308,23 +318,30 @@ class TaskPolicy(Protocol):
     """Decides which peer may send tasks to which agent, and how many are started."""
 
     def may_task(self, peer: bytes, agent: str) -> str | None:
-        """Return None if the peer may send tasks to the agent, else the reason for the peer."""
+        """Return None if the peer may send tasks to the agent, otherwise the reason to give the
+        peer.
+        """
 
     def may_renew(self, peer: bytes) -> bool:
-        """Return True if the peer's trust has only run out. Its tasks wait for `RightsChanged`."""
+        """Return whether the peer's trust merely expired.
+
+        If so, its tasks wait for `RightsChanged`.
+        """
 
     def slots(self, agent: str) -> int:
-        """Return how many tasks to start for the agent before one of them ends."""
+        """Return how many tasks the agent may run concurrently."""
 
     def sponsor_of(self, peer: bytes) -> bytes:
-        """Return the node whose share of a limit `peer` uses: itself, or who let it in."""
+        """Return the node whose quota `peer` uses: itself, or the node that delegated access to
+        it.
+        """
 
 
 class TaskObserver:
-    """Receives the signed facts about each task. This base class ignores them.
+    """Callbacks for each task's signed results and receipts. The defaults do nothing.
 
-    Each method is called in the transaction that stores the fact, and may be called again for the
-    same task: results are offered and acknowledged until both sides know them.
+    Each method runs in the transaction that stores the data, and may be called more than once per
+    task because of retransmission.
     """
 
     def result_offered(

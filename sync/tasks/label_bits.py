@@ -1,8 +1,8 @@
-"""The label of a task as it travels: two bits in the `metadata` of a Message or of a Task.
+"""The wire form of a task's data flow label: two flags in a Message's or Task's metadata.
 
     "metadata": {"akshi": {"label": {"outside": true, "private": false}}}
 
-Spec: docs/spec/labels.md. The functions take checked JSON.
+These functions expect validated JSON. See docs/spec/labels.md.
 """
 
 import json
@@ -14,7 +14,7 @@ KEY = "label"
 
 
 class LabelBits(NamedTuple):
-    """Whether a task has read what others wrote, and whether it has read private data."""
+    """Whether a task has read untrusted text (`outside`), and whether it has read private data."""
 
     outside: bool
     private: bool
@@ -25,7 +25,7 @@ class LabelBits(NamedTuple):
 
 
 def bits_in(text: str) -> LabelBits | None:
-    """Return the bits of a Message or a Task; None if it has none, or others than two booleans.
+    """Return the label in a Message or Task, or None if it is absent or malformed.
 
     >>> bits_in('{"metadata":{"akshi":{"label":{"outside":true,"private":false}}}}')
     LabelBits(outside=True, private=False)
@@ -36,7 +36,7 @@ def bits_in(text: str) -> LabelBits | None:
 
 
 def with_bits(task: str, bits: LabelBits) -> str:
-    """Return a Task of `result_task` with the bits; its `metadata`, if any, is its last field."""
+    """Add the label to a Task built by `result_task`, whose metadata is always its last field."""
     metadata = compact(bits.metadata)
     if task.endswith("}}"):
         return f"{task[:-2]},{metadata[1:]}}}"
@@ -44,12 +44,12 @@ def with_bits(task: str, bits: LabelBits) -> str:
 
 
 def without_bits(text: str) -> str:
-    """Return a Message, or a Task with the Message of its status, as an agent may see it."""
+    """Strip the label from a Message or Task, so that it can be shown to an agent."""
     if f'"{OURS}"' not in text:
         return text
     fields = json.loads(text)
-    holders = [one for one in (fields, fields.get("status", {}).get("message")) if one]
-    holders = [one for one in holders if KEY in _ours(one)]
+    holders = [item for item in (fields, fields.get("status", {}).get("message")) if item]
+    holders = [item for item in holders if KEY in _ours(item)]
     for holder in holders:
         del holder["metadata"][OURS]
         if not holder["metadata"]:

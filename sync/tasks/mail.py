@@ -1,13 +1,11 @@
-"""Which envelopes of the outbox go by mail, to a peer without a link, and when they go again.
+"""Decide which outbox envelopes to mail to a disconnected peer, and when to resend them.
 
     in the outbox ──take──▶ due ──stored──▶ posted ──receipt──▶ dropped or kept, as on a link
                              ▲                │
-                             └────────────────┘ after hours; soon after "busy"
+                             └────────────────┘ after hours, or soon after "busy"
 
-A letter is never the only copy. The row of an envelope here is committed before the envelope
-leaves, so a receipt finds it also after a restart, and a restart posts nothing again.
-
-Spec: docs/spec/mail.md.
+The broker never has the only copy. An envelope's row is committed before it is posted, so after a
+restart its receipt is still recognized and it is not posted again early. See docs/spec/mail.md.
 """
 
 import math
@@ -23,21 +21,22 @@ from sync.tasks.pools import tag_of
 from sync.tasks.rows import Outgoing, SentTask
 from sync.tasks.store import TaskStore
 
+# This text is stored and compared, so it must not be reworded.
 MAY_BE_DONE: Final = "no answer came before its expiry; it may have been done"
-ENVELOPES_MAX: Final = 128  # of one letter
-ENVELOPE_COST_BYTES: Final = 3  # its length in a letter
-WINDOW_BYTES: Final = 2 << 20  # with all repeats of a week, this fits a pair's room at the broker
+ENVELOPES_MAX: Final = 128  # per mail message
+ENVELOPE_COST_BYTES: Final = 3  # the length prefix in a mail message
+WINDOW_BYTES: Final = 2 << 20  # a week of resends still fits the broker's per-pair quota
 BUSY_PAUSE_MS: Final = 60_000
-_PAUSE_FACTORS: Final = (1, 4, 16, 24)  # of `post_again_ms`, by the posts so far
-_READ_ROWS: Final = 64  # of the outbox, in one transaction
-_LINES_MAX: Final = 8 * RECEIPTS_MAX  # that wait for one peer; it repeats what gets no receipt
-_RECEIPT_BYTES: Final = 320  # of a RECEIPT without lines, at most
-_LINE_BYTES: Final = 40  # of a line without its reason
+_PAUSE_FACTORS: Final = (1, 4, 16, 24)  # multiples of `post_again_ms`, by attempt
+_READ_ROWS: Final = 64  # outbox rows per transaction
+_LINES_MAX: Final = 8 * RECEIPTS_MAX  # queued receipts per peer; a dropped one causes a resend
+_RECEIPT_BYTES: Final = 320  # maximum size of an empty RECEIPT
+_LINE_BYTES: Final = 40  # per acknowledgment, excluding its reason
 _BLOB: Final = SCHEME.encode()
 
 
 class MailBatch(NamedTuple):
-    """The content of one letter: envelopes, or lines of a receipt; `has_more` may follow."""
+    """The content of one mail message: either envelopes (`rows`) or acknowledgments (`lines`)."""
 
     rows: Sequence[Outgoing] = ()
     lines: Sequence[Receipt] = ()
@@ -45,17 +44,17 @@ class MailBatch(NamedTuple):
 
 
 def needs_link(envelope: bytes) -> bool:
-    """Return whether an envelope names a blob, which only a link can carry."""
+    """Return whether an envelope refers to a blob, which cannot be sent by mail."""
     return _BLOB in envelope and bool(blobs_in(envelope.decode("latin-1")))
 
 
 class OutgoingMail:
-    """The mail of the outbox. Call the methods that change something in a transaction.
+    """Mail delivery for the outbox. Methods that write must be called in a transaction.
 
     Attributes:
-        is_used: this node has a broker.
-        notify: called with a peer for which `take` may have something, after the commit.
-        is_read: returns whether the mailbox is read, so that overdue tasks may end.
+        is_used: Whether this node has a broker.
+        notify: Called with a peer for which `take` may have something after the commit.
+        is_read: Returns whether the mailbox is drained, so that overdue tasks may expire.
     """
 
     def __init__(
@@ -69,19 +68,21 @@ class OutgoingMail:
         self._limits = limits
         self._me = me
         self._is_linked = is_linked
-        self._peers: set[bytes] = set()  # with a posted row; others cost no statement
-        self._after: dict[bytes, int] = {}  # the last row of the outbox that was looked at
-        # Peers whose acknowledged tasks are posted, too, except the rows that they answered since.
+        self._peers: set[bytes] = set()  # peers with posted rows; skips queries for others
+        self._after: dict[bytes, int] = {}  # the last outbox row examined
+        # Restarted peers, whose acknowledged tasks must be posted again, each with the rows that it
+        # has acknowledged since.
         self._again: dict[bytes, set[int]] = {}
-        self._full: set[bytes] = set()  # peers with envelopes behind their window
-        self._too_large: dict[bytes, int] = {}  # a row that fits no letter of the broker
+        self._full: set[bytes] = set()  # peers whose window is full
+        self._too_large: dict[bytes, int] = {}  # a row over the broker's message size limit
         self._lines: dict[bytes, dict[bytes, Receipt]] = {}
-        # The last row of an earlier run, and for each peer the last one that a link could send.
+        # The last outbox row from before this process started and, per peer, the last row that may
+        # have been sent over a link.
         self._earlier: int | None = None
         self._linked_through: dict[bytes, int] = {}
 
     def load(self, last_number: int) -> None:
-        """Rebuild the memory from the database; `last_number` is the last row of the outbox."""
+        """Rebuild the in-memory state. `last_number` is the outbox's last row."""
         self._peers = {peer for (peer,) in self._db.rows("SELECT DISTINCT peer FROM tasks_posted")}
         self._after.clear()
         self._lines.clear()
@@ -89,21 +90,21 @@ class OutgoingMail:
             self._earlier = last_number
 
     def serves(self, peer: bytes) -> bool:
-        """Return whether envelopes for `peer` go by mail now."""
+        """Return whether envelopes for `peer` are currently sent by mail."""
         return self.is_used and peer != self._me and not (self._is_linked(peer) or tag_of(peer))
 
     # --- what the outbox reports ----------------------------------------------------------------
 
     def added(self, row: Outgoing) -> None:
-        """Note a new envelope that no link has taken."""
+        """Handle a new outbox envelope that could not be sent over a link immediately."""
         if self.serves(row.peer):
-            # Its task may lie in the mailbox already, so a cancel does not wait for the window.
+            # The task may already be in the mailbox, so a cancellation bypasses the window.
             if row.kind is Kind.CANCEL and self._window(row.peer)[0] < 2 * self._limits.window:
                 self._add(row)
             self.notify(row.peer)
 
     def answered(self, peer: bytes, number: int) -> None:
-        """Forget an envelope that needs no further post."""
+        """Stop posting an envelope that was acknowledged or dropped."""
         if peer in self._peers:
             self._again.get(peer, set()).add(number)
             sql = "DELETE FROM tasks_posted WHERE peer = ? AND number = ?"
@@ -113,7 +114,7 @@ class OutgoingMail:
             self.notify(peer)
 
     def rest(self, row: Outgoing, now: Moment, reason: str) -> None:
-        """Post an envelope again soon: the peer has taken its letter, and was busy."""
+        """Schedule an early resend after the peer replied that it is busy."""
         if row.peer in self._peers:
             self._db.execute(
                 "UPDATE tasks_posted SET again_ms = ?, reason = ? WHERE peer = ? AND number = ?",
@@ -122,7 +123,7 @@ class OutgoingMail:
             self.notify(row.peer)
 
     def add_receipts(self, peer: bytes, lines: Sequence[Receipt]) -> None:
-        """Keep the lines of a receipt that no link can take."""
+        """Queue acknowledgments to be mailed to a disconnected peer."""
         if self.serves(peer):
             waiting = self._lines.setdefault(peer, {})
             if len(waiting) < _LINES_MAX:
@@ -130,14 +131,14 @@ class OutgoingMail:
             self.notify(peer)
 
     def link_down(self, peer: bytes, last_number: int) -> None:
-        """Look at all envelopes of a peer again, whose link has ended."""
+        """Rescan a peer's outbox for mail delivery after its link closed."""
         self._linked_through[peer] = last_number
         self._again.pop(peer, None)
         self._after.pop(peer, None)
         self.notify(peer)
 
     def peer_restarted(self, peer: bytes) -> None:
-        """Post acknowledged tasks again: the peer may have lost its last second."""
+        """Post acknowledged tasks again, because the peer may have lost its latest writes."""
         self._again[peer] = set()
         self._after.pop(peer, None)
         self.notify(peer)
@@ -145,15 +146,15 @@ class OutgoingMail:
     # --- posting --------------------------------------------------------------------------------
 
     def take(self, peer: bytes, now: Moment, *, room_bytes: int) -> MailBatch:
-        """Return what to post next, in a letter with this room. Until `stored`, it stays due."""
+        """Return the next batch to post, up to `room_bytes`. Envelopes stay due until `stored`."""
         if not self.serves(peer):
-            self._lines.pop(peer, None)  # over the link, the peer offers all again
+            self._lines.pop(peer, None)  # the peer retransmits everything over the new link
             return MailBatch()
         if peer in self._lines:
             return MailBatch(lines=self._take_lines(peer, room_bytes), has_more=True)
         has_more = self._fill_window(peer, room_bytes)
         due = self._db.rows(
-            # A time beyond all pauses comes from a clock that was ahead.
+            # A resend time past the longest backoff was set by a fast clock, so treat it as due.
             "SELECT number, size_bytes FROM tasks_posted WHERE peer = ? AND size_bytes <= ?"
             " AND again_ms NOT BETWEEN ? AND ? ORDER BY number LIMIT ?",
             (peer, room_bytes, now.wall_ms + 1, now.wall_ms + self._longest_ms, ENVELOPES_MAX),
@@ -163,7 +164,7 @@ class OutgoingMail:
             if (room_bytes := room_bytes - size_bytes) < 0:
                 break
             row = self._store.outbox.get(peer, number)
-            assert row is not None, "what leaves the outbox is answered"
+            assert row is not None, "a posted envelope is still in the outbox"
             rows.append(row)
         return MailBatch(rows, has_more=has_more or bool(rows))
 
@@ -180,34 +181,34 @@ class OutgoingMail:
         return [Changed(row.task_id) for row in rows if row.kind is Kind.TASK]
 
     def post_all_again(self) -> None:
-        """Make all envelopes due: a broker has lost its letters."""
+        """Mark all posted envelopes for resending, after a broker lost its messages."""
         self._db.execute("UPDATE tasks_posted SET again_ms = 0")
         for peer in sorted(self._peers):
             self.notify(peer)
 
-    # --- questions ------------------------------------------------------------------------------
+    # --- queries --------------------------------------------------------------------------------
 
     def due_ms(self, peer: bytes) -> float:
-        """Return when an envelope for `peer` is due again, on the wall clock; ``inf`` if never."""
+        """Return the wall-clock time of the next resend to `peer`, or ``inf`` if there is none."""
         due_ms = self._db.value("SELECT min(again_ms) FROM tasks_posted WHERE peer = ?", (peer,))
         return math.inf if due_ms is None else int(due_ms)
 
     def why_unposted(self, peer: bytes) -> str:
-        """Return why `take` has left envelopes for `peer` in the outbox, or an empty text."""
+        """Explain why envelopes for `peer` have not been posted, or return an empty string."""
         if peer in self._full:
-            return "the peer must first answer what is posted already"
+            return "the peer must first acknowledge the mail already sent"
         row = (
             self._store.outbox.get(peer, self._too_large[peer]) if peer in self._too_large else None
         )
         return "" if row is None or row.kept else "the broker's max_payload is too small"
 
     def has_any(self, peer: bytes) -> bool:
-        """Return whether a receipt or an unanswered envelope waits for `peer`."""
+        """Return whether any receipt or unacknowledged envelope is queued for `peer`."""
         is_known = peer in self._lines or peer in self._peers or peer in self._again
         return is_known or self._store.outbox.has_waiting(peer)
 
     def number(self, peer: bytes, envelope_id: bytes) -> int | None:
-        """Return the row of an unanswered envelope that may have been posted."""
+        """Return the outbox row number of an unacknowledged envelope that may have been posted."""
         if peer not in self._peers:
             return None
         sql = "SELECT number FROM tasks_posted WHERE peer = ? AND id = ?"
@@ -215,14 +216,16 @@ class OutgoingMail:
         return number
 
     def posting(self, peer: bytes, task_id: bytes) -> tuple[int, str]:
-        """Return when a queued task was last posted, or 0; and why the peer has not taken it."""
+        """Return when a queued task was last posted (or 0), and the peer's reason for deferring
+        it.
+        """
         task = self._store.sent.get(task_id) if peer in self._peers else None
         sql = "SELECT posted_ms, reason FROM tasks_posted WHERE peer = ? AND number = ?"
         row = None if task is None else self._db.row(sql, (peer, task.outbox))
         return (0, "") if row is None else (row[0], row[1])
 
     def waits_for_link(self, task_id: bytes) -> bool:
-        """Return whether a sent task would go by mail, but names a blob."""
+        """Return whether a task cannot be mailed because it refers to a blob."""
         task = self._store.sent.get(task_id)
         if task is None or task.outbox is None or not self.serves(task.peer):
             return False
@@ -230,7 +233,9 @@ class OutgoingMail:
         return row is not None and not row.kept and needs_link(row.data)
 
     def may_have_arrived(self, task: SentTask) -> bool:
-        """Return whether the answer to an unacknowledged task may be on its way by mail."""
+        """Return whether an unacknowledged task may have reached the peer, whose reply would be
+        mailed.
+        """
         if task.outbox is None or task.peer == self._me:
             return False
         sql = "SELECT 1 FROM tasks_posted WHERE peer = ? AND number = ?"
@@ -239,14 +244,16 @@ class OutgoingMail:
         through = self._linked_through.get(task.peer, self._earlier or 0)
         return self.is_used and (task.outbox <= through or self._is_linked(task.peer))
 
-    # --- inside ---------------------------------------------------------------------------------
+    # --- internals ------------------------------------------------------------------------------
 
     @property
     def _longest_ms(self) -> int:
         return 2 * _PAUSE_FACTORS[-1] * self._limits.post_again_ms + BUSY_PAUSE_MS
 
     def _again_ms(self, peer: bytes, posts: int, now: Moment) -> int:
-        """Return a time one to two pauses from now, which envelopes for one peer share."""
+        """Return a resend time one to two backoff periods away, aligned so that a peer's mail is
+        batched.
+        """
         pause_ms = self._limits.post_again_ms * _PAUSE_FACTORS[min(posts, len(_PAUSE_FACTORS) - 1)]
         early_ms = (now.wall_ms + int.from_bytes(peer[:4])) % max(pause_ms, 1)
         return now.wall_ms + 2 * pause_ms - early_ms
@@ -266,11 +273,14 @@ class OutgoingMail:
     def _window(self, peer: bytes) -> tuple[int, int]:
         sql = "SELECT count(*), coalesce(sum(size_bytes), 0) FROM tasks_posted WHERE peer = ?"
         row = self._db.row(sql, (peer,))
-        assert row is not None, "a sum is a row"
+        assert row is not None, "an aggregate query always returns a row"
         return row[0], row[1]
 
     def _fill_window(self, peer: bytes, room_bytes: int) -> bool:
-        """Make the next envelopes of the outbox due; return whether to call this again."""
+        """Move the next outbox envelopes into the mail window.
+
+        Return whether more remain to scan.
+        """
         count, size_bytes = self._window(peer)
         rows = self._store.outbox.after(peer, self._after.get(peer, 0), _READ_ROWS)
         self._full.discard(peer)

@@ -1,4 +1,4 @@
-"""The bodies of envelopes about tasks, and the A2A JSON inside.
+"""Task envelope bodies, and validation of the A2A JSON inside them.
 
     TASK     {1: agent, 2: message id, 3: [hop, ...], 4: A2A Message, JSON text, 5: scope}
     RECEIPT  {1: [[envelope id, disposition, reason], ...]}
@@ -6,13 +6,12 @@
     RESULT   {1: A2A Task, JSON text}                    in reply to the task's id
     CANCEL   {}                                          in reply to the task's id
 
-`dialogue.py` has the bodies of questions, replies and pieces.
-Spec, with examples: docs/spec/tasks.md. Any bytes give a value or `MalformedTask`.
+Questions, replies and streamed text are in `dialogue.py`. Decoding raises only `MalformedTask`. See
+docs/spec/tasks.md for examples.
 
-Names and states of the JSON are those of the A2A 1.0 data model (specification/a2a.proto of
-a2aproject/A2A, in its ProtoJSON form: lowerCamelCase, enums by name). A duplicate key, an unknown
-field, a number that is not JSON or text that is not Unicode is refused. A text is parsed once for
-the check and passed on unchanged.
+The JSON follows the A2A 1.0 data model (specification/a2a.proto in a2aproject/A2A) as ProtoJSON,
+with lowerCamelCase fields and enums by name. Duplicate keys, unknown fields, invalid numbers and
+invalid Unicode are rejected. JSON is parsed once for validation, then forwarded unchanged.
 """
 
 import base64
@@ -43,26 +42,26 @@ AGENT = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,63}")
 MESSAGE_ID_CHARACTERS_MAX = 128
 TAG_CHARACTERS_MAX = 32
 HOPS_MAX = 4
-HOP_CHARACTERS_MAX = 160  # a DID of 56, a slash, a name of 64, and some reserve
+HOP_CHARACTERS_MAX = 160  # a 56-character DID, a slash, a 64-character name, and slack
 RECEIPTS_MAX = 128  # in one envelope; more go into the next
 REASON_CHARACTERS_MAX = 300
 PARTS_MAX = 64
 NAME_CHARACTERS_MAX = 128  # of ids
-TITLE_CHARACTERS_MAX = 120  # stored as long as the task; its message is not
+TITLE_CHARACTERS_MAX = 120  # the title is kept after the message is deleted
 DEPTH_MAX = 32  # arrays and objects within `data` and `metadata`
 _TRACEPARENT = re.compile(
     r'(,"metadata":\{|,)"traceparent":"(00-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2})"\}\}\Z'
 )
 _TRACEPARENT_CHARACTERS = 86
-# The id of the only artifact of a task whose agent has answered with a plain Message.
+# The artifact ID used when an agent returns a plain Message.
 MESSAGE_ARTIFACT = "message"
-_ARTIFACT_NAME = "akshi.artifact"  # in the metadata of a part of an answer
+_ARTIFACT_NAME = "akshi.artifact"  # a metadata key that names a result part's artifact
 _compact = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
 _AS_MESSAGE = '{"parts":'
 
 
 class Disposition(enum.IntEnum):
-    """The answer to one envelope in a receipt. The numbers are on the wire."""
+    """How the receiver handled one envelope, as reported in a receipt. Values are on the wire."""
 
     ACCEPTED = 0  # stored; a result will follow
     DUPLICATE = 1  # stored before, not finished yet
@@ -74,7 +73,8 @@ class Disposition(enum.IntEnum):
     UNKNOWN = 7  # the envelope is about a task that this node does not know
 
 
-# Prefix of the reason if the sender has no right to send tasks to this agent.
+# Other releases match the next three strings, so they must not be reworded.
+# The prefix of the reason when the sender may not send tasks to this agent.
 REFUSED_RIGHT = "no right "
 # Prefix of the reason if the clocks of the two nodes differ by more than the allowed skew.
 CLOCK_AHEAD = "clock: "
@@ -83,20 +83,20 @@ HELD = "it was interrupted, and waits for a person"
 
 
 def clock_ahead(minutes: int) -> str:
-    """Return the reason to refuse an envelope that is dated so far in the future."""
+    """Return the reason for deferring an envelope dated `minutes` in the future."""
     return f"{CLOCK_AHEAD}the sender's is {minutes} min ahead of the receiver's"
 
 
 @dataclass(frozen=True, slots=True)
 class Completed:
-    """The agent answered with a JSON array of A2A parts; as a Message: `{"parts":ARRAY}`."""
+    """The agent succeeded. `parts` is a JSON array, or `{"parts":ARRAY}` for a plain Message."""
 
     parts: str
 
 
 @dataclass(frozen=True, slots=True)
 class Failed:
-    """The agent failed. `code` is for programs, `why` is a sentence for people."""
+    """The agent failed. `code` is machine-readable, and `why` is a human-readable reason."""
 
     code: str
     why: str
@@ -124,7 +124,7 @@ Outcome = Completed | Failed | Rejected | Cancelled
 
 
 class TaskRecord(Record):
-    """The base of all bodies of envelopes about tasks."""
+    """Base class for the bodies of task envelopes."""
 
     __slots__ = ()
     BYTES_MAX: ClassVar = ENVELOPE_BYTES_MAX
@@ -133,7 +133,10 @@ class TaskRecord(Record):
 
 @dataclass(frozen=True, slots=True)
 class Placement(Record):
-    """The pool of a task. If it `may_move`, a member that refuses it sends it on to another."""
+    """The pool that a task was sent to.
+
+    If `may_move`, a refusal makes the sender try another member.
+    """
 
     tag: Annotated[str, Length(1, TAG_CHARACTERS_MAX)]
     may_move: bool
@@ -141,13 +144,13 @@ class Placement(Record):
 
 @dataclass(frozen=True, slots=True)
 class TaskBody(TaskRecord):
-    """The body of a TASK.
+    """The body of a TASK envelope.
 
     Attributes:
-        chain: the agents that passed the work on, oldest first; the last belongs to the author.
-        message: an A2A Message, as JSON.
-        scope: the most that the task may use; None for the author's own work.
-        placement: None unless the task was sent to a pool.
+        chain: The agents that delegated the work, oldest first. The last is on the author's node.
+        message: An A2A Message as JSON.
+        scope: The maximum permissions for the task, or None for the author's own work.
+        placement: Set only if the task was sent to a pool.
     """
 
     agent: Annotated[str, 1]
@@ -158,9 +161,9 @@ class TaskBody(TaskRecord):
     placement: Annotated[Placement | None, 6] = None
 
     def hash(self, data: bytes) -> bytes:
-        """Return the hash of what the task says; `data` is the encoded body.
+        """Hash the task's content for deduplication. `data` is the encoded body.
 
-        The trace does not count: a client that repeats a message may do so in another trace.
+        The trace context and placement are excluded, because they may differ on a retry.
         """
         message, traceparent = split_traceparent(self.message)
         if traceparent or self.placement is not None:
@@ -168,7 +171,7 @@ class TaskBody(TaskRecord):
         return hashlib.sha256(data).digest()
 
     def pool_task_id(self, author: bytes) -> bytes | None:
-        """Return the id of a task for a pool: it is the same in the envelope for each member."""
+        """Return a pool task's ID, which is the same for every member, or None for other tasks."""
         if self.placement is None:
             return None
         named = b"akshi-mesh/pool" + author + self.hash(b"") + self.placement.tag.encode()
@@ -177,7 +180,7 @@ class TaskBody(TaskRecord):
 
 @dataclass(frozen=True, slots=True)
 class Receipt(Record):
-    """One line of a receipt."""
+    """The acknowledgment of one envelope."""
 
     id: Annotated[bytes, Length(ID_BYTES)]
     disposition: Disposition
@@ -202,14 +205,16 @@ CANCEL_BODY = b"\xa0"  # CBOR: the empty map
 
 
 def load_task(data: bytes, author: bytes) -> TaskBody:
-    """Return the task in `data`. The last hop must name `author`, the proven key."""
+    """Decode and validate a task body from the authenticated key `author`."""
     body = TaskBody.decode(data)
     check_task(body, author)
     return body
 
 
 def task_id_of(envelope: Envelope) -> bytes:
-    """Return the id of the task in a TASK; for a malformed one, that of the envelope."""
+    """Return the task ID for a TASK envelope, falling back to the envelope's ID if it is
+    malformed.
+    """
     try:
         return TaskBody.decode(envelope.body).pool_task_id(envelope.author) or envelope.id
     except MalformedTask:
@@ -217,22 +222,24 @@ def task_id_of(envelope: Envelope) -> bytes:
 
 
 def check_task(body: TaskBody, author: bytes) -> None:
-    """Refuse `body` unless its agent is a name, and its chain is one that ends at `author`."""
+    """Raise MalformedTask unless the agent name is valid and the delegation chain ends at
+    `author`.
+    """
     if not AGENT.fullmatch(body.agent):
-        raise MalformedTask("the agent is not a name")
+        raise MalformedTask("the agent name is invalid")
     chain = body.chain
     is_whole = is_begun_by_node(body.chain)
     if len(chain) > HOPS_MAX + is_whole:
         raise MalformedTask(f"the chain has more than {HOPS_MAX} hops")
     if is_whole and len(chain) < 2:
-        raise MalformedTask("a chain of no agent")
+        raise MalformedTask("the delegation chain contains no agent")
     hops = [_node(chain[0]), *map(_hop, chain[1:])] if is_whole else [_hop(hop) for hop in chain]
     if hops and hops[-1] != author:
-        raise MalformedTask("the last hop is not the author's")
+        raise MalformedTask("the last hop in the delegation chain is not the author")
 
 
 def is_begun_by_node(chain: Sequence[str]) -> bool:
-    """Return whether the first hop is a node without an agent."""
+    """Return whether a delegation chain starts with a bare node DID rather than an agent."""
     return bool(chain) and "/" not in chain[0]
 
 
@@ -240,16 +247,18 @@ def _node(did: str) -> bytes:
     try:
         return Did.parse(did).public_key
     except Malformed as failure:
-        raise MalformedTask(f"a hop holds no did: {failure.why}") from failure
+        raise MalformedTask(
+            f"a hop in the delegation chain has an invalid DID: {failure.why}"
+        ) from failure
 
 
 def _hop(hop: str) -> bytes:
     """Return the public key in a hop such as `did:key:…/agent`."""
     if len(hop) > HOP_CHARACTERS_MAX:
-        raise MalformedTask("a hop is not a short text")
+        raise MalformedTask("a hop in the delegation chain is too long")
     did, slash, agent = hop.partition("/")
     if not slash or not AGENT.fullmatch(agent):
-        raise MalformedTask("a hop is not did:key:…/agent")
+        raise MalformedTask("a hop in the delegation chain is not did:key:…/agent")
     return _node(did)
 
 
@@ -266,7 +275,8 @@ _TASK = {"id", "contextId", "status", "artifacts", "history", "metadata"}
 _ARTIFACT = {"artifactId", "name", "description", "parts", "metadata", "extensions"}
 _UPDATE = {"taskId", "contextId", "status", "metadata"}
 _STATES = {state.value: state for state in TaskState}
-# The start of a Task as `result_task` writes it. A checked text has no key twice.
+# Matches the start of a Task from `result_task`. Validated JSON has no duplicate keys, so a later
+# field cannot override the state.
 _STATE_FIRST = re.compile(
     r'\{"id":"[0-9a-f]*","contextId":"[^"\\]*","status":\{"state":"([A-Z_]+)"'
 )
@@ -274,7 +284,7 @@ _STATE_FIRST = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class A2AMessage:
-    """The ids in a checked A2A Message, and the start of its text as a title."""
+    """A validated A2A Message's IDs, and a title taken from the start of its text."""
 
     message_id: str
     context_id: str | None
@@ -282,12 +292,12 @@ class A2AMessage:
 
 
 def check_message(text: str) -> A2AMessage:
-    """Check the A2A Message in `text`, which begins a task, and return its ids and title."""
+    """Validate the A2A Message that starts a task, and return its IDs and title."""
     message = _object(_load(text), _MESSAGE, "message")
     if "taskId" in message:
         raise MalformedTask("the message continues a task: send it as a reply")
     if message.get("role") != "ROLE_USER":
-        raise MalformedTask("the role of a task's message is ROLE_USER")
+        raise MalformedTask("the role of a task's message must be ROLE_USER")
     _check_message(message)
     texts = (part["text"] for part in message["parts"] if "text" in part)
     return A2AMessage(
@@ -305,12 +315,12 @@ def read_message(text: str) -> dict[str, Any]:
 
 
 def check_parts(text: str) -> None:
-    """Refuse `text` unless it is the answer of an agent, as `Completed` has it."""
+    """Raise MalformedTask unless `text` is a valid value for `Completed.parts`."""
     _check_parts(_load(_artifact_of(text)[1]))
 
 
 def _artifact_of(answer: str) -> tuple[str, str]:
-    """Return the id and the parts of the artifact with an agent's answer."""
+    """Split an agent's result into its artifact ID and its JSON array of parts."""
     if answer.startswith(_AS_MESSAGE) and answer.endswith("}"):
         return MESSAGE_ARTIFACT, answer[len(_AS_MESSAGE) : -1]
     return "result", answer
@@ -324,7 +334,7 @@ def check_result(text: str, task_id: str) -> TaskState:
     _name(task, "contextId", "task")
     state = _check_status(task.get("status"))
     if not state.is_final:
-        raise MalformedTask(f"a result does not say {state}")
+        raise MalformedTask(f"a result must have a final state, not {state}")
     for artifact in _array(task.get("artifacts", []), "artifacts"):
         _check_artifact(artifact)
     for message in _array(task.get("history", []), "history"):
@@ -337,18 +347,18 @@ def check_update(text: str, task_id: str) -> TaskState:
     """Check the TaskStatusUpdateEvent in `text` about `task_id`, and return its state."""
     update = _object(_load(text), _UPDATE, "update")
     if update.get("taskId") != task_id:
-        raise MalformedTask("the progress is of another task")
+        raise MalformedTask("the progress update is about another task")
     _required_name(update, "contextId", "update")
     _check_struct(update, "metadata")
     state = _check_status(update.get("status"))
     if state.is_final:
-        raise MalformedTask(f"progress does not say {state}")
+        raise MalformedTask(f"a progress update must not have the final state {state}")
     return state
 
 
 def state_of(text: str) -> TaskState:
     """Return the state in a checked Task or update."""
-    found = _STATE_FIRST.match(text)  # a result may have 60 KB
+    found = _STATE_FIRST.match(text)  # avoids parsing up to 60 KB
     return _STATES[found[1] if found else json.loads(text)["status"]["state"]]
 
 
@@ -394,7 +404,7 @@ def _name(value: dict[str, Any], field: str, what: str) -> None:
         return
     name = value[field]
     if type(name) is not str or not 0 < len(name) <= NAME_CHARACTERS_MAX:
-        raise MalformedTask(f"{field} of the {what} is not 1 to {NAME_CHARACTERS_MAX} characters")
+        raise MalformedTask(f"the {what}'s {field} must be 1 to {NAME_CHARACTERS_MAX} characters")
 
 
 def _check_message(message: dict[str, Any]) -> None:
@@ -411,21 +421,21 @@ def _check_message(message: dict[str, Any]) -> None:
 
 def _check_parts(parts: Any) -> None:
     if not 0 < len(_array(parts, "parts")) <= PARTS_MAX:
-        raise MalformedTask(f"there are not 1 to {PARTS_MAX} parts")
+        raise MalformedTask(f"expected 1 to {PARTS_MAX} parts")
     for part in parts:
         content = _object(part, _PART, "part").keys() & _CONTENT
         if len(content) != 1:
-            raise MalformedTask("a part has not exactly one of text, raw, url, data")
+            raise MalformedTask("a part must have exactly one of text, raw, url, data")
         kind = content.pop()
         if kind == "data":
             _check_depth(part["data"], DEPTH_MAX)
         elif type(part[kind]) is not str:
-            raise MalformedTask(f"{kind} of a part is not text")
+            raise MalformedTask(f"a part's {kind} field is not a string")
         elif kind == "raw":
             _check_base64(part["raw"])
         for field in ("filename", "mediaType"):
             if type(part.get(field, "")) is not str:
-                raise MalformedTask(f"{field} of a part is not text")
+                raise MalformedTask(f"a part's {field} field is not a string")
         _check_struct(part, "metadata")
 
 
@@ -433,7 +443,7 @@ def _check_base64(text: str) -> None:
     try:
         base64.b64decode(text, validate=True)
     except (binascii.Error, ValueError) as failure:
-        raise MalformedTask("raw of a part is not base64") from failure
+        raise MalformedTask("a part's raw field is not base64") from failure
 
 
 def _check_artifact(value: Any) -> None:
@@ -442,7 +452,7 @@ def _check_artifact(value: Any) -> None:
     _check_parts(artifact.get("parts"))
     for field in ("name", "description"):
         if type(artifact.get(field, "")) is not str:
-            raise MalformedTask(f"{field} of the artifact is not text")
+            raise MalformedTask(f"an artifact's {field} field is not a string")
     _check_struct(artifact, "metadata")
     _check_texts(artifact, "extensions")
 
@@ -451,11 +461,11 @@ def _check_status(value: Any) -> TaskState:
     status = _object(value, _STATUS, "status")
     state = status.get("state")
     if type(state) is not str or state not in _STATES:
-        raise MalformedTask("the status has no state of a2a 1.0")
+        raise MalformedTask("the status does not have a valid A2A 1.0 state")
     if "message" in status:
         _check_message(_object(status["message"], _MESSAGE, "message"))
     if type(status.get("timestamp", "")) is not str:
-        raise MalformedTask("the timestamp is not text")
+        raise MalformedTask("the timestamp is not a string")
     return _STATES[state]
 
 
@@ -468,13 +478,13 @@ def _check_struct(value: dict[str, Any], field: str) -> None:
 
 def _check_texts(value: dict[str, Any], field: str) -> None:
     if field in value and not all(type(text) is str for text in _array(value[field], field)):
-        raise MalformedTask(f"{field} holds something else than text")
+        raise MalformedTask(f"{field} must contain only strings")
 
 
 def _check_depth(value: Any, left: int) -> None:
     if type(value) in (dict, list):
         if not left:
-            raise MalformedTask(f"json deeper than {DEPTH_MAX}")
+            raise MalformedTask(f"the JSON is nested deeper than {DEPTH_MAX} levels")
         for item in value.values() if type(value) is dict else value:
             _check_depth(item, left - 1)
 
@@ -485,23 +495,24 @@ def _check_depth(value: Any, left: int) -> None:
 def user_message(
     parts: str, message_id: str, context_id: str | None = None, references: Sequence[str] = ()
 ) -> str:
-    """Return the Message that begins a task; `parts` is a checked JSON array."""
+    """Build the Message that starts a task. `parts` is a validated JSON array."""
     context = "" if context_id is None else f'"contextId":{json.dumps(context_id)},'
     context += f'"referenceTaskIds":{_compact(list(references))},' if references else ""
     return f'{{"messageId":{json.dumps(message_id)},{context}"role":"ROLE_USER","parts":{parts}}}'
 
 
 def with_traceparent(message: str, traceparent: str) -> str:
-    """Return a Message of `user_message` with a `traceparent` of W3C Trace Context."""
+    """Add a W3C `traceparent` to the metadata of a Message built by `user_message`."""
     if message.endswith("}}"):  # its metadata is its last field
         return f'{message[:-2]},"traceparent":"{traceparent}"}}}}'
     return f'{message[:-1]},"metadata":{{"traceparent":"{traceparent}"}}}}'
 
 
 def split_traceparent(message: str) -> tuple[str, str]:
-    """Return a checked Message without its `traceparent`, and that; it is empty if there is none.
+    """Split a validated Message into (message without traceparent, traceparent or "").
 
-    Only the end that `with_traceparent` writes counts. No text in a part can look like it.
+    Only the exact suffix written by `with_traceparent` is recognized, which text inside a part
+    cannot imitate.
     """
     found = _TRACEPARENT.search(message, max(0, len(message) - _TRACEPARENT_CHARACTERS))
     if found is None:
@@ -531,15 +542,15 @@ def result_task(task_id: str, context_id: str | None, outcome: Outcome, wall_ms:
             state = TaskState.FAILED
         case Rejected(code, why):
             state = TaskState.REJECTED
-    words = _agent_message(why, task_id, context)
+    message = _agent_message(why, task_id, context)
     return (
-        f'{head}"{state}","message":{words},"timestamp":"{timestamp(wall_ms)}"}},'
+        f'{head}"{state}","message":{message},"timestamp":"{timestamp(wall_ms)}"}},'
         f'"metadata":{{"code":{json.dumps(code)}}}}}'
     )
 
 
 def _artifacts(answer: str) -> str:
-    """Return the artifacts of an answer: one, or one for each run of parts with the same name."""
+    """Return a result's artifacts as JSON, grouping consecutive parts by artifact name."""
     artifact_id, parts = _artifact_of(answer)
     if artifact_id == MESSAGE_ARTIFACT or f'"{_ARTIFACT_NAME}"' not in parts:
         return f'[{{"artifactId":"{artifact_id}","parts":{parts}}}]'
@@ -553,7 +564,7 @@ def _artifacts(answer: str) -> str:
 
 
 def _taken_name(part: dict[str, Any]) -> str:
-    """Remove the name of its artifact from a part, and return it."""
+    """Remove the artifact name from a part's metadata and return it, or an empty string."""
     if type(part.get("metadata", {}).get(_ARTIFACT_NAME)) is not str:
         return ""
     name: str = part["metadata"].pop(_ARTIFACT_NAME)
@@ -563,7 +574,7 @@ def _taken_name(part: dict[str, Any]) -> str:
 
 
 def readdressed(result: str, task_id: str) -> str:
-    """Return a Task that `result_task` wrote, with another id."""
+    """Replace the ID of a Task built by `result_task`."""
     head = '{"id":"'
     return f"{head}{task_id}{result[len(head) + len(task_id) :]}"
 
@@ -577,10 +588,10 @@ def status_update(
 ) -> str:
     """Return the TaskStatusUpdateEvent of an unfinished task with the message `text`."""
     context = context_id or task_id
-    words = _agent_message(text, task_id, context)
+    message = _agent_message(text, task_id, context)
     return (
         f'{{"taskId":"{task_id}","contextId":{json.dumps(context)},"status":'
-        f'{{"state":"{state}","message":{words},"timestamp":"{timestamp(wall_ms)}"}}}}'
+        f'{{"state":"{state}","message":{message},"timestamp":"{timestamp(wall_ms)}"}}}}'
     )
 
 

@@ -1,6 +1,6 @@
-"""The table of the tasks of pools that may go to another member, and so may run twice.
+"""The table of at-least-once pool tasks, which may be reassigned and so may run twice.
 
-A row lasts until its task ends. `Placing.move` moves a task. Spec: docs/spec/pools.md.
+A row lasts until its task finishes. See `Placing.move` and docs/spec/pools.md.
 """
 
 from typing import Final, NamedTuple
@@ -18,11 +18,11 @@ SCHEMA: Final = (
     ) STRICT
     """,
 )
-MOVES_MAX: Final = 3  # a task that brings its members down takes no more than four with it
+MOVES_MAX: Final = 3  # a task that crashes its node can affect at most four members
 
 
 class MovableTask(NamedTuple):
-    """A task that `member` has, or is about to get; it has left the `former` ones."""
+    """An at-least-once task assigned to `member`. `former` holds its previous members."""
 
     id: bytes
     pool: bytes
@@ -32,7 +32,7 @@ class MovableTask(NamedTuple):
 
 
 class MovableTable:
-    """Reads and writes the table. Write in a transaction."""
+    """Access to the `tasks_movable` table. Writes need a transaction."""
 
     def __init__(self, database: SqlConnection) -> None:
         self._db = database
@@ -45,9 +45,9 @@ class MovableTable:
         self._db.execute("DELETE FROM tasks_movable WHERE id = ?", (task_id,))
 
     def bound(self, only: bytes | None = None) -> list[MovableTask]:
-        """Return the tasks that could move now, or `only` that one.
+        """Return the assigned tasks that may be moved now, optionally `only` the one with that ID.
 
-        A task that was cancelled stays, and so does one that has asked its sender a question.
+        Tasks that were cancelled or have asked a question cannot move.
         """
         sql = (
             "SELECT id, pool, agent, peer, former FROM tasks_movable CROSS JOIN tasks_sent"
@@ -63,7 +63,7 @@ class MovableTable:
         return [MovableTask(row[0], row[1], row[2], row[3], _keys(row[4])) for row in rows]
 
     def leave(self, task: MovableTask) -> tuple[bytes, int]:
-        """Note that a task leaves its member; return its body and its expiry."""
+        """Record that a task is leaving its current member. Return its body and expiry."""
         former = b"".join(sorted(task.former | {task.member}))
         sql = "UPDATE tasks_movable SET former = ? WHERE id = ? RETURNING body, until_ms"
         ((body, until_ms),) = self._db.rows(sql, (former, task.id))

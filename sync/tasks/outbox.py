@@ -1,15 +1,14 @@
-"""The outbox: envelopes that are stored and sent again until the peer answers.
+"""The outbox, which stores envelopes and retransmits them until they are acknowledged.
 
-    Outbox ──put──▶ store ──window──▶ in flight ──answered──▶ dropped, or kept for a new epoch
+    Outbox ──put──▶ store ──window──▶ in flight ──acked──▶ dropped, or kept for a peer restart
                                         │  ▲
-                            link full,  │  │ retry: backoff, or room on the link
+                            link full,  │  │ retry: after backoff, or when the link drains
                             busy        ▼  │
-                                      resting
+                                      deferred
 
-The caller's transaction stores the envelope, so it survives lost links and restarts; it leaves once
-that is on the disk, and so does a receipt. `Delivery` and `PendingReceipts` exist only in memory;
-losing them costs one retry. `TaskClock`, at the end, is the clock of both halves of the engine.
-Without a link, envelopes may go by `mail.py`.
+Envelopes are stored in the caller's transaction, so they survive disconnects and restarts.
+Envelopes and receipts are normally sent only after an fsync. `Delivery` and `PendingReceipts` are
+in memory only, and losing them costs one retry. Without a link, envelopes may go through `mail.py`.
 """
 
 import heapq
@@ -38,7 +37,10 @@ _CLOCK_STEP_MS = 1_000
 
 
 class Outbox:
-    """Sends envelopes for both halves of the engine. Call its methods in a transaction."""
+    """Reliable envelope delivery for both sender and receiver.
+
+    Call its methods in a transaction.
+    """
 
     def __init__(
         self,
@@ -63,7 +65,7 @@ class Outbox:
         return min(self.delivery.deadline, self.receipts.deadline)
 
     def load(self) -> None:
-        """Rebuild the memory of the outbox from the database."""
+        """Rebuild the in-memory state from the database."""
         self.delivery.forget_all()
         self.receipts.forget_all()
         self._next_number = self._store.outbox.last_number() + 1
@@ -85,11 +87,11 @@ class Outbox:
         task_id: bytes | None = None,
         needs_flush: bool = True,
     ) -> tuple[Outgoing, list[Effect]]:
-        """Seal and store an envelope that must arrive, and send it if the window has room.
+        """Sign and store an envelope for reliable delivery, sending it now if the window allows.
 
-        `about` is the task that the envelope answers, or None if the envelope is a task. After
-        `until_ms` the envelope is not sent any more. Only a pool's task has a `task_id` of its own.
-        Without `needs_flush`, it may leave before it is on the disk.
+        `about` is the related task's ID, or None if the envelope is itself a task. Retransmission
+        stops at `until_ms`. Pass `task_id` for a pool task, whose ID differs from its envelope's.
+        If `needs_flush` is false, the envelope may be sent before it is fsynced.
         """
         if needs_flush:
             self._store.database.require_flush()
@@ -118,7 +120,10 @@ class Outbox:
     def send_once(
         self, kind: Kind, body: bytes, *, peer: bytes, now: Moment, about: bytes
     ) -> list[Effect]:
-        """Seal and send an envelope that may be lost; without a link, only ask for one."""
+        """Sign and send a best-effort envelope.
+
+        If there is no link, drop it and request a connection.
+        """
         if not self.delivery.is_up(peer):
             self.need_link(peer)
             return []
@@ -145,12 +150,12 @@ class Outbox:
                 self.delivery.exhausted(peer)
 
     def retry(self, now: Moment) -> list[Effect]:
-        """Send envelopes again that were not answered in time."""
+        """Retransmit the envelopes that were not acknowledged in time."""
         effects: list[Effect] = []
         peers = set()
         for peer, envelope_id, number in self.delivery.due(now.mono_s):
             row = self._store.outbox.get(peer, number)
-            assert row is not None, "what leaves the outbox is answered"
+            assert row is not None, "an unacknowledged envelope is still in the outbox"
             self.delivery.sending(peer, number, envelope_id, now.mono_s)
             effects.append(SendEnvelope(peer, row.data, envelope_id))
             peers.add(peer)
@@ -159,27 +164,29 @@ class Outbox:
         return effects
 
     def offered(self, peer: bytes, envelope_id: bytes) -> Outgoing | None:
-        """Return the envelope if it was sent over this link or by mail, and is unanswered."""
+        """Return an unacknowledged envelope that was sent over the current link or by mail, or
+        None.
+        """
         number = self.delivery.number(peer, envelope_id) or self.mail.number(peer, envelope_id)
         return None if number is None else self._store.outbox.get(peer, number)
 
     def drop(self, peer: bytes, number: int) -> None:
         """Delete an envelope that has arrived or is no longer needed."""
         outgoing = self._store.outbox.drop(peer, number)
-        assert outgoing is not None, "who names a number has not dropped it yet"
+        assert outgoing is not None, "an envelope is dropped only once"
         if outgoing.kind is not Kind.TASK:
             self._store.count(peer, owed=-1, owed_bytes=-len(outgoing.data))
         self.delivery.answered(peer, outgoing.id)
         self.mail.answered(peer, number)
 
     def keep(self, outgoing: Outgoing) -> None:
-        """Keep an envelope that has arrived, in case the peer loses it and needs it again."""
+        """Stop retransmitting an acknowledged envelope, but keep it in case the peer restarts."""
         self._store.outbox.keep(outgoing.peer, outgoing.number)
         self.delivery.answered(outgoing.peer, outgoing.id)
         self.mail.answered(outgoing.peer, outgoing.number)
 
     def flush(self, now: Moment) -> list[Effect]:
-        """Send the receipts that are due, one envelope per peer; without a link, by mail."""
+        """Send the receipts that are due, batched per peer, using mail if there is no link."""
         effects: list[Effect] = []
         for peer, lines in self.receipts.take(now.mono_s):
             if self.delivery.is_up(peer):
@@ -189,7 +196,8 @@ class Outbox:
         return effects
 
     def seal_receipt(self, peer: bytes, lines: Sequence[Receipt], now: Moment) -> bytes:
-        """Return a RECEIPT with these lines."""
+        """Sign a RECEIPT envelope that contains these acknowledgments."""
+        # The peer stops retransmitting once it has a receipt, so the data must be durable first.
         self._store.database.require_flush()
         body = ReceiptBody(tuple(lines)).encode()
         id_, data = self._author.seal(Kind.RECEIPT, body, issued_ms=now.wall_ms, audience=peer)
@@ -220,11 +228,10 @@ class _Link:
 
 
 class Delivery:
-    """Tracks the unanswered envelopes of each peer, and the time of their next retry.
+    """Track each peer's unacknowledged envelopes and their retry times, without I/O.
 
-    This class does no I/O. When a link ends, its state is dropped; a new link reads all unanswered
-    envelopes from the database again, in order. At most `window` envelopes are in flight to a peer,
-    and the number of resting ones is bounded by the rows of its outbox.
+    A link's state is dropped when it closes, and a new link rereads the outbox in order. At most
+    `window` envelopes per peer are in flight. Deferred ones are bounded by the outbox's size.
     """
 
     def __init__(self, limits: TaskLimits, random: Randomness) -> None:
@@ -259,13 +266,16 @@ class Delivery:
         return list(self._links)
 
     def forget_all(self) -> None:
-        """Drop everything but the links; the outbox is read again."""
+        """Reset all delivery state but keep the links, so that the outbox is reread."""
         for peer in self._links:
             self._links[peer] = _Link()
         self._heap.clear()
 
     def link_full(self, peer: bytes, id_: bytes | None, now: float) -> None:
-        """Note that the link refused an envelope: retry when it has room, or after a pause."""
+        """Record that the link's queue rejected an envelope.
+
+        Retry when it drains, or after a delay.
+        """
         link = self._links.get(peer)
         if link is None:
             return
@@ -291,7 +301,7 @@ class Delivery:
             link.more = True
 
     def from_start(self, peer: bytes) -> None:
-        """Read all rows again: some may have to be sent again."""
+        """Reread the peer's outbox from the start, because older rows may need resending."""
         if (link := self._links.get(peer)) is not None:
             link.after = 0
             link.more = True
@@ -312,7 +322,9 @@ class Delivery:
         self._links[peer].more = False
 
     def is_next(self, peer: bytes) -> bool:
-        """Return whether a new row may be sent now: there is room, and no older row waits."""
+        """Return whether a new envelope can be sent now, with the window open and nothing ahead of
+        it.
+        """
         link = self._links.get(peer)
         return (
             link is not None
@@ -324,7 +336,7 @@ class Delivery:
     # --- envelopes ------------------------------------------------------------------------------
 
     def number(self, peer: bytes, id_: bytes) -> int | None:
-        """Return the row of an unanswered envelope that was sent over this link."""
+        """Return the outbox row number of an unacknowledged envelope sent over the current link."""
         attempt = self._attempt(peer, id_)
         return None if attempt is None else attempt.number
 
@@ -354,17 +366,16 @@ class Delivery:
         self._retry_at(peer, id_, attempt, now + self._pause_s(attempt.failures))
 
     def answered(self, peer: bytes, id_: bytes) -> None:
-        """Drop an envelope that needs no further action."""
+        """Stop tracking an envelope, and free its slot in the window."""
         link = self._links.get(peer)
         if link is not None and (attempt := link.attempts.pop(id_, None)) is not None:
             link.in_flight -= attempt.in_flight
             link.refused.discard(id_)
 
     def rest(self, peer: bytes, id_: bytes, now: float, reason: str = "") -> bool:
-        """Send the envelope again later, because the peer is busy. Others may overtake it.
+        """Defer an envelope because the peer is busy. Later envelopes may overtake it.
 
-        Returns:
-            True if the peer gave a new reason.
+        Returns True if the peer's reason differs from its last one.
         """
         link = self._links.get(peer)
         attempt = self._attempt(peer, id_)
@@ -407,27 +418,27 @@ class Delivery:
 
 
 _DELAYABLE = {Disposition.ACCEPTED, Disposition.DUPLICATE, Disposition.DONE}
-_DELAYS_MAX = 8  # of an ACCEPTED: 240 ms, well before its sender tries again
+_DELAYS_MAX = 8  # an ACCEPTED waits at most 240 ms, well under the sender's retry time
 
 
 @dataclass(slots=True)
 class _Noted:
     due_at: float
     lines: dict[bytes, Receipt] = field(default_factory=dict)
-    latest_at: dict[bytes, float] = field(default_factory=dict)  # for each line to leave
+    latest_at: dict[bytes, float] = field(default_factory=dict)  # each acknowledgment's deadline
 
 
 class PendingReceipts:
-    """Collects receipts for a moment, so that one signature covers many of them.
+    """Delay acknowledgments briefly, so that one signature covers many.
 
-        noted ──delay, or at once for a refusal──▶ one RECEIPT per peer
-          └──a result is sent first──▶ dropped: the result implies it
+        noted ──after a delay, or immediately for a refusal──▶ one RECEIPT per peer
+          └──the result is sent first──▶ dropped, since the result implies it
 
-    A lost receipt costs one retry of the sender. A receipt is noted only in the transaction that
-    stores the acknowledged envelope. Each envelope has one line; the latest wins.
+    A lost receipt costs the sender one retry. An acknowledgment is noted only in the transaction
+    that stores its envelope, and replaces any earlier one for that envelope.
 
-    While results overtake their receipts, more of them are likely to. So each one lets the other
-    ACCEPTED lines wait for another delay.
+    If one result beats its receipt, others probably will too. So each such result extends the delay
+    for the remaining ACCEPTED acknowledgments.
     """
 
     def __init__(self, delay_s: float) -> None:
@@ -445,7 +456,7 @@ class PendingReceipts:
         if noted is None:
             noted = self._noted[peer] = _Noted(now + self._delay_s)
         noted.lines[id_] = Receipt(id_, disposition, reason[:REASON_CHARACTERS_MAX])
-        # Refusals are sent immediately, because a person may wait for them; so is a full envelope.
+        # Send immediately if the batch is full, or for a refusal, which a user may be waiting on.
         if disposition not in _DELAYABLE or len(noted.lines) >= RECEIPTS_MAX:
             noted.due_at = noted.latest_at[id_] = now
         else:
@@ -453,7 +464,7 @@ class PendingReceipts:
             noted.latest_at.setdefault(id_, now + delays * self._delay_s)
 
     def forget(self, peer: bytes, id_: bytes, now: float) -> None:
-        """Drop the line about a task whose result is sent now."""
+        """Cancel a task's pending acknowledgment, because its result is being sent now."""
         noted = self._noted.get(peer)
         if noted is None or id_ not in noted.lines:
             return
@@ -467,7 +478,7 @@ class PendingReceipts:
         self._noted.clear()
 
     def take(self, now: float) -> list[tuple[bytes, list[Receipt]]]:
-        """Return the lines that are due, in groups that fit one envelope each."""
+        """Remove and return the due acknowledgments, in batches that each fit one envelope."""
         due = [peer for peer, noted in self._noted.items() if noted.due_at <= now]
         taken: list[tuple[bytes, list[Receipt]]] = []
         for peer in due:
@@ -478,10 +489,10 @@ class PendingReceipts:
 
 
 class TaskClock:
-    """The highest wall clock ever seen, stored so that expired tasks stay expired."""
+    """The latest wall-clock time seen, persisted so that expired tasks stay expired."""
 
     def __init__(self, store: TaskStore, settled_ms: Callable[[], int] | None) -> None:
-        """Create the clock; `settled_ms` follows a step late. By default, none is expected."""
+        """`settled_ms` is an optional clock that ignores brief jumps. See `SettledClock`."""
         self._store = store
         self._settled_ms = settled_ms
         self._high_ms = 0
@@ -490,10 +501,10 @@ class TaskClock:
         self._high_ms = self._store.clock_high_ms()
 
     def ms(self, now: Moment, *, exact: bool = False) -> int:
-        """Return the time with which the expiry of a task is compared.
+        """Return the time to use for task expiry, updating the stored high-water mark.
 
-        With `exact`, the time is stored to the millisecond, because a decision depends on it. If a
-        clock that was ahead is corrected, the stored time is corrected, too.
+        Pass `exact` when a decision depends on the value, to persist it to the millisecond. If a
+        fast clock was corrected, the stored time is lowered as well.
         """
         if is_correction(now.wall_ms, self._high_ms):
             self._store.correct_clock(now.wall_ms)
@@ -504,7 +515,7 @@ class TaskClock:
         return max(now.wall_ms, self._high_ms)
 
     def high_ms(self, now: Moment) -> int:
-        """Return the highest wall clock without storing it."""
+        """Like `ms`, but without writing to the database."""
         return latest_ms(now.wall_ms, self._high_ms)
 
     def settled_ms(self, now: Moment) -> int:

@@ -1,10 +1,10 @@
-"""The conversations that the owner has with this node's agents from other devices.
+"""Conversations that the owner has with this node's agents from other devices.
 
     laptop   "fix"            ─┐                    ┌▶ one history, label and workspace
     server   "device:KEY/fix" ─┴─▶ the agent's node ┴▶ the owner's copy
 
-The agent's history has only completed tasks. The owner's copy has what a sender keeps, so that the
-operations on the owner's conversations serve it, too. Call the methods in a transaction.
+The agent's history contains only completed tasks. The owner's copy has the same form as a sender's
+conversation, so the usual conversation operations work on it. Call these methods in a transaction.
 """
 
 from typing import Final
@@ -24,7 +24,7 @@ from sync.tasks.device_context import DeviceContext
 from sync.tasks.label_bits import without_bits
 from sync.tasks.rows import ReceivedTask
 
-# One sentence for both nodes, so that it tells nobody which devices the owner has.
+# Use the same message whichever node fails the check, to avoid revealing the owner's devices.
 NOT_SHARED: Final = "only own devices of the agent's node may continue each other's conversations"
 
 
@@ -37,19 +37,21 @@ class OwnDevices:
         self._me = me
 
     def is_other(self, peer: bytes) -> bool:
-        """Return whether `peer` is an own device, and not this node."""
+        """Return whether `peer` is another of the owner's devices."""
         return peer != self._me and self.is_own(peer)
 
     def share(self, *nodes: bytes) -> bool:
-        """Return whether each of `nodes` is this node or an own device."""
+        """Return whether all of `nodes` belong to this node's owner."""
         return all(node == self._me or self.is_own(node) for node in nodes)
 
     def refusal(self, peer: bytes, named: DeviceContext | None) -> str | None:
-        """Return why `peer` may not use the conversation that it has `named`, or None."""
+        """Return why `peer` may not continue the conversation `named`, or None if it may."""
         return None if named is None or self.share(peer, named.device) else NOT_SHARED
 
     def is_owners(self, task: ReceivedTask) -> bool:
-        """Return whether the person at an own device has sent a task that has not finished."""
+        """Return whether a task is unfinished and was sent directly by the owner from another
+        device.
+        """
         return task.finished_ms is None and not task.chain and self.is_other(task.peer)
 
     def copy_of(self, agent: str, context: DeviceContext) -> Conversation:
@@ -57,7 +59,9 @@ class OwnDevices:
         return sent_conversation(self._me, agent, context.at(self._me), None)
 
     def keep_opening(self, task: ReceivedTask, now: Moment) -> None:
-        """Add a new task to the owner's copy, if it is in a conversation of an own device."""
+        """Add a new task to the owner's copy of its conversation, if it came from another own
+        device.
+        """
         if task.context_id is None or not self.is_owners(task):
             return
         self.copy_history(task.agent, task.context)
@@ -65,7 +69,9 @@ class OwnDevices:
         self._add(task, "task", dialogue.as_opening(message, task.id, task.context_id), now)
 
     def copy_history(self, agent: str, context: DeviceContext) -> None:
-        """Begin the owner's copy with the agent's history, if there is only that."""
+        """Initialize the owner's copy of a conversation from the agent's history, if it has no copy
+        yet.
+        """
         copy = self.copy_of(agent, context)
         key = received_key(context.device, agent, context.name)
         kept = None if self._table.get(copy.key) else self._table.get(key)
@@ -73,7 +79,7 @@ class OwnDevices:
             self._table.add(copy._replace(title=kept.title), history)
 
     def keep(self, task: ReceivedTask, kind: str, message: str, now: Moment) -> None:
-        """Add a further message of a task to the owner's copy, if that has the task."""
+        """Append a task's message to the owner's copy of the conversation, if the task is in it."""
         if task.context_id is None or not self.is_owners(task):
             return
         if self._table.has_task(self.copy_of(task.agent, task.context).key, task.id):

@@ -1,10 +1,10 @@
-"""The tables of parked tasks: those that have begun, and wait without anything in memory.
+"""Parked tasks, which have started but are waiting in the database without using memory.
 
-    running ── add ──▶ parked ── its time, or `wake` with a key ──▶ due ── take ──▶ running
+    running ── add ──▶ parked ── timeout, or `wake` with a key ──▶ due ── take ──▶ running
 
-A key is any bytes on which the waiter and the waker agree, such as the id of a subtask. Call `wake`
-in the transaction that stores what the task waits for; then no crash can come between the two. It
-also wakes the calls that wait for the key in memory. A task that is woken for nothing waits again.
+A key is any byte string that the waiter and waker agree on, such as a subtask's ID. Call `wake` in
+the transaction that stores the awaited event, so that a crash cannot lose the wakeup. It also wakes
+in-memory waiters. After a spurious wakeup, a task simply waits again.
 """
 
 from collections import Counter
@@ -32,7 +32,7 @@ SCHEMA: Final = (
     ) STRICT, WITHOUT ROWID
     """,
     "CREATE INDEX IF NOT EXISTS tasks_parked_keys_of_task ON tasks_parked_keys (task_id)",
-    # The last task of each agent that has read its database or journal, and has stored answers.
+    # Per agent, the last task that read its database or journal and has recorded call results.
     """
     CREATE TABLE IF NOT EXISTS tasks_turn (
         agent TEXT PRIMARY KEY,
@@ -45,11 +45,11 @@ _WOKEN_MS: Final = 0
 
 
 class ParkedTasks:
-    """The rows of parked tasks. Methods use the caller's transaction.
+    """Storage for parked tasks. Methods use the caller's transaction.
 
     Attributes:
-        on_wake: called with each key of `wake`, within the transaction; it must not write.
-        has_woken: a task has become due by `wake`; the engine resets this.
+        on_wake: Called with each key passed to `wake`, inside the transaction. It must not write.
+        has_woken: Set when `wake` makes a task due. The engine resets it.
     """
 
     def __init__(self, database: SqlConnection) -> None:
@@ -61,7 +61,7 @@ class ParkedTasks:
 
     @property
     def counts(self) -> Counter[str]:
-        """The number of parked tasks of each agent that has some."""
+        """The number of parked tasks per agent."""
         if self._counts is None:
             rows = self._db.rows("SELECT agent, count(*) FROM tasks_parked GROUP BY agent")
             self._counts = Counter(dict(rows))
@@ -77,7 +77,7 @@ class ParkedTasks:
             self._db.execute("INSERT INTO tasks_parked_keys VALUES (?, ?)", (key, task_id))
 
     def take(self, task_id: bytes, agent: str) -> bool:
-        """Delete the row of a task; return False if it has none."""
+        """Unpark a task. Return False if it was not parked."""
         if not self.counts[agent]:
             return False
         self._db.execute("DELETE FROM tasks_parked WHERE task_id = ?", (task_id,))
@@ -88,7 +88,7 @@ class ParkedTasks:
         return True
 
     def wake(self, key: bytes) -> None:
-        """Wake the tasks that wait for `key`, parked or not."""
+        """Wake the tasks that are waiting for `key`, whether parked or in memory."""
         if self.counts:
             self._db.execute(
                 "UPDATE tasks_parked SET until_ms = ? WHERE task_id IN"
@@ -110,7 +110,7 @@ class ParkedTasks:
         return [task_id for (task_id,) in rows]
 
     def next_ms(self, after_ms: int) -> int:
-        """Return the first time beyond `after_ms` at which a task becomes due, or NEVER_MS."""
+        """Return the earliest wakeup time after `after_ms`, or NEVER_MS."""
         sql = "SELECT min(until_ms) FROM tasks_parked WHERE agent = ? AND until_ms > ?"
         times = (self._db.value(sql, (agent, after_ms)) for agent in self.counts)
         return min((at for at in times if at is not None), default=NEVER_MS)
@@ -123,7 +123,9 @@ class ParkedTasks:
         return None if row is None else (row[0], row[1])
 
     def note_turn(self, agent: str, task_id: bytes) -> None:
-        """Record the task that must run first after a restart, as no other may overtake it."""
+        """Record which task last used the agent's storage, so that it is replayed first after a
+        restart.
+        """
         self._db.execute("INSERT OR REPLACE INTO tasks_turn VALUES (?, ?)", (agent, task_id))
 
     def turn_of(self, agent: str) -> bytes | None:

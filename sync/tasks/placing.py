@@ -1,15 +1,14 @@
-"""Placing: a task for a pool is stored without a node, and then bound to one member.
+"""Assign pool tasks to members. A pool task is stored first, and bound to a member later.
 
-    submit ──▶ placing ── bind ──▶ bound ── any other answer, cancel, expiry ──▶ an ordinary task
+    submit ──▶ placing ── bind ──▶ bound ── any other receipt, cancel, expiry ──▶ an ordinary task
                 │   ▲                │
-                │   └── "refused" ───┘      the member remembers that it has refused this envelope
-                └── cancel, expiry, give up ──▶ ended, and no node has seen it
+                │   └── "refused" ───┘      the member remembers that it refused this envelope
+                └── cancel, expiry, give up ──▶ finished, without having run anywhere
 
-Silence and "busy" move nothing, since the member may have the task. Only a task whose
-sender has let it run twice can `move` later.
+A timeout or a "busy" receipt never reassigns a task, because the member may still run it. Only an
+at-least-once task can `move` later.
 
-Who is free is not known here:
-the caller of `bind` has chosen the member. Spec: docs/spec/pools.md; model: tla/Placing.tla.
+The caller of `bind` chooses the member. See docs/spec/pools.md and the model in tla/Placing.tla.
 """
 
 import re
@@ -34,12 +33,13 @@ _TASK_ID: Final = re.compile(r"[0-9a-f]{64}")
 
 
 class Placing:
-    """The orders of this node. Call its methods in a transaction.
+    """Assign this node's pool tasks to members. Call its methods in a transaction.
+
+    Both hooks run inside the transaction and must not write.
 
     Attributes:
-        on_change: called when an order may have become due.
-        on_answer: called with a member, and whether it has refused an order or taken one.
-            Both are called within the transaction, and must not write.
+        on_change: Called when a task may have become ready to assign.
+        on_answer: Called with a member, and whether it refused its task.
     """
 
     def __init__(self, store: TaskStore, outbox: Outbox) -> None:
@@ -51,7 +51,7 @@ class Placing:
         self._outbox = outbox
 
     def add(self, task: SentTask, body: bytes, *, until_ms: int) -> None:
-        """Store the order of a new task, whose `peer` is the key of its pool."""
+        """Queue a new pool task for assignment. Its `peer` is the pool's key."""
         context_id = task.context_id or task.id.hex()
         conversation = sent_conversation(task.peer, task.agent, context_id, task.client).key
         home = self.orders.home_of(conversation) or self._member_of_first(task)
@@ -61,7 +61,7 @@ class Placing:
         self.on_change()
 
     def _member_of_first(self, task: SentTask) -> bytes | None:
-        """Return the member of a task without a context, whose id `task` has as its context."""
+        """If `task` uses an earlier task's ID as its context ID, return that task's member."""
         if not _TASK_ID.fullmatch(task.context_id or ""):
             return None
         first = self._store.sent.get(bytes.fromhex(task.context_id or ""))
@@ -73,15 +73,15 @@ class Placing:
     def bind(
         self, queue: OrderQueue, member: bytes, tags: Collection[str], now: Moment
     ) -> list[Effect]:
-        """Seal the oldest order of `queue` for `member`, which has proven `tags`.
+        """Send the oldest task in `queue` to `member`, whose verified tags are `tags`.
 
-        Nothing happens, and no effect is returned, if that is not a member or no order is due.
+        Returns no effects if the node is not eligible or no task is ready.
         """
         order = self.orders.first(queue)
         if order is None or queue.tag not in tags or order.home not in {None, member}:
             return []
         task = self._store.sent.get(order.id)
-        assert task is not None, "an order has its task"
+        assert task is not None, "a queued pool task has a row in tasks_sent"
         placement = Placement(queue.tag, may_move=order.home is None)
         body = replace(TaskBody.decode(self.orders.body(order.id)), placement=placement).encode()
         row, effects = self._outbox.put(
@@ -94,7 +94,7 @@ class Placing:
         return [Changed(task.id), *effects]
 
     def take_back(self, task: SentTask) -> bool:
-        """Place a task again that its member has refused; return False if it may not move."""
+        """Requeue a pool task that its member refused. Return False if it cannot be reassigned."""
         if task.pool is None or task.outbox is None or self.orders.get(task.id) is None:
             return False
         self._outbox.drop(task.peer, task.outbox)
@@ -107,9 +107,9 @@ class Placing:
     def move(
         self, task_id: bytes, member: bytes, tags: Collection[str], now: Moment
     ) -> list[Effect]:
-        """Seal a task that may run twice for `member`, and ask its last member to stop it.
+        """Send an at-least-once task to `member`, and cancel it on its previous member.
 
-        Nothing happens, and no effect is returned, if it may not move, or not to this node.
+        Returns no effects if the task may not move to this node.
         """
         found = self.movable.bound(only=task_id)
         task = self._store.sent.get(task_id)
@@ -136,7 +136,9 @@ class Placing:
         return [Changed(task.id), *effects, *sending]
 
     def settle(self, task: SentTask) -> None:
-        """Forget the order of a task that has ended, or that its member may have."""
+        """Remove a task from the assignment queue once it has finished or its member may have
+        it.
+        """
         order = self.orders.get(task.id)
         if order is None:
             return
@@ -149,14 +151,16 @@ class Placing:
         self.on_change()
 
     def _hand_over(self, task: SentTask, peer: bytes, *, outbox: int | None) -> None:
-        """Move a queued task into the account of `peer`."""
+        """Reassign a queued task to `peer`, updating both peers' counters."""
         self._store.count(task.peer, sent=-1, queued=-1, queued_bytes=-task.size_bytes)
         self._store.count(peer, sent=1, queued=1, queued_bytes=task.size_bytes)
         self._store.sent.set_peer(task.id, peer, outbox)
 
 
 def end_restored_orders(store: TaskStore, now_ms: int) -> None:
-    """Keep the orders of a backup from getting a member: they may have got one since."""
+    """Fail the unassigned pool tasks in a restored backup, since they may have run after it was
+    made.
+    """
     outcome = Failed("unknown", "this node was restored from a backup; it may have been done")
     for task_id in store.orders.drop_all():
         task = store.sent.get(task_id)

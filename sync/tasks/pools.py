@@ -1,10 +1,11 @@
-"""The names of pools, and the tables of their orders. Every method runs in a transaction.
+"""Pool identifiers, and the tables for assigning pool tasks. Methods need a transaction.
 
-    tasks_orders   tasks for a pool that no member has acknowledged, with the bodies to seal
-    tasks_homes    the member with which each conversation stays
+    tasks_orders   pool tasks that no member has acknowledged, with their unsigned bodies
+    tasks_homes    the member that each conversation is pinned to
 
-A *pool* is all nodes with a tag. Until its task has a member, the *key* of the pool stands in for
-the key of a peer: in the task's row, in the accounts, and for good in the sender's conversations.
+A *pool* is the set of nodes with a given tag. Until a task is assigned, the pool's *key* takes the
+place of a peer's key in its row and in the counters. The sender's conversations use the pool's key
+permanently.
 """
 # ruff: noqa: S608 - what is put into the statements is a constant of this file
 
@@ -53,12 +54,15 @@ _DUE: Final = "member IS NULL AND NOT is_behind"
 
 
 def pool_key(tag: str) -> bytes:
-    """Return the key of the pool `tag`. It is longer than the key of any node."""
+    """Return the identifier for the pool `tag`.
+
+    It is longer than a node key, so they cannot collide.
+    """
     return _NO_NODE + tag.encode()
 
 
 def tag_of(key: bytes) -> str:
-    """Return the tag in the key of a pool, or an empty text for the key of a node.
+    """Return the tag in a pool key, or an empty string for a node key.
 
     >>> tag_of(pool_key("gpu")), tag_of(bytes(32))
     ('gpu', '')
@@ -67,17 +71,20 @@ def tag_of(key: bytes) -> str:
 
 
 def key_of(node: str) -> bytes:
-    """Return the key of a DID, or of a pool such as `@gpu`."""
+    """Convert a DID, or a pool name such as `@gpu`, to its key."""
     return pool_key(node[1:]) if node.startswith("@") else Did.parse(node).public_key
 
 
 def node_of(key: bytes) -> str:
-    """Return the DID of a node, or a pool as `@gpu`."""
+    """Convert a key to a node's DID, or to a pool name such as `@gpu`."""
     return f"@{tag}" if (tag := tag_of(key)) else str(Did(key))
 
 
 class OrderQueue(NamedTuple):
-    """The orders for one agent of a pool; with a `home`, those whose conversations stay there."""
+    """Identifies the queued tasks for one agent in a pool.
+
+    `home` selects those pinned to a member.
+    """
 
     pool: bytes
     agent: str
@@ -89,14 +96,14 @@ class OrderQueue(NamedTuple):
 
 
 class Order(NamedTuple):
-    """A task for a pool that no member has acknowledged.
+    """A pool task that no member has acknowledged yet.
 
     Attributes:
-        conversation: its key at the sender.
-        until_ms: the expiry in its envelope.
-        home: the member that has its conversation, if one has.
-        is_behind: it waits until an earlier order has found the home of their conversation.
-        member: the node to which it is bound, unless that node refuses it.
+        conversation: The sender's key for the task's conversation.
+        until_ms: The expiry time for its envelope.
+        home: The member that the conversation is pinned to, if any.
+        is_behind: Whether it must wait for an earlier task to determine that member.
+        member: The node that it is tentatively assigned to.
     """
 
     id: bytes
@@ -117,7 +124,9 @@ _COLUMNS: Final = ", ".join(Order._fields)
 
 
 class OrderTable:
-    """The orders of this node, and the homes of its conversations with pools."""
+    """Storage for unacknowledged pool tasks, and for the member that each conversation is pinned
+    to.
+    """
 
     def __init__(self, database: SqlConnection) -> None:
         self._db = database
@@ -135,7 +144,7 @@ class OrderTable:
         return body
 
     def queues(self) -> dict[OrderQueue, int]:
-        """Return the number of orders that are due in each queue that has some."""
+        """Return the number of tasks ready for assignment in each nonempty queue."""
         rows = self._db.rows(
             f"SELECT pool, agent, home, count(*) FROM tasks_orders WHERE {_DUE}"
             " GROUP BY pool, agent, home"
@@ -143,7 +152,7 @@ class OrderTable:
         return {OrderQueue(*row[:3]): row[3] for row in rows}
 
     def first(self, queue: OrderQueue) -> Order | None:
-        """Return the oldest order of a queue that is due."""
+        """Return the queue's oldest task that is ready for assignment."""
         row = self._db.row(
             f"SELECT {_COLUMNS} FROM tasks_orders WHERE {_DUE}"
             " AND pool = ? AND agent = ? AND home IS ? ORDER BY number LIMIT 1",
@@ -152,7 +161,7 @@ class OrderTable:
         return None if row is None else Order(*row)
 
     def bound_to(self, member: bytes, agent: str) -> int:
-        """Count the orders for an agent that are on their way to `member`."""
+        """Count the agent's tasks that were sent to `member` but are not yet acknowledged."""
         sql = "SELECT count(*) FROM tasks_orders WHERE member = ? AND agent = ?"
         count: int = self._db.value(sql, (member, agent))
         return count
@@ -171,7 +180,7 @@ class OrderTable:
         return [row[0] for row in self._db.rows("DELETE FROM tasks_orders RETURNING id")]
 
     def let_next_lead(self, conversation: bytes) -> None:
-        """Make the oldest order of a conversation due."""
+        """Make a conversation's oldest queued task ready for assignment."""
         self._db.execute(
             "UPDATE tasks_orders SET is_behind = 0"
             " WHERE number = (SELECT min(number) FROM tasks_orders WHERE conversation = ?)",
@@ -184,7 +193,7 @@ class OrderTable:
         return member
 
     def set_home(self, conversation: bytes, member: bytes) -> None:
-        """Let a conversation stay with `member` as long as it is kept; its orders become due."""
+        """Pin a conversation to `member`, and make its waiting tasks ready for assignment."""
         self._db.execute(
             "INSERT OR IGNORE INTO tasks_homes SELECT key, ? FROM conversations WHERE key = ?",
             (member, conversation),

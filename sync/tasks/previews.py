@@ -1,10 +1,10 @@
-"""The text that an agent writes before its result. It is a preview, and only in memory.
+"""The text that an agent streams before its result. It is kept only in memory.
 
     agent ──▶ OutgoingPreviews ══PIECE══▶ IncomingPreviews ──▶ watchers, each from its offset
 
-Pieces may be lost. The receiver sends the whole text again over each new link, and the sender takes
-from a piece only what follows its own text. So the text of a task only grows, and a second attempt
-that writes the same again doubles nothing.
+Chunks may be lost. The agent's node resends the full text on each new link, and the task's sender
+appends only what extends its copy. The text therefore only grows, and a replayed attempt does not
+duplicate it.
 """
 
 import math
@@ -17,20 +17,20 @@ from sync.tasks.dialogue import PIECE_CHARACTERS_MAX, PREVIEW_CHARACTERS_MAX, Pi
 from sync.tasks.events import Effect
 from sync.tasks.outbox import Outbox
 
-CHARACTERS_MAX: Final = 4 << 20  # of all tasks together; the least recently written make room
-ENTRY_CHARACTERS: Final = 512  # counted for each task beside its text
-PAUSE_S: Final = 0.05  # between two pieces of one task; the first leaves at once
-PIECES_PER_S: Final = 400  # of all tasks together, which then pause longer: 4 % of a core
+CHARACTERS_MAX: Final = 4 << 20  # across all tasks; the least recently written are evicted
+ENTRY_CHARACTERS: Final = 512  # estimated overhead per task
+PAUSE_S: Final = 0.05  # between a task's chunks; the first is sent immediately
+PIECES_PER_S: Final = 400  # across all tasks; about 4% of a core
 PIECES_A_TURN: Final = 32  # signing them takes 3 ms
 
 
 @dataclass(slots=True)
 class _Text:
-    """The text of one task. The sender uses only `text` and `is_broken`."""
+    """One task's streamed text. The task's sender uses only `text` and `is_broken`."""
 
     peer: bytes
     text: str = ""
-    is_broken: bool = False  # a later attempt has written something else
+    is_broken: bool = False  # a later attempt produced different text
     sent: int = 0  # characters
     next_at: float = -math.inf
 
@@ -41,12 +41,12 @@ class _Texts:
         self._characters = 0
 
     def text(self, task_id: bytes, *, after: int) -> str:
-        """Return the text of a task behind its first `after` characters."""
+        """Return a task's streamed text, skipping the first `after` characters."""
         known = self._texts.get(task_id)
         return "" if known is None else known.text[after:]
 
     def _append(self, task_id: bytes, peer: bytes, offset: int, text: str) -> bool:
-        """Take the part of `text` that follows the text of the task; return True if it has one."""
+        """Append the part of `text` that is new. Return whether anything was appended."""
         known = self._texts.get(task_id) or _Text(peer)
         if offset > len(known.text) or known.is_broken:
             return False
@@ -69,19 +69,19 @@ class _Texts:
 
 
 class IncomingPreviews(_Texts):
-    """The texts of the tasks that this node sent."""
+    """The streamed text received for tasks that this node sent."""
 
     def add(self, task_id: bytes, piece: PieceBody) -> bool:
-        """Take a piece; return True if the text has grown."""
+        """Add a received chunk, and return whether the text grew."""
         return self._append(task_id, b"", piece.offset, piece.text)
 
     def forget(self, task_id: bytes) -> None:
-        """Drop the text of a task that begins anew on another node."""
+        """Discard the text of a task that is restarting on another node."""
         self._drop(task_id)
 
 
 class OutgoingPreviews(_Texts):
-    """The texts of the tasks that run here."""
+    """The streamed text of the tasks running on this node."""
 
     def __init__(self, outbox: Outbox) -> None:
         super().__init__()
@@ -89,15 +89,15 @@ class OutgoingPreviews(_Texts):
         self._unsent: dict[
             bytes, _Text
         ] = {}  # the texts that have grown, the longest waiting first
-        self._lossy: set[bytes] = set()  # peers whose link has refused an envelope
+        self._lossy: set[bytes] = set()  # peers whose link dropped an envelope
 
     @property
     def deadline(self) -> float:
-        """When `wake` is next due. The text that has waited longest decides for all."""
+        """The time at which `wake` is next due, based on the longest-waiting text."""
         return next(iter(self._unsent.values())).next_at if self._unsent else math.inf
 
     def add(self, task_id: bytes, peer: bytes, offset: int, text: str, now: Moment) -> list[Effect]:
-        """Take the text that an agent has written from `offset` on."""
+        """Record text that an agent streamed at `offset`, and send it if the rate limit allows."""
         if not self._append(task_id, peer, offset, text):
             return []
         known = self._unsent[task_id] = self._texts[task_id]
@@ -115,7 +115,7 @@ class OutgoingPreviews(_Texts):
         return effects
 
     def flush(self, task_id: bytes, now: Moment) -> list[Effect]:
-        """Send the next piece of a task now, if there is one."""
+        """Send a task's next chunk now, if there is one."""
         known = self._unsent.pop(task_id, None)
         if known is None:
             return []
@@ -132,7 +132,7 @@ class OutgoingPreviews(_Texts):
         )
 
     def end(self, task_id: bytes, now: Moment) -> list[Effect]:
-        """Send the last piece of a task before its result, and forget its text."""
+        """Send one last chunk before a task's result, and discard its text."""
         effects = self.flush(task_id, now)
         self._drop(task_id)
         return effects
@@ -145,7 +145,7 @@ class OutgoingPreviews(_Texts):
             self.send_again(peer, now)
 
     def send_again(self, peer: bytes, now: Moment) -> None:
-        """Send all texts for `peer` from their beginning: it may have missed some pieces."""
+        """Resend all streamed text to `peer` from the start, since it may have missed chunks."""
         self._lossy.discard(peer)
         for task_id, known in self._texts.items():
             if known.peer == peer:

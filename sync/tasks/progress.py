@@ -1,20 +1,20 @@
-"""Remember the recent progress of sent tasks, for watchers that have missed some.
+"""Buffer recent progress updates for sent tasks, so that slow watchers can catch up.
 
-The database has only the latest update of a task, and none once the task has ended. The earlier
-ones are in memory: a restart loses them, as the link may.
+The database holds only an unfinished task's latest update. Earlier updates are kept in memory and
+lost on restart, which is acceptable because progress is best-effort.
 """
 
 from dataclasses import dataclass
 from typing import Final
 
-CHARACTERS_MAX: Final = 4 << 20  # of all tasks together; the oldest updates make room
-ENTRY_CHARACTERS: Final = 256  # counted for each update beside its text
-MISSED_MAX: Final = 100  # updates that a watcher catches up on: those of 10 s at the highest rate
+CHARACTERS_MAX: Final = 4 << 20  # across all tasks; the oldest updates are evicted
+ENTRY_CHARACTERS: Final = 256  # estimated overhead per update
+MISSED_MAX: Final = 100  # how far a watcher can catch up: 10 s at the maximum rate
 
 
 @dataclass(frozen=True, slots=True)
 class ProgressUpdate:
-    """One update; `step` is `TaskView.step` after it."""
+    """A progress update. `step` is the value of `TaskView.step` after it was applied."""
 
     step: int
     at_ms: int
@@ -22,14 +22,14 @@ class ProgressUpdate:
 
 
 class RecentProgress:
-    """The latest updates of all tasks."""
+    """A bounded in-memory buffer of progress updates for all tasks."""
 
     def __init__(self) -> None:
         self._updates: dict[tuple[bytes, int], ProgressUpdate] = {}  # the oldest first
         self._characters = 0
 
     def add(self, task_id: bytes, update: ProgressUpdate) -> None:
-        """Remember `update`. It replaces one of the same step, whose transaction has failed."""
+        """Store `update`, replacing any with the same step left by a rolled-back transaction."""
         self._drop((task_id, update.step))
         self._updates[task_id, update.step] = update
         self._characters += ENTRY_CHARACTERS + len(update.text)
@@ -37,7 +37,7 @@ class RecentProgress:
             self._drop(next(iter(self._updates)))
 
     def between(self, task_id: bytes, after: int, before: int) -> list[ProgressUpdate]:
-        """Return the updates of a task between two steps, as far as they are remembered."""
+        """Return a task's buffered updates strictly between two step numbers."""
         steps = range(max(after + 1, before - MISSED_MAX), before)
         return [update for step in steps if (update := self._updates.get((task_id, step)))]
 

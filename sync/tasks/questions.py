@@ -1,14 +1,14 @@
-"""Questions of an agent to the sender of its task, and the replies; each counts once.
+"""Exactly-once delivery of an agent's questions to its task's sender, and of the replies.
 
     receiver   ask ──▶ open ──REPLY with its id──▶ replied
                         │ ▲
-                        └─┴─ sent again when the task is repeated, or a reply fits no question
+                        └─┴─ resent when the task is resent, or a reply matches no question
 
     sender     QUESTION ──▶ open ──reply──▶ replied ── the same QUESTION ──▶ REPLY again
 
-Both envelopes stay in the outbox until they are acknowledged. If a node loses its last second after
-that, its restart repeats the task, and so the open question, and so its reply. Each half also keeps
-the messages of the task's conversation.
+Both envelopes stay in the outbox until acknowledged. If a node then loses its latest writes, its
+restart causes the task to be resent, which resends the open question, which resends the reply. Each
+side also records the messages in the task's conversation.
 """
 
 from collections.abc import Mapping
@@ -37,16 +37,16 @@ from sync.tasks.progress import ProgressUpdate
 from sync.tasks.rows import Outgoing, ReceivedTask, SentTask
 from sync.tasks.store import TaskStore
 
-_KEPT_QUESTIONS: Final = MESSAGES_MAX // 4  # of one task, in the receiver's conversation
+_KEPT_QUESTIONS: Final = MESSAGES_MAX // 4  # per task, in the receiver's conversation
 
 
 class NewReply(NamedTuple):
-    """A request to answer the open question of a task that this node sent.
+    """A reply to the open question of a task that this node sent.
 
     Attributes:
         parts: A2A parts as a JSON array.
-        message_id: of the A2A message; with the same id and words, a repeat changes nothing.
-        question_id: the reply is only for this question; by default for the open one.
+        message_id: The A2A message ID. Resending the same ID and content has no effect.
+        question_id: If set, the reply is rejected unless this question is the open one.
     """
 
     task_id: bytes
@@ -57,12 +57,12 @@ class NewReply(NamedTuple):
 
 
 def reply_key(task_id: bytes) -> bytes:
-    """Return the key that a reply wakes. A question wakes the task's id, as its end does."""
+    """Return the wakeup key for a reply. Questions and results use the bare task ID instead."""
     return b"reply " + task_id
 
 
 class _Half:
-    """Offers the envelopes of one side until they are acknowledged."""
+    """The outbox handling shared by the asking and replying sides."""
 
     def __init__(
         self, store: TaskStore, table: QuestionTable, outbox: Outbox, limits: TaskLimits
@@ -73,14 +73,14 @@ class _Half:
         self._limits = limits
 
     def settled(self, outgoing: Outgoing) -> None:
-        """Stop offering an envelope that has arrived, or that is too late."""
+        """Stop retransmitting an envelope that was acknowledged or is obsolete."""
         self._outbox.drop(outgoing.peer, outgoing.number)
         self._table.unset_outbox(outgoing.task_id, outgoing.number)
 
     def _put(
         self, task: SentTask | ReceivedTask, question: StoredQuestion, now: Moment
     ) -> list[Effect]:
-        """Store `question`, and offer it or its reply in a new envelope."""
+        """Store `question`, and send it or, if it has one, its reply."""
         if question.reply is None:
             kind = Kind.QUESTION
             body = QuestionBody(question.number, question.message).encode()
@@ -88,7 +88,7 @@ class _Half:
             kind = Kind.REPLY
             body = ReplyBody(question.id, question.reply).encode()
         if len(body) > BODY_BYTES_MAX:
-            too_long = f"{len(body)} bytes, at most {BODY_BYTES_MAX} fit an envelope"
+            too_long = f"{len(body)} bytes, but the limit is {BODY_BYTES_MAX}"
             raise SubmitRefused(f"the {kind.value} has {too_long}")
         if question.outbox is not None:
             self._outbox.drop(task.peer, question.outbox)
@@ -100,7 +100,7 @@ class _Half:
         return effects
 
     def _withdraw(self, task: SentTask | ReceivedTask, number: int = 0) -> None:
-        """Stop offering the envelopes of the questions from `number` on."""
+        """Stop retransmitting the task's questions and replies, starting at question `number`."""
         for question in self._table.offered(task.id):
             if question.number >= number and question.outbox is not None:
                 self._outbox.drop(task.peer, question.outbox)
@@ -109,7 +109,10 @@ class _Half:
     def _prepare_reply(
         self, task: SentTask | ReceivedTask, order: NewReply, *, is_open: bool
     ) -> tuple[str, StoredQuestion | None]:
-        """Return the Message of a reply, and its question; None for a repeat of the reply."""
+        """Validate a reply, and return its Message and question.
+
+        The question is None for a duplicate.
+        """
         message = dialogue.message_within(
             task.id,
             task.context_id,
@@ -123,16 +126,16 @@ class _Half:
             if same.reply == message:
                 return message, None
             why = f"message id {order.message_id!r} belongs to another reply"
-            raise SubmitRefused(why, hint="give each new message an id of its own")
+            raise SubmitRefused(why, hint="use a unique id for each new message")
         short = task.id.hex()[:8]
         question = self._table.open(task.id)
         hint = f"akshi-node task get {short}"
         if not is_open:
-            raise SubmitRefused(f"task {short} has ended and takes no reply", hint=hint)
+            raise SubmitRefused(f"task {short} has ended and cannot accept a reply", hint=hint)
         if question is None:
-            raise SubmitRefused(f"task {short} waits for no reply", hint=hint)
+            raise SubmitRefused(f"task {short} is not waiting for a reply", hint=hint)
         if order.question_id not in {None, question.id}:
-            raise SubmitRefused(f"task {short} asks another question by now", hint=hint)
+            raise SubmitRefused(f"task {short} is now asking another question", hint=hint)
         return message, question
 
     def _acknowledge(self, envelope: Envelope, disposition: Disposition, now: Moment) -> None:
@@ -140,7 +143,7 @@ class _Half:
 
 
 class Asking(_Half):
-    """The half of the node that runs the task. Call its methods in a transaction."""
+    """Question handling on the node that runs the task. Call its methods in a transaction."""
 
     def __init__(
         self,
@@ -166,11 +169,11 @@ class Asking(_Half):
         if same is not None and same.id == dialogue.question_id(task_id, same.number, parts):
             return []
         latest = same or self._table.latest(task_id)
-        # An attempt that went another way than the one before replaces the question of that one.
+        # If a replay diverged from the previous attempt, its question replaces the earlier one.
         is_replaced = latest is not None and (latest is same or latest.reply is None)
         number = 1 if latest is None else latest.number + (not is_replaced)
         if number > QUESTIONS_MAX:
-            raise SubmitRefused(f"the task has asked {QUESTIONS_MAX} questions")
+            raise SubmitRefused(f"the task reached the limit of {QUESTIONS_MAX} questions")
         id_ = dialogue.question_id(task_id, number, parts)
         metadata = label.metadata if label and bits_in(task.message) else None
         message = dialogue.message_within(
@@ -189,7 +192,10 @@ class Asking(_Half):
         return [*effects, Changed(task_id)]
 
     def withdraw(self, task_id: bytes, call: int | None, now: Moment) -> list[Effect]:
-        """Forget the open question, and tell the sender once. See `TaskEngine.withdraw`."""
+        """Delete the open question and notify the sender, best-effort.
+
+        See `TaskEngine.withdraw`.
+        """
         task = self._store.received.get(task_id)
         question = self._table.open(task_id)
         if task is None or question is None or call not in {None, question.call}:
@@ -207,24 +213,27 @@ class Asking(_Half):
         return self._outbox.send_once(Kind.PROGRESS, body, peer=task.peer, now=now, about=task.id)
 
     def reply_here(self, task: ReceivedTask, order: NewReply, now: Moment) -> list[Effect]:
-        """Store this node's reply to a task of an own device. Raises as `TaskEngine.reply`."""
+        """Reply locally to a task sent from another of the owner's devices.
+
+        See `TaskEngine.reply`.
+        """
         message, question = self._prepare_reply(task, order, is_open=task.finished_ms is None)
         if question is None:
             return []
         if len(ReplyBody(question.id, message).encode()) > BODY_BYTES_MAX:
             raise SubmitRefused(f"the reply has more than {BODY_BYTES_MAX} bytes")
-        told = self._tell_withdrawn(task, question, now)
-        return [*told, *self._take_reply(task, question, message, now)]
+        notice = self._tell_withdrawn(task, question, now)
+        return [*notice, *self._take_reply(task, question, message, now)]
 
     def reply_arrived(self, envelope: Envelope, now: Moment) -> list[Effect]:
         """Store the first reply to a question."""
         task_id = envelope.in_reply_to
-        assert task_id is not None, "a reply without in_reply_to is not an envelope"
+        assert task_id is not None, "reply envelopes always have in_reply_to"
         body = ReplyBody.decode(envelope.body)
         dialogue.check_within(body.message, task_id, dialogue.USER)
         task = self._store.received.get(task_id)
         if task is not None and task.peer != envelope.author:
-            raise MalformedTask("a reply from a node that did not send the task")
+            raise MalformedTask("received a reply from a node that did not send the task")
         question = self._table.by_id(task_id, body.question_id)
         if task is None or question is None:
             self._acknowledge(envelope, Disposition.UNKNOWN, now)
@@ -244,41 +253,45 @@ class Asking(_Half):
         return [Changed(task.id)]
 
     def ask_again(self, task: ReceivedTask, now: Moment) -> list[Effect]:
-        """Offer the open question if it was acknowledged: the sender may have lost it."""
+        """Resend an open question that was already acknowledged, in case the sender lost it."""
         question = self._table.open(task.id)
         is_due = question is not None and question.outbox is None
         return self._put(task, question, now) if question and is_due else []
 
     def date_again(self, outgoing: Outgoing, now: Moment) -> list[Effect]:
-        """Replace a question from a time when our clock was ahead."""
+        """Re-sign a question that was timestamped while our clock was ahead."""
         self.settled(outgoing)
         task = self._store.received.get(outgoing.task_id)
         assert task is not None, "a question in the outbox has its task"
         return self.ask_again(task, now)
 
     def history(self, task_id: bytes, limit: int) -> list[str]:
-        """Return the last Messages before a task: those that it carries, else those kept here."""
+        """Return a task's last `limit` history Messages, from the task itself or else from
+        storage.
+        """
         task = self._store.received.get(task_id)
         if task is None or task.finished_ms is not None:
             return []
         if (given := dialogue.given_history(task.message)) is not None:
             return given[-limit:]
         kept = self._store.conversations.messages(self._conversation(task).key, limit)
-        return [one.message for one in kept]
+        return [stored.message for stored in kept]
 
     def earlier_task_with(self, task_id: bytes, text: str) -> bytes | None:
-        """Return the latest task before this one in its conversation with `text` in a message."""
+        """Return the latest earlier task in the same conversation with a message that contains
+        `text`.
+        """
         task = self._store.received.get(task_id)
         if task is None or task.finished_ms is not None:
             return None
         return self._store.conversations.task_with(self._conversation(task).key, text)
 
     def note_reader(self, task_id: bytes) -> None:
-        """Count a task without a context id as a conversation that is likely to go on."""
+        """Mark a task as part of an ongoing conversation, even if it has no context ID."""
         self._readers.add(task_id)
 
     def ended(self, task: ReceivedTask, result: str, now: Moment) -> None:
-        """Add a completed task to its conversation, and forget its questions."""
+        """Delete a finished task's questions and, if it succeeded, add it to its conversation."""
         questions = self._table.last(task.id, _KEPT_QUESTIONS)
         if questions:
             self._withdraw(task)
@@ -291,15 +304,16 @@ class Asking(_Half):
             return
         self._devices.keep(task, "answer", answer, now)
         message, _ = messages.split_traceparent(task.message)
-        said = [("task", dialogue.as_opening(message, task.id, name))]
+        exchange = [("task", dialogue.as_opening(message, task.id, name))]
         for question in questions:
             if question.reply is not None:
-                said.append(("question", without_bits(question.message)))
-                said.append(("reply", without_bits(question.reply)))
-        said.append(("answer", answer))
-        kept = [StoredMessage(task.id, kind, now.wall_ms, text) for kind, text in said]
+                exchange.append(("question", without_bits(question.message)))
+                exchange.append(("reply", without_bits(question.reply)))
+        exchange.append(("answer", answer))
+        kept = [StoredMessage(task.id, kind, now.wall_ms, text) for kind, text in exchange]
         conversation = self._conversation(task)
-        if is_single:  # most never go on, and must not push the other conversations out
+        # One-off tasks get a separate quota, so that they cannot evict real conversations.
+        if is_single:
             conversation = conversation._replace(account=f"{conversation.account} single")
         self._store.conversations.add(conversation, kept)
 
@@ -310,24 +324,24 @@ class Asking(_Half):
 
 
 class Replying(_Half):
-    """The half of the node that sent the task. Call its methods in a transaction."""
+    """Question handling on the node that sent the task. Call its methods in a transaction."""
 
     def __init__(self, store: TaskStore, outbox: Outbox, limits: TaskLimits) -> None:
         super().__init__(store, store.questions, outbox, limits)
 
     def question_arrived(self, envelope: Envelope, now: Moment) -> list[Effect]:
-        """Store a new question; answer a repeated one as before."""
+        """Store a new question. For a duplicate, resend the existing reply."""
         task_id = envelope.in_reply_to
-        assert task_id is not None, "a question without in_reply_to is not an envelope"
+        assert task_id is not None, "question envelopes always have in_reply_to"
         body = QuestionBody.decode(envelope.body)
         id_ = dialogue.check_within(body.message, task_id, dialogue.AGENT)
         task = self._store.sent.get_for(task_id, envelope.author)
         if task is not None and task.peer != envelope.author:
-            raise MalformedTask("a question from a node that did not get the task")
+            raise MalformedTask("received a question from a node that did not get the task")
         self._acknowledge(envelope, Disposition.DONE if task else Disposition.UNKNOWN, now)
         if task is None or task.ended_ms is not None:
             return []
-        # The peer has the task, also if its receipt is still on the way.
+        # A question proves that the peer has the task, even if its receipt has not arrived.
         sent = None if task.outbox is None else self._store.outbox.get(task.peer, task.outbox)
         if sent is not None and sent.until_ms > task.expires_ms:
             self._store.sent.set_expiry(task_id, sent.until_ms)
@@ -363,14 +377,16 @@ class Replying(_Half):
         return [*effects, Changed(task.id)]
 
     def date_again(self, outgoing: Outgoing, now: Moment) -> list[Effect]:
-        """Replace a reply from a time when our clock was ahead."""
+        """Re-sign a reply that was timestamped while our clock was ahead."""
         task = self._store.sent.get(outgoing.task_id)
         assert task is not None, "a reply in the outbox has its task"
-        (question,) = (one for one in self._table.offered(task.id) if one.outbox == outgoing.number)
+        (question,) = (
+            item for item in self._table.offered(task.id) if item.outbox == outgoing.number
+        )
         return self._put(task, question, now)
 
     def ended(self, task: SentTask) -> None:
-        """Stop offering the replies of a task."""
+        """Stop retransmitting a finished task's replies."""
         if task.progress_count:  # each question counts as progress
             self._withdraw(task)
 
@@ -379,7 +395,7 @@ class Replying(_Half):
         context_id = task.context_id or task.id.hex()
         table = self._store.conversations
         found = sent_conversation(task.pool or task.peer, task.agent, context_id, task.client)
-        # The task of a removed program has no client any more, and is not the owner's conversation.
+        # A removed client's task has no `client`, but must not join the owner's conversation.
         if kind == "task" or table.has_task(found.key, task.id):
             kept = StoredMessage(task.id, kind, now.wall_ms, message)
             table.add(found._replace(title=task.title), [kept])

@@ -1,8 +1,8 @@
-"""The receiving half of the task engine: stores a task, acknowledges it, and runs it once.
+"""The receiving side of the task engine, which stores, acknowledges and runs each task once.
 
-`RECEIVER_TRANSITIONS` in states.py lists the states of a received task, and why each is entered.
-To "stop" a task is to cancel it, because its sender asks for that or has lost the right to its
-agent. The result of a finished task is sent until the peer acknowledges it.
+`RECEIVER_TRANSITIONS` in states.py lists the states and why each is entered. A task is stopped when
+its sender cancels it or loses permission to use the agent. Results are retransmitted until
+acknowledged.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -51,14 +51,14 @@ from sync.tasks.states import TaskState
 from sync.tasks.store import TaskStore
 
 RESULT_BYTES_MAX = BODY_BYTES_MAX - 2_048  # leaves room for ids, state and time of the A2A Task
-WHY_CHARACTERS_MAX = 2_000  # of the reason for a failure; longer texts are cut
+WHY_CHARACTERS_MAX = 2_000  # longer failure reasons are truncated
 NO_REPLY = "the task expired before its question got a reply"
 _PURGE_ROWS = 500  # rows deleted in one transaction
 _FREED_ROWS = 64  # rows cleared in one transaction: up to 4 MB
 
-_DUE_ROWS = 16  # parked tasks that are looked at for one slot
-_TURNS_MAX = 16_384  # remembered ones; keys are free. Beyond, all turns begin anew
-# Who takes turns with whom: the people or the agents of a sponsor, then its peers, then origins.
+_DUE_ROWS = 16  # parked tasks examined per free slot
+_TURNS_MAX = 16_384  # round-robin positions; reset when full, since peers can mint keys
+# The levels of round-robin scheduling: (quota owner, sent by an agent), then peer, then origin.
 _Turn = tuple[tuple[bytes, bool], bytes, str]
 
 
@@ -76,8 +76,9 @@ class TaskReceiver:
         me: bytes,
         cancel_made_by: Callable[[bytes, Moment], list[Effect]],
     ) -> None:
-        # For pools: why an agent takes no task that may move, or None. `on_load` is called with an
-        # agent whose load may have changed, within the transaction; it must not write.
+        # Hooks for pools. `why_not_free` returns why an agent declines a reassignable task, or
+        # None. `on_load` is called inside the transaction when an agent's load may have changed,
+        # and must not write.
         self.why_not_free: Hook[[str], str | None] = Hook(lambda _agent: None)
         self.on_load: Hook[[str], None] = Hook(lambda _agent: None)
         self._cancel_made_by = cancel_made_by
@@ -90,33 +91,34 @@ class TaskReceiver:
         self.devices = OwnDevices(store.conversations, me=me)
         self.asking = Asking(store, outbox, limits, policy, self.devices)
         self.previews = OutgoingPreviews(outbox)
-        # Results up to this size always stay: all rows of a peer together fit its room.
+        # Results up to this size are never dropped, since even the maximum number fits the quota.
         self._short_bytes = limits.kept_bytes_max // limits.received_rows_max
         self._ready_agents: set[str] = set()
-        self._removed: dict[str, Failed] = {}  # by agent: how its tasks end
+        self._removed: dict[str, Failed] = {}  # the outcome for each removed agent's tasks
         # Each running task with its agent and the number of commits at its start. If that
         # transaction failed, the attempt never began.
         self._running: dict[bytes, tuple[str, int]] = {}
-        # What `_running` held of the tasks that ended in the last transaction, and the number of
-        # commits before it. If it failed, their ends will be reported again.
+        # Entries removed from `_running` in the latest transaction, and the commit count before it.
+        # A rollback restores them, because their outcomes will be reported again.
         self._ended: dict[bytes, tuple[str, int]] = {}
         self._ended_at = 0
-        self._first: dict[str, bytes | None] = {}  # by agent: who had its turn before the start
+        self._first: dict[str, bytes | None] = {}  # by agent: the task to replay first
         self._held_tasks: set[bytes] = set()  # tasks that wait for the operator
-        self._posted: dict[bytes, str] = {}  # those that wait for the rest of the mail, by agent
+        self._posted: dict[bytes, str] = {}  # mailed tasks awaiting `MailRead`, with their agents
         # The last row that was started, by agent and queue, so that each start need not read the
         # earlier rows again.
         self._started_rows: dict[str, dict[Queue, int]] = {}
         # Untrusted peers, and the last row whose storage was freed.
         self._to_free: dict[bytes, int] = {}
-        # Whose task each agent started last: each step of a `_Turn`, by the steps before it.
+        # The round-robin position at each level of a `_Turn`, keyed by agent and the levels above.
         self._last_turn: dict[tuple[str, tuple[object, ...]], Any] = {}
-        # Agents with tasks that are expired according to a clock that was changed recently.
-        self._await_renewal: dict[bytes, set[str]] = {}  # by peer, agents that passed it over
+        # By peer, the agents that skipped its tasks because its trust is awaiting renewal.
+        self._await_renewal: dict[bytes, set[str]] = {}
+        # Agents with tasks that are expired only according to a recent clock jump.
         self._maybe_expired: set[str] = set()
 
     def load(self, now: Moment) -> list[Effect]:
-        """Start the tasks that should run but do not."""
+        """Reset the scheduling state, and start any queued tasks that have a free slot."""
         self.rolled_back()
         self._started_rows.clear()
         effects: list[Effect] = []
@@ -125,7 +127,7 @@ class TaskReceiver:
         return effects
 
     def rolled_back(self) -> None:
-        """Undo what a failed transaction began and ended."""
+        """Restore the set of running tasks after a failed transaction."""
         commits = self._store.commits
         if self._ended_at >= commits:
             self._running.update(self._ended)
@@ -151,8 +153,10 @@ class TaskReceiver:
     # --- envelopes ------------------------------------------------------------------------------
 
     def task(self, envelope: Envelope, now: Moment) -> list[Effect]:
-        """Answer a task envelope, whether it is new or a repeat."""
+        """Handle a new or retransmitted task envelope."""
         offer = _Offer.of(envelope)
+        # Look for a duplicate before checking limits or permissions. A retransmission must get the
+        # original decision, or the sender could be told that a task that ran was refused.
         known = self._store.received.get(envelope.id)
         if known is None and offer.task_id != envelope.id:
             known = self._store.received.get(offer.task_id)
@@ -172,8 +176,8 @@ class TaskReceiver:
         if reason is None and offer.body.placement is not None and offer.body.placement.may_move:
             reason = self.why_not_free(agent)
         if reason is not None:
-            # Store the refusal. A repeat may arrive after the operator has allowed such tasks, but
-            # its sender was already told that it was refused.
+            # Store the refusal. A retransmission may arrive after the operator has granted the
+            # permission, and must not run a task that the sender believes was refused.
             return self._refuse(offer, Disposition.REFUSED, reason, now)
         if not self._has_room(envelope.author, agent, is_of_agents=is_of_agents):
             self._acknowledge(envelope, Disposition.BUSY, "its queue is full", now)
@@ -184,7 +188,10 @@ class TaskReceiver:
         return self._fill_slots(agent, now)
 
     def posted_task(self, envelope: Envelope, now: Moment) -> list[Effect]:
-        """Answer a task from the mailbox. If it has expired, say whether it was done."""
+        """Handle a task received by mail.
+
+        Even for an expired task, tell the sender whether it ran.
+        """
         offer = _Offer.of(envelope)
         peer = envelope.author
         if self._store.received.get(envelope.id) or self._store.received.get(offer.task_id):
@@ -193,6 +200,7 @@ class TaskReceiver:
         if row.expires_ms > self._clock.ms(now):
             self._posted[row.id] = row.agent
             return self.task(envelope, now)
+        # If rows this old were purged, the task may already have run, so do not report a rejection.
         is_forgotten = row.expires_ms <= self._store.peer(peer).purged_through_ms
         if is_forgotten or self._lacks_room(peer, share=SHARE_OF_AGENTS):
             return []
@@ -200,7 +208,7 @@ class TaskReceiver:
         return self._finish(row, Rejected("expired", "expired before it arrived"), now)
 
     def mail_read(self, now: Moment) -> list[Effect]:
-        """Start the tasks that have come by mail."""
+        """Start the tasks that arrived by mail."""
         agents = sorted(set(self._posted.values()))
         self._posted = {}
         effects: list[Effect] = []
@@ -212,34 +220,35 @@ class TaskReceiver:
     def cancel(self, envelope: Envelope, now: Moment) -> list[Effect]:
         """Cancel a task at the request of its sender."""
         if envelope.body != CANCEL_BODY:
-            raise MalformedTask("a cancel has an empty body")
+            raise MalformedTask("a cancellation must have an empty body")
         task_id = envelope.in_reply_to
-        assert task_id is not None, "a cancel without in_reply_to is not an envelope"
+        assert task_id is not None, "cancel envelopes always have in_reply_to"
         task = self._store.received.get(task_id)
         if task is None:
             self._acknowledge(envelope, Disposition.UNKNOWN, "", now)
             return []
         if task.peer != envelope.author:
-            raise MalformedTask("a cancel from a node that did not send the task")
+            raise MalformedTask("received a cancellation from a node that did not send the task")
         self._acknowledge(envelope, Disposition.DONE, "", now)
         return self._stop(task, "cancelled by its sender", now)
 
     def cancel_here(self, task: ReceivedTask, now: Moment) -> list[Effect]:
-        """Cancel a task of an own device at the request of this node's owner."""
+        """Cancel, on the owner's behalf, a task sent from another of their devices."""
         return self._stop(task, "cancelled on its agent's node", now)
 
     def acknowledged(self, result: Outgoing) -> None:
-        """Handle the peer's answer to a result."""
+        """Handle the peer's acknowledgment of a result."""
         self._outbox.drop(result.peer, result.number)
         self._store.received.set_outbox(result.task_id, None)
         if len(result.data) > self._short_bytes:
             self._make_room(result)
 
     def _make_room(self, result: Outgoing) -> None:
-        """Drop acknowledged answers beyond the room of their peer, the oldest first.
+        """Drop the content of acknowledged results, oldest first, until the peer is within its
+        quota.
 
-        If the search finds too few, the new answer goes, so that acknowledged ones never grow
-        beyond the room. The node itself has its answers already, as their sender.
+        If the bounded search frees too little, the new result is dropped so that usage cannot grow.
+        Results of local tasks are always dropped, since the sending side has a copy.
         """
         rows = self._store.received
         sponsor = self._sponsor(result.peer)
@@ -255,7 +264,9 @@ class TaskReceiver:
         self._store.count(result.peer, kept_bytes=-rows.drop_answer(result.task_id))
 
     def date_again(self, result: Outgoing, now: Moment) -> list[Effect]:
-        """Replace a result from a time when our clock was ahead: the peer would take it then."""
+        """Re-sign a result that the peer deferred because our clock was ahead when it was
+        signed.
+        """
         self._outbox.drop(result.peer, result.number)
         task = self._store.received.get(result.task_id)
         assert task is not None, "a result in the outbox has its task"
@@ -271,7 +282,7 @@ class TaskReceiver:
         return self._fill_slots(agent, now)
 
     def start_due(self, now: Moment, agent: str | None = None) -> list[Effect]:
-        """Fill the slots of `agent`, or of all agents that have parked tasks."""
+        """Start due tasks for `agent`, or for every agent with parked tasks."""
         agents = sorted(self._store.parked.counts) if agent is None else [agent]
         return [effect for name in agents for effect in self._fill_slots(name, now)]
 
@@ -279,7 +290,7 @@ class TaskReceiver:
         self._ready_agents.discard(agent)
 
     def agent_removed(self, agent: str, why: str, now: Moment) -> list[Effect]:
-        """Fail the tasks of the agent that have no attempt; the sandbox ends the others."""
+        """Fail a removed agent's tasks that are not running. The sandbox stops the running ones."""
         self.agent_stopped(agent)
         self._removed[agent] = outcome = Failed("agent-stopped", why)
         effects: list[Effect] = []
@@ -302,7 +313,9 @@ class TaskReceiver:
         return [*self._finish(task, outcome, now, label), *self._fill_slots(task.agent, now)]
 
     def parked(self, task_id: bytes, now: Moment) -> list[Effect]:
-        """Free the slot of a task that has become a row; end it if it was cancelled meanwhile."""
+        """Free a newly parked task's slot, and finish the task if it was cancelled in the
+        meantime.
+        """
         if task_id not in self._running:
             return []
         task = self._leave(task_id)
@@ -321,8 +334,8 @@ class TaskReceiver:
         return task
 
     def end_found(self, task_id: bytes, outcome: Outcome, now: Moment) -> list[Effect]:
-        """Store an outcome that a crashed run has left; do nothing if the task has one already."""
-        assert task_id not in self._running, "ends are found before agents are ready"
+        """Store an outcome recovered after a crash, unless the task already has one."""
+        assert task_id not in self._running, "outcomes are recovered before agents start"
         task = self._store.received.get(task_id)
         if task is None or task.finished_ms is not None:
             return []
@@ -346,11 +359,13 @@ class TaskReceiver:
             return []
         self._held_tasks.remove(task_id)
         self._started_rows.pop(task.agent, None)
-        told = self._tell_sender(task, TaskState.WORKING, "it was resumed", now)
-        return told + self._fill_slots(task.agent, now)
+        notice = self._tell_sender(task, TaskState.WORKING, "it was resumed", now)
+        return notice + self._fill_slots(task.agent, now)
 
     def tell_if_held(self, task_id: bytes, now: Moment) -> list[Effect]:
-        """Tell the sender of a held task that it waits; else it would take it for one at work."""
+        """If a task is waiting for `task resume`, tell its sender, who would otherwise assume it is
+        running.
+        """
         task = self._store.received.get(task_id) if task_id in self._held_tasks else None
         return self._tell_sender(task, TaskState.SUBMITTED, messages.HELD, now) if task else []
 
@@ -364,10 +379,10 @@ class TaskReceiver:
         return self._outbox.send_once(Kind.PROGRESS, body, peer=task.peer, now=now, about=task.id)
 
     def trust_lost(self, peer: bytes, now: Moment) -> list[Effect]:
-        """Stop all tasks that the peer sent, itself or through others.
+        """Stop all tasks that the peer sent, directly or through other nodes.
 
-        Tasks that others pass on for the peer were limited by its rights here. Without them, only
-        the rights of the others would limit further calls.
+        Delegated tasks were limited by this peer's permissions. If they kept running, only the
+        intermediaries' permissions would apply.
         """
         effects: list[Effect] = []
         self._to_free[peer] = 0
@@ -380,26 +395,24 @@ class TaskReceiver:
         return effects
 
     def rights_changed(self, peer: bytes, now: Moment) -> list[Effect]:
-        """Stop the tasks that the peer no longer has a right to, and start those that waited."""
+        """Stop the peer's tasks that are no longer allowed, and start those that awaited renewed
+        trust.
+        """
         effects: list[Effect] = []
         may_renew = self._policy.may_renew(peer)
         for task in self._listed(self._store.received.unfinished_of(peer)):
             reason = self._why_not_allowed(task)
             if reason is not None and (task.id in self._running or not may_renew):
-                effects += self._stop(task, f"not allowed any more: {reason}", now)
+                effects += self._stop(task, f"no longer allowed: {reason}", now)
         for agent in sorted(self._await_renewal.pop(peer, ())):
             self._started_rows.pop(agent, None)
             effects += self._fill_slots(agent, now)
         return effects
 
     def free(self) -> bool:
-        """Delete stored answers for untrusted peers, some rows at a time.
+        """Delete one batch of stored results for untrusted peers. Return whether more remain.
 
-        The final state of each task is kept, so that none is done twice if the peer is trusted
-        again.
-
-        Returns:
-            True if there are more rows.
+        Each task's final state is kept, so that it cannot run twice if the peer is trusted again.
         """
         for peer, after in list(self._to_free.items())[:1]:
             last, freed = self._store.received.empty(peer, after, _FREED_ROWS)
@@ -424,9 +437,9 @@ class TaskReceiver:
         return effects
 
     def purge(self, now: Moment) -> bool:
-        """Delete some finished tasks that have expired, and return True if there may be more.
+        """Delete one batch of finished, expired tasks. Return whether there may be more.
 
-        Repeats of that age are always refused.
+        This cannot cause a second run, because retransmissions that old are always rejected.
         """
         self._clock.ms(now, exact=True)
         clock_ms = self._clock.settled_ms(now)
@@ -448,13 +461,13 @@ class TaskReceiver:
         return bool(overdue) or sum(rows for rows, _, _ in purged.values()) == _PURGE_ROWS
 
     def _listed(self, task_ids: Iterable[bytes]) -> Iterator[ReceivedTask]:
-        """Read each task when its turn comes: the end of one may change another."""
+        """Load tasks lazily, because finishing one task may modify another."""
         for task_id in dict.fromkeys(task_ids):
             task = self._store.received.get(task_id)
             assert task is not None, "it was listed in this transaction"
             yield task
 
-    # --- taking in ------------------------------------------------------------------------------
+    # --- admission ------------------------------------------------------------------------------
 
     def _reason_to_refuse(
         self, envelope: Envelope, now: Moment, *, is_of_agents: bool
@@ -462,7 +475,7 @@ class TaskReceiver:
         """Return the reason for refusing the task without storing anything, or None."""
         clock_ms = self._clock.ms(now)  # may correct the stored clock
         purged_through_ms = self._store.peer(envelope.author).purged_through_ms
-        assert envelope.expires_ms is not None, "a task without expiry is not an envelope"
+        assert envelope.expires_ms is not None, "task envelopes always expire"
         if envelope.expires_ms <= max(clock_ms, purged_through_ms):
             self._clock.ms(now, exact=True)
             return Disposition.EXPIRED, "expired before it arrived"
@@ -474,20 +487,22 @@ class TaskReceiver:
         return reason or self.devices.refusal(task.peer, task.named_context)
 
     def _lacks_room(self, peer: bytes, *, share: float) -> str:
-        """Return why the peer has used up this share of its room, or an empty text."""
+        """Return a reason if the peer has used the fraction `share` of a quota, or an empty
+        string.
+        """
         account = self._store.with_sponsored(self._sponsor(peer))
         limits = self._limits
         if account.received >= share * limits.received_rows_max:
-            return "too many tasks of yours have not expired yet"
+            return "the sender has too many tasks that have not expired yet"
         if (
             account.owed >= share * limits.outbox_rows_max
             or account.owed_bytes >= share * limits.outbox_bytes_max
         ):
-            return "too many results wait for your acknowledgement"
+            return "too many results are waiting for the sender's acknowledgement"
         return ""
 
     def _answer_repeat(self, known: ReceivedTask, envelope_id: bytes, now: Moment) -> list[Effect]:
-        """Answer a repeated task as before, including its result if there is one."""
+        """Respond to a retransmitted task with the original decision, resending any result."""
         disposition = Disposition.DUPLICATE
         reason = ""
         effects: list[Effect] = []
@@ -508,9 +523,9 @@ class TaskReceiver:
     def _answer_same_message(
         self, same: ReceivedTask, offer: "_Offer", now: Moment
     ) -> list[Effect]:
-        """Answer a new envelope with a message id that another task has."""
+        """Handle a new envelope that reuses another task's message ID."""
         if same.body_hash != offer.body_hash:
-            reason = f"message id of task {same.id.hex()}, with other words"
+            reason = f"task {same.id.hex()} already used this message id with different content"
             return self._refuse(offer, Disposition.CONFLICT, reason, now)
         if same.finished_ms is None:
             reason = f"the same message is being worked on as task {same.id.hex()}"
@@ -526,10 +541,10 @@ class TaskReceiver:
         return effects
 
     def _has_room(self, peer: bytes, agent: str, *, is_of_agents: bool) -> bool:
-        """Return whether one more task may wait.
+        """Return whether the agent's queue can accept another task from this peer.
 
-        A peer may have as many as it leaves places free. So if the queue is full, the next place is
-        for a peer that has none. The agents of this node count as a peer; its owner has more room.
+        A peer may hold only as many slots as remain free, so the last slot goes to a peer with
+        none. This node's agents count as one peer, and its owner gets extra capacity.
         """
         if self._store.parked.counts[agent] >= self._limits.parked_max:
             return False
@@ -538,7 +553,7 @@ class TaskReceiver:
         total = sum(waiting.values())
         if peer == self._me and not is_of_agents:
             return total < most + most // 8
-        if total < most - total:  # whoever has sent them
+        if total < most - total:  # under half full, so no peer can be over its share
             return True
         sponsor = self._sponsor(peer)
         own = sum(
@@ -554,7 +569,7 @@ class TaskReceiver:
     def _refuse(
         self, offer: "_Offer", disposition: Disposition, reason: str, now: Moment
     ) -> list[Effect]:
-        """Refuse the envelope now and whenever it is repeated. A pool's task may get another."""
+        """Permanently refuse this envelope. A pool task may still be offered in a new envelope."""
         row = offer.row(now, copy=True)._replace(id=offer.envelope.id)
         self._add(row._replace(finished_ms=now.wall_ms, disposition=disposition, reason=reason))
         self._acknowledge(offer.envelope, disposition, reason, now)
@@ -573,7 +588,9 @@ class TaskReceiver:
     # --- starting and ending --------------------------------------------------------------------
 
     def _fill_slots(self, agent: str, now: Moment) -> list[Effect]:
-        """Fill the free slots with woken tasks, then with the oldest of each sponsor in turn."""
+        """Start tasks in the agent's free slots: woken tasks first, then queued tasks
+        round-robin.
+        """
         self.on_load(agent)
         effects: list[Effect] = []
         while agent in self._ready_agents:
@@ -590,7 +607,9 @@ class TaskReceiver:
         return effects
 
     def _next_begun(self, agent: str, now: Moment) -> ReceivedTask | None:
-        """Return the task that had the agent's turn before the start, or one that is woken."""
+        """Return a task to resume: the one to replay first after a restart, or a woken parked
+        task.
+        """
         rows = self._store.received
         parked = self._store.parked
         first = self._first.pop(agent, None)
@@ -598,7 +617,7 @@ class TaskReceiver:
             row = rows.get(first)
             if row is not None and row.finished_ms is None and first not in self._running:
                 return row
-        # A task is still running between its row and `parked`, which looks again.
+        # A task counts as running until `parked` is called, which then checks again.
         for task_id in parked.due(agent, now.wall_ms, _DUE_ROWS):
             row = None if task_id in self._running else rows.get(task_id)
             if row is not None and row.expires_ms > self._clock.ms(now):  # else `sweep` ends it
@@ -607,7 +626,7 @@ class TaskReceiver:
         return None
 
     def _next_task(self, agent: str) -> ReceivedTask | None:
-        """Return the next task to start: sponsors take turns, their peers, and origins of each."""
+        """Return the next queued task, round-robin by quota owner, then peer, then origin."""
         turns: list[_Turn] = [
             ((self._sponsor(peer), bool(origin)), peer, origin)
             for peer, origin in self._store.received.queues(agent)
@@ -625,7 +644,7 @@ class TaskReceiver:
         return None
 
     def _place_of(self, agent: str, turn: _Turn) -> list[tuple[bool, Any]]:
-        """Return a key that sorts each step of `turn` after the last one, in a circle."""
+        """Return a round-robin sort key that starts just after the last choice at each level."""
         place = []
         for depth, step in enumerate(turn):
             last = self._last_turn.get((agent, turn[:depth]))
@@ -649,6 +668,7 @@ class TaskReceiver:
             return self._finish_idle(row, Cancelled(row.reason), now)
         if row.expires_ms <= self._clock.settled_ms(now):
             return self._expire(row, now)
+        # Only the unsettled clock says that the task expired. Neither run nor fail it yet.
         if row.expires_ms <= self._clock.ms(now):
             self._maybe_expired.add(row.agent)
             return []
@@ -656,9 +676,9 @@ class TaskReceiver:
         if reason is not None and self._policy.may_renew(row.peer):
             self._await_renewal.setdefault(row.peer, set()).add(row.agent)
             return []
-        # The peer lost its right while the task waited, possibly while no node ran.
+        # The peer lost permission while the task was queued, possibly while this node was stopped.
         if reason is not None:
-            return self._finish_idle(row, Cancelled(f"not allowed any more: {reason}"), now)
+            return self._finish_idle(row, Cancelled(f"no longer allowed: {reason}"), now)
         self._running[row.id] = (row.agent, self._store.commits)
         message = as_given(row.message)
         named = row.named_context
@@ -704,7 +724,7 @@ class TaskReceiver:
     def _finish(
         self, task: ReceivedTask, outcome: Outcome, now: Moment, label: LabelBits | None = None
     ) -> list[Effect]:
-        """Store and send the result; forget the run."""
+        """Store and send a task's result, and delete its replay log."""
         self._held_tasks.discard(task.id)
         outcome = sendable(outcome)
         reason = "" if isinstance(outcome, Completed) else outcome.why
@@ -763,14 +783,14 @@ class _Offer:
         body = load_task(envelope.body, envelope.author)
         message = messages.check_message(body.message)
         if message.message_id != body.message_id:
-            raise MalformedTask("the body names another message id than the message")
+            raise MalformedTask("the message id in the envelope body does not match the message")
         body_hash = body.hash(envelope.body)
         task_id = body.pool_task_id(envelope.author) or envelope.id
         return cls(envelope, task_id, body, body_hash, message.context_id, message.title)
 
     def row(self, now: Moment, *, copy: bool = False) -> ReceivedTask:
-        """Return the row to store; a `copy` never runs, so only what tells it from others stays."""
-        assert self.envelope.expires_ms is not None, "a task without expiry is not an envelope"
+        """Build the row to store. A `copy` never runs, so it omits the message and provenance."""
+        assert self.envelope.expires_ms is not None, "task envelopes always expire"
         return ReceivedTask(
             id=self.task_id,
             peer=self.envelope.author,
@@ -787,31 +807,35 @@ class _Offer:
 
 
 def _repeatable(task: ReceivedTask, now: Moment) -> str:
-    """Return the result to send once more; a dropped answer must not look like an empty one."""
-    assert task.result is not None, "a finished task that was not turned away has a result"
+    """Return the result to resend, or a failure if its content was dropped after delivery."""
+    assert task.result is not None, "an accepted task has a result once it finishes"
     if task.final_state is not TaskState.COMPLETED or '"artifacts":[' in task.result:
         return task.result
-    gone = Failed("unknown", "it was done, but its answer was delivered before and is not kept")
+    gone = Failed(
+        "unknown",
+        "the task completed, but its result was already delivered and is no longer stored",
+    )
     return messages.result_task(task.id.hex(), task.context_id, gone, now.wall_ms)
 
 
 def sendable(outcome: Outcome) -> Outcome:
-    """Return `outcome`, or a failure if `outcome` does not fit an envelope.
-
-    The result always fits.
+    """Make `outcome` fit in an envelope: truncate its reason, or fail an invalid or oversized
+    result.
     """
     if isinstance(outcome, Completed):
         try:
             messages.check_parts(outcome.parts)
         except MalformedTask as failure:
-            return Failed("invalid-result", f"the agent's answer is not a2a parts: {failure.why}")
+            return Failed(
+                "invalid-result", f"the agent's result is not valid A2A parts: {failure.why}"
+            )
         size = len(outcome.parts.encode())
         if size > RESULT_BYTES_MAX:
             return Failed(
                 "invalid-result",
-                f"the agent's answer has {size} bytes, at most {RESULT_BYTES_MAX} fit an envelope",
+                f"the agent's result has {size} bytes, but the limit is {RESULT_BYTES_MAX}",
             )
         return outcome
-    # The cut may split a surrogate pair, which the peer and our own database would refuse.
+    # Replace lone surrogates, which the peer and our own database would reject.
     why = outcome.why[:WHY_CHARACTERS_MAX].encode(errors="replace").decode()
     return replace(outcome, why=why)

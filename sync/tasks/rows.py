@@ -1,6 +1,7 @@
-"""The rows of the tables of tasks as values.
+"""Row types for the task tables.
 
-They are named tuples: a frozen dataclass with so many fields takes five times as long to make.
+These are named tuples, because a frozen dataclass with this many fields is five times slower to
+create.
 """
 
 import json
@@ -32,10 +33,10 @@ class SentTask(NamedTuple):
     expires_ms: int
     size_bytes: int  # size of the envelope
     outbox: int | None  # its row in the outbox, until it has ended
-    is_named: bool = False  # the caller chose the message id, so a repeat is possible
+    is_named: bool = False  # the caller chose the message ID, so it may be retried
     status: DeliveryStatus = DeliveryStatus.QUEUED
     ended_ms: int | None = None
-    answered: bool = False  # the result comes from the peer, not from an assumption of this node
+    answered: bool = False  # the result came from the peer, not from a local timeout or cancel
     cancel: bool = False  # the peer was asked to stop
     cancel_outbox: int | None = None  # the row of that request, until it is answered
     reason: str = ""
@@ -44,22 +45,22 @@ class SentTask(NamedTuple):
     progress_ms: int = 0
     progress_count: int = 0  # updates so far; only the latest is kept
     title: str = ""  # the start of its text
-    client: str | None = None  # the program that asked for it, if one did
-    pool: bytes | None = None  # the key of the pool to which it was sent, if it was
+    client: str | None = None  # the API client that sent it, if any
+    pool: bytes | None = None  # the pool's key, for a pool task
 
     @property
     def is_placing(self) -> bool:
-        """Return whether it is for a pool, and has no member."""
+        """Whether this is a pool task that has not been assigned to a member yet."""
         return self.peer == self.pool
 
     @property
     def updated_ms(self) -> int:
-        """Return when its state changed for the last time."""
+        """The time of the task's last state change."""
         return self.ended_ms or max(self.created_ms, self.progress_ms)
 
     @property
     def report(self) -> str:
-        """Its result, or its latest progress as an A2A Task."""
+        """The task's result or latest progress as A2A Task JSON, or "null"."""
         if self.result is not None or self.progress is None:
             return self.result or "null"
         return self.progress.replace('{"taskId":', '{"id":', 1)
@@ -70,7 +71,7 @@ class SentTask(NamedTuple):
 
     @property
     def state(self) -> TaskState:
-        """The state in its result or latest progress; without these, what its delivery implies."""
+        """The state from the result or latest progress, falling back to the delivery status."""
         if (report := self.result or self.progress) is not None:
             return state_of(report)
         is_acknowledged = self.status is DeliveryStatus.ACKNOWLEDGED
@@ -86,7 +87,7 @@ SENT_STATE = (
 
 
 class ReceivedTask(NamedTuple):
-    """A task that a peer sent to an agent of this node; the row also protects from replay."""
+    """A task received for a local agent. The row also provides replay protection."""
 
     id: bytes
     peer: bytes
@@ -108,18 +109,21 @@ class ReceivedTask(NamedTuple):
 
     @property
     def chain(self) -> tuple[str, ...]:
-        """The agents that passed the task on, oldest first."""
+        """The agents that delegated the task, oldest first."""
         return _read_provenance(self.provenance)[0]
 
     @property
     def named_context(self) -> DeviceContext | None:
-        """The conversation of another node that the task names; only a person's task can."""
+        """The other device's conversation that this task continues.
+
+        Always None for delegated tasks.
+        """
         named = DeviceContext.parse(self.context_id)
         return None if named is None or self.chain else named
 
     @property
     def context(self) -> DeviceContext:
-        """The node that began the conversation, and its name; a task without one begins its own."""
+        """The conversation's originating node and name. The name defaults to the task's ID."""
         return self.named_context or DeviceContext(self.peer, self.context_id or self.id.hex())
 
     @property
@@ -130,7 +134,7 @@ class ReceivedTask(NamedTuple):
 
     @property
     def scope(self) -> Scope | None:
-        """The most that the task may use, according to its sender."""
+        """The maximum permissions that the sender gave this task."""
         return _read_provenance(self.provenance)[1]
 
     @property
@@ -146,7 +150,7 @@ FINISHED_STATE = f"coalesce(json_extract(result, '$.status.state'), '{TaskState.
 
 
 class Outgoing(NamedTuple):
-    """A sealed envelope that is sent until the peer answers it."""
+    """A signed envelope that is retransmitted until the peer acknowledges it."""
 
     peer: bytes
     number: int
@@ -159,7 +163,7 @@ class Outgoing(NamedTuple):
 
 
 class PeerTotals(NamedTuple):
-    """The account of one peer. The first four counters must add up after every commit."""
+    """Per-peer task counters. After a commit, sent = acknowledged + expired + refused + queued."""
 
     sent: int = 0
     acknowledged: int = 0
@@ -167,7 +171,7 @@ class PeerTotals(NamedTuple):
     refused: int = 0
     queued: int = 0  # a cached count for the limits; `DeliveryTotals` counts the rows
     queued_bytes: int = 0
-    received: int = 0  # rows that protect from replay
+    received: int = 0  # rows kept for replay protection
     owed: int = 0  # results and cancels that the peer has not acknowledged
     owed_bytes: int = 0
     purged_through_ms: int = 0
@@ -176,9 +180,9 @@ class PeerTotals(NamedTuple):
 
 
 def write_provenance(chain: tuple[str, ...], scope: Scope | None) -> str:
-    """Return the text that stores a chain of agents and the scope of their task.
+    """Serialize a task's delegation chain and scope for storage.
 
-    For most tasks the text is empty. Rows from before scopes existed contain only the chain.
+    The result is empty for most tasks. Rows from before scopes existed contain only the chain.
     """
     if scope is None:
         return json.dumps(chain) if chain else ""
@@ -199,10 +203,9 @@ Row = tuple[Any, ...]
 
 
 class Queue(NamedTuple):
-    """The unfinished tasks for one agent that have one source.
+    """Identifies an agent's unfinished tasks from one source, for fair scheduling.
 
-    Attributes:
-        origin: their provenance, up to the first agent or client in it; empty for people.
+    `origin` is the provenance up to its first agent or client, and is empty for users.
     """
 
     peer: bytes
@@ -210,7 +213,10 @@ class Queue(NamedTuple):
 
     @classmethod
     def of(cls, peer: bytes, provenance: str) -> Self:
-        """Return the queue of a task. Its first hop with a slash names an agent or a client."""
+        """Return a task's queue.
+
+        The first hop that contains a slash is its originating agent or client.
+        """
         before, slash, rest = provenance.partition("/")
         name, quote, _ = rest.partition('"')
         return cls(peer, before + slash + name + quote)
@@ -220,10 +226,10 @@ RecordT = TypeVar("RecordT", bound=Row)
 
 
 class RecordRows(Generic[RecordT]):
-    """Converts between records and rows; each field is stored in the column of its name."""
+    """Convert database rows to named tuples whose fields match the column names."""
 
     def __init__(self, record: type[RecordT], **columns: str) -> None:
-        """Create the converter; `columns` names the columns of fields with other names."""
+        """`columns` maps field names to column names where they differ."""
         found = get_type_hints(record)
         self._record = record
         self._converted: tuple[tuple[int, Callable[[Any], Any]], ...] = tuple(

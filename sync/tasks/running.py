@@ -1,24 +1,24 @@
-"""Remember the running tasks: the answers to their host calls, and the crashes of the node.
+"""The replay log of running tasks' host calls, and crash loop protection.
 
-A later attempt at a task gets the same answers, so that no effect happens twice. A task that
-crashes the node, or makes it hang, would do so after each start, so it must not run forever:
+A later attempt at a task replays the recorded results, so no side effect happens twice. A task that
+crashes or hangs the node would do so after every restart, so it is eventually *held*: paused until
+the operator resumes it.
 
-    running ─┬─ the task ends ────────────────────────────▶ forgotten, with its answers
-             ├─ the task waits long ──────────────────────▶ runs again when it is woken
-             ├─ the node ends on a signal ────────────────▶ runs again
+    running ─┬─ the task finishes ────────────────────────▶ its log is deleted
+             ├─ the task is parked ───────────────────────▶ runs again when woken
+             ├─ the node exits on a signal ───────────────▶ runs again
              ├─ the owner runs `akshi-node stop` ─────────▶ held
              └─ the node crashes: once ───────────────────▶ runs again
                                   twice without progress ─▶ held
     held ─── `task resume` ───▶ runs again
 
-`stop` also holds a task that waits for a time or another agent: a loop with a pause in it is nearly
-always waiting, and may be the reason for the stop. A task that waits for a person is not held.
+`stop` also holds tasks that are sleeping or waiting for another agent, because a runaway loop
+spends most of its time waiting. Tasks that are waiting for a user are not held.
 
-Progress means that the task has finished a host call since the last crash: such a task is probably
+A task made progress if it recorded a host call since the last crash, in which case it is probably
 not the cause.
 
-Recordings of finished tasks are kept, so that they can be replayed. The newest TRACES_MAX
-recordings are kept, with at most TRACES_BYTES_MAX bytes in all.
+Finished tasks' recordings are kept for replay, up to TRACES_MAX and TRACES_BYTES_MAX.
 """
 
 from collections.abc import Callable, Iterable
@@ -55,12 +55,11 @@ SCHEMA: Final = (
     ) STRICT
     """,
 )
-# Calls of one task; beyond this, `TooManyCalls` fails the task. The sandbox stops a guest at the
-# same number.
+# Host calls per task, after which `TooManyCalls` fails it. The sandbox enforces the same limit.
 CALLS_MAX: Final = 100_000
-ANSWER_BYTES_MAX: Final = (8 << 20) + 1  # the longest answer to a host call, and its letter
-TASK_BYTES_MAX: Final = 64 << 20  # all answers of one task; beyond this: TooManyCalls
-DELETED_AT_ONCE: Final = 4_096  # answers in one turn of the loop; 3 ms
+ANSWER_BYTES_MAX: Final = (8 << 20) + 1  # the largest host call result, plus its tag byte
+TASK_BYTES_MAX: Final = 64 << 20  # total results per task; then TooManyCalls
+DELETED_AT_ONCE: Final = 4_096  # results deleted per event loop step; takes 3 ms
 DEATHS_MAX: Final = 2
 DIED: Final = "the node crashed twice while the task ran, and the task made no progress in between"
 STOPPED: Final = "it was running when its owner stopped the node"
@@ -71,30 +70,33 @@ _SLACK: Final = 32  # delete several recordings at once, not one per task
 
 @dataclass(frozen=True, slots=True)
 class StoredCall:
-    """The answer to one host call, and the hash of its request."""
+    """A recorded host call: the hash of its request, and its result."""
 
     request_hash: bytes
     answer: bytes
 
 
 class RunningTasks:
-    """The tables of running and held tasks, and of their answered host calls.
+    """Storage for running and paused tasks, and for their recorded host calls.
 
-    Methods use the caller's transaction, except `load` and `interrupt`.
+    Methods use the caller's transaction, except `load`, `interrupt` and `hold_unfinished`.
     """
 
     def __init__(self, database: SqlConnection) -> None:
         self._db = database
         self._held: dict[bytes, str] = {}
-        # Tasks under which the node has crashed, and that may run again.
+        # Tasks that were running during a crash, but are allowed to run again.
         self.suspects: set[bytes] = set()
-        # The stored bytes of each task, so that not every call sums them up. After a rollback the
-        # number may be too high, never too low; it is computed again before a call is refused.
+        # A cache of each task's stored bytes. After a rollback it may be too high but never too
+        # low, so it is recomputed before a call is refused.
         self._bytes: dict[bytes, int] = {}
-        self._to_free: set[bytes] = set()  # tasks that have ended, and may still have answers
+        self._to_free: set[bytes] = set()  # finished tasks that may still have recorded calls
 
     def load(self) -> dict[bytes, str]:
-        """Count a crash of the last run against its tasks; return the held tasks with reasons."""
+        """Count a crash against every task still marked as running.
+
+        Return the paused tasks and their reasons.
+        """
         with self._db.transaction():
             self._db.execute(
                 "DELETE FROM tasks_running WHERE task_id NOT IN"
@@ -125,9 +127,9 @@ class RunningTasks:
         return dict(self._held)
 
     def interrupt(self, *, by_owner: bool, not_begun: Iterable[bytes] = ()) -> None:
-        """Record that the node ends without a crash; if `by_owner`, hold the running tasks.
+        """Record a clean shutdown. If `by_owner`, pause the running tasks until `task resume`.
 
-        `not_begun` are tasks that were stored as running a moment too early.
+        `not_begun` lists tasks that were marked as running but never started. They are not paused.
         """
         with self._db.transaction():
             self._db.execute("UPDATE tasks_running SET is_running = 0 WHERE is_running")
@@ -141,7 +143,7 @@ class RunningTasks:
                 )
 
     def hold_unfinished(self, why: str) -> int:
-        """Hold every task that has not ended, and return their number."""
+        """Pause every unfinished task until `task resume`, and return how many there are."""
         with self._db.transaction():
             self._db.execute(
                 "INSERT INTO tasks_running SELECT id, 0, 0, 0, ? FROM tasks_received"
@@ -153,7 +155,7 @@ class RunningTasks:
         return len(self.waiting())
 
     def _stop_jobs(self) -> None:
-        """Let no task in a workspace go on, whatever it waits for: sandbox/agents/job_mark.py."""
+        """Mark all unfinished workspace jobs as stopped. See sandbox/agents/job_mark.py."""
         self._db.execute(
             "UPDATE task_calls SET answer = CAST('s' AS BLOB)"
             " WHERE number = 0 AND substr(answer, 1, 1) = CAST('r' AS BLOB)"
@@ -169,13 +171,14 @@ class RunningTasks:
         )
 
     def rest(self, task_id: bytes, *, is_for_person: bool) -> None:
-        """Record that a task only waits, so that no crash counts against it."""
+        """Record that a task is only waiting, so that crashes are not counted against it."""
         self.release(task_id)
+        # Keep a row so that `stop` pauses the task, unless it is waiting for a user.
         if not is_for_person:
             self._db.execute("INSERT INTO tasks_running VALUES (?, 0, 0, 0, '')", (task_id,))
 
     def forget(self, task_id: bytes) -> None:
-        """Delete what is stored about a task that has ended; `free` deletes further answers."""
+        """Delete a finished task's replay state. A long log is left for `free` to finish."""
         self.release(task_id)
         self._db.execute(
             "DELETE FROM task_calls WHERE task_id = ? AND number < ?", (task_id, DELETED_AT_ONCE)
@@ -187,10 +190,10 @@ class RunningTasks:
         self._db.execute("DELETE FROM task_traces WHERE task_id = ?", (task_id,))
 
     def free(self) -> bool:
-        """Delete some answers of tasks that have ended, and return True if there may be more."""
+        """Delete one batch of finished tasks' recorded calls. Return whether there may be more."""
         while self._to_free:
             task_id = min(self._to_free)
-            # The transaction that ended the task may have failed: then the task needs its answers.
+            # Check that the task really finished. After a rollback, it still needs its log.
             self._db.execute(
                 "DELETE FROM task_calls WHERE rowid IN (SELECT rowid FROM task_calls"
                 " WHERE task_id = ?1 LIMIT ?2) AND NOT EXISTS"
@@ -205,12 +208,12 @@ class RunningTasks:
     # --- held tasks -----------------------------------------------------------------------------
 
     def why_held(self, task_id: bytes) -> str:
-        """Return the reason why the task is held, or an empty string."""
+        """Return why the task is waiting for `task resume`, or an empty string if it is not."""
         return self._held.get(task_id, "")
 
     def waiting(self, agent: str | None = None) -> list[bytes]:
-        """Return the held tasks, which wait for a person; of one agent, or of all."""
-        # CROSS: SQLite would begin with the other table, and read every task.
+        """Return the tasks that are waiting for `task resume`, optionally for one agent."""
+        # CROSS JOIN fixes the join order. Otherwise SQLite would scan every received task.
         rows = self._db.rows(
             "SELECT task_id FROM tasks_running CROSS JOIN tasks_received ON id = task_id"
             " WHERE held <> '' AND finished_ms IS NULL AND agent = coalesce(?, agent)"
@@ -220,7 +223,7 @@ class RunningTasks:
         return [task_id for (task_id,) in rows]
 
     def release(self, task_id: bytes) -> None:
-        """Hold the task no longer, and count its crashes anew."""
+        """Unpause the task and reset its crash count."""
         self._held.pop(task_id, None)
         self.suspects.discard(task_id)
         self._bytes.pop(task_id, None)
@@ -236,34 +239,42 @@ class RunningTasks:
         return None if row is None else StoredCall(*row)
 
     def remember(self, task_id: bytes, number: int, request_hash: bytes, answer: bytes) -> None:
-        """Store the answer to a call.
+        """Record a host call's result for replay.
 
         Raises:
-            TooManyCalls: the task has too many calls or bytes and must fail.
+            TooManyCalls: The task exceeded its call or byte limit, and must fail.
         """
         if not 0 <= number < CALLS_MAX:
-            raise TooManyCalls(task_id, f"call {number}, at most {CALLS_MAX} are remembered")
+            raise TooManyCalls(
+                task_id, f"could not record host call {number}: the limit is {CALLS_MAX} calls"
+            )
         if len(answer) > ANSWER_BYTES_MAX:
-            raise TooManyCalls(task_id, f"an answer of {len(answer)} bytes is not remembered")
+            raise TooManyCalls(
+                task_id, f"a host call result of {len(answer)} bytes is too large to record"
+            )
         if self._bytes.get(task_id, TASK_BYTES_MAX) + len(answer) > TASK_BYTES_MAX:
             self._bytes[task_id] = self._stored_bytes(task_id)
             if self._bytes[task_id] + len(answer) > TASK_BYTES_MAX:
-                raise TooManyCalls(task_id, f"its answers exceed {TASK_BYTES_MAX} bytes")
+                raise TooManyCalls(
+                    task_id, f"its recorded host call results exceed {TASK_BYTES_MAX} bytes"
+                )
         self._bytes[task_id] += len(answer)
         self._db.execute(
             "INSERT INTO task_calls VALUES (?, ?, ?, ?)", (task_id, number, request_hash, answer)
         )
 
     def conclude(self, task_id: bytes, number: int, answer: bytes) -> None:
-        """Replace the stored answer to a call.
+        """Replace a recorded call's placeholder with its final result.
 
-        The call has happened, so the limits of the task do not apply to its answer.
+        The per-task limits do not apply, because the side effect has already happened.
 
         Raises:
-            TooManyCalls: the answer exceeds ANSWER_BYTES_MAX.
+            TooManyCalls: The result exceeds ANSWER_BYTES_MAX.
         """
         if len(answer) > ANSWER_BYTES_MAX:
-            raise TooManyCalls(task_id, f"an answer of {len(answer)} bytes is not remembered")
+            raise TooManyCalls(
+                task_id, f"a host call result of {len(answer)} bytes is too large to record"
+            )
         if task_id in self._bytes:
             self._bytes[task_id] += len(answer)
         self._db.execute(
@@ -279,7 +290,7 @@ class RunningTasks:
 
 
 class Recordings:
-    """The table of recordings, which `sandbox.gate.Trace` reads."""
+    """Storage for finished tasks' recordings, in the format of `sandbox.gate.Trace`."""
 
     def __init__(
         self,
@@ -288,10 +299,10 @@ class Recordings:
         are_kept: bool = True,
         has_secret: Callable[[bytes], bool] = lambda _: False,
     ) -> None:
-        """Open the table; if not `are_kept`, delete the recordings of earlier runs.
+        """Open the table. If `are_kept` is false, delete all existing recordings.
 
-        A recording that contains a secret (`has_secret`) is not kept. With the secret removed, it
-        could not be replayed.
+        A recording for which `has_secret` is true is discarded, since it could not be replayed
+        after redaction.
         """
         self._db = database
         self._has_secret = has_secret
@@ -336,5 +347,5 @@ class Recordings:
 
     def _measured(self) -> tuple[int, int]:
         row = self._db.row("SELECT COUNT(*), COALESCE(SUM(LENGTH(trace)), 0) FROM task_traces")
-        assert row is not None, "a count is a row"
+        assert row is not None, "an aggregate query always returns a row"
         return int(row[0]), int(row[1])

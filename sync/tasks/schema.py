@@ -1,17 +1,16 @@
-"""The schema of the tables of tasks.
+"""The schema of the task tables.
 
     tasks_sent      tasks that this node sent
-    tasks_received  tasks that peers sent; a row is kept until its task has expired
-    tasks_outbox    sealed envelopes that are sent until the peer answers them
-    tasks_posted    those of them that go by mail; `mail.py` has its SQL
-    tasks_peers     the counters of each peer, and of this node
-    tasks_sponsored peers whose tasks count for another peer, too
-    tasks_clock     the highest wall clock ever seen
+    tasks_received  tasks from peers, kept until they expire
+    tasks_outbox    signed envelopes that are retransmitted until acknowledged
+    tasks_posted    outbox envelopes sent by mail; see `mail.py`
+    tasks_peers     counters for each peer and for this node
+    tasks_sponsored peers whose tasks also count toward another peer's quota
+    tasks_clock     the latest wall-clock time seen
 
-A commit writes whole pages, and that is most of what a task costs here. So indexes are few and
-partial, the outbox is one tree without any, and a task writes, for sender and receiver: 5 and 5
-pages when it is submitted and accepted, 4 and 4 when it is answered and finished, 3 when the
-result is acknowledged; fewer for each where several share a commit.
+Page writes dominate the storage cost of a task, so indexes are few and partial, and the outbox has
+none. A task writes 5 pages on each side when it is submitted, 4 on each side when it finishes, and
+3 when the result is acknowledged. Tasks that share a commit write fewer.
 """
 
 from sync.tasks import conversations, moving, parked, pools, running, steps

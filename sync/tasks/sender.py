@@ -1,7 +1,7 @@
-"""The sending half of the task engine: stores a task and keeps it until its result arrives.
+"""The sending side of the task engine, which stores a task until its result arrives.
 
-This file finds out which `SenderEvent` has happened to a task; `SENDER_TRANSITIONS` in states.py
-says which phase follows. Each transition updates the peer's account in the same transaction.
+This module decides which `SenderEvent` occurred, and `SENDER_TRANSITIONS` in states.py gives the
+next phase. Each transition updates the peer's counters in the same transaction.
 """
 
 import hashlib
@@ -50,48 +50,49 @@ from sync.tasks.states import SENDER_TRANSITIONS, DeliveryStatus, SenderEvent, S
 from sync.tasks.steps import steps_in
 from sync.tasks.store import TaskStore
 
-SHORT_LIFE_MS = 7 * DAY_MS  # the longest life of a task that every release accepts
+SHORT_LIFE_MS = 7 * DAY_MS  # the longest task lifetime that every release accepts
 _SWEEP_ROWS = 500  # rows handled in one transaction
-_LABEL_BYTES = 80  # without so much room, a task goes without its label, which is then unknown
-_CARRIED_BYTES = 64  # the keys around what a message carries, and a longer length in CBOR
+_LABEL_BYTES = 80  # with less space left, the label is omitted and treated as unknown
+_CARRIED_BYTES = 64  # overhead for metadata keys and a longer CBOR length prefix
 
 
 @dataclass(frozen=True, slots=True)
 class Origin:
-    """The host call that creates a new task; if it is repeated, it creates no second one."""
+    """Identifies the host call that created a subtask, so that a replay does not create another."""
 
     task_id: bytes
     call: int
 
     @property
     def message_id(self) -> str:
-        """The message id of the new task, the same in every attempt."""
+        """The subtask's message ID, which is the same on every replay."""
         named = b"akshi-mesh/call" + self.task_id + self.call.to_bytes(8, "big")
         return hashlib.sha256(named).hexdigest()
 
 
 class NewTask(NamedTuple):
-    """A request to send a task to an agent on another node, or on this one.
+    """A request to send a task to a local or remote agent.
 
     Attributes:
-        peer: the key of a node, or that of a pool.
+        peer: The key of a node or pool.
         parts: A2A parts as a JSON array.
-        chain: the hops so far, oldest first, this node's agent last; empty for a person.
-        origin: the host call that creates the task, if an agent does.
-        message_id: of the A2A message; by default a new one, or that of `origin`.
-        expires_ms: wall clock; by default a day from now, or a week if the task goes by mail.
-        is_lasting: without `expires_ms`, the task lives SHORT_LIFE_MS if it is delivered in a day.
-            The peer keeps its row for as long, so this is for what people type.
-        scope: the most that the task may use; None for this node's own work.
-        client: the program that asks for it, if one does. Each has message ids of its own.
-        traceparent: the trace that the task is a part of, as W3C Trace Context; or empty.
-        metadata: of the A2A message.
-        history: A2A Messages that the agent gets in place of those that its node has kept. The
-            oldest are left out until the task fits an envelope.
-        references: the ids of earlier tasks that the message refers to.
-        given_id: the id that the agent sees. Then `message_id` alone tells a repeated message.
-        label: what the agent that sends it has read, if it has labels.
-        at_least_once: a task for a pool goes to another member if its own is lost.
+        chain: The delegation chain, ending with this node's agent. Empty for a user's task.
+        origin: The host call that creates the task, if an agent is sending it.
+        message_id: The A2A message ID. By default it is random, or derived from `origin`.
+        expires_ms: The wall-clock expiry. The default is one day, or a week for mail.
+        is_lasting: Without `expires_ms`, extend the lifetime to SHORT_LIFE_MS once delivered.
+            The peer stores the task for that long, so use this only for interactive tasks.
+        scope: The maximum permissions for the task, or None for this node's own work.
+        client: The API client sending the task. Message IDs are scoped per client.
+        traceparent: The W3C trace context, or an empty string.
+        metadata: The A2A message's metadata.
+        history: A2A Messages that replace the history stored on the agent's node. The oldest
+            are dropped until the task fits in an envelope.
+        references: The IDs of related tasks.
+        given_id: The message ID to show the agent. If set, deduplication uses only
+            `message_id` and ignores the content.
+        label: The sending agent's data flow label, if it has one.
+        at_least_once: Reassign a pool task if its member is lost.
     """
 
     peer: bytes
@@ -115,7 +116,9 @@ class NewTask(NamedTuple):
 
     @property
     def sent_message_id(self) -> str | None:
-        """Return the message id for the peer: clients must not learn which ids others have used."""
+        """The message ID to send, hashed per client so that clients cannot probe each other's
+        IDs.
+        """
         if self.client is None or self.message_id is None:
             return self.message_id
         named = json.dumps(["akshi-mesh/client", self.client, self.message_id])
@@ -141,13 +144,13 @@ class TaskSender:
         self.replying = Replying(store, outbox, limits)
         self.placing = Placing(store, outbox)
         self.previews = IncomingPreviews()
-        self._offered_at = math.inf  # the number of commits when all kept tasks were sent again
+        self._offered_at = math.inf  # the commit count when acknowledged tasks were requeued
 
     def load(self) -> None:
-        """Send acknowledged tasks again, once in each run: their results may be lost here.
+        """Requeue acknowledged tasks once per process, in case their results were lost locally.
 
-        After a power cut, or with a restored backup, our database may be older than the peers'
-        knowledge: they may have been told that we have results that are now lost.
+        After a power loss or a restore, peers may believe that we have results that are no longer
+        in our database.
         """
         commits = self._store.commits
         if commits <= self._offered_at:  # not yet, or in a transaction that failed
@@ -171,13 +174,14 @@ class TaskSender:
             return known, []
         expires_ms = self._expiry(order, now)
         self._require_room(order, len(body))
-        until_ms = expires_ms  # the row gets this one when the peer has the task
+        until_ms = expires_ms  # the envelope's expiry, copied to the row once acknowledged
         if order.is_lasting and order.expires_ms is None:
             until_ms = max(expires_ms, now.wall_ms + SHORT_LIFE_MS)
         pool = order.peer if tag_of(order.peer) else None
         effects: list[Effect] = []
         if pool is None:
-            # A person learns the id only after a flush. An agent must not forget that it has asked.
+            # A user gets the task ID only after an fsync anyway. A subtask must be durable before
+            # it is sent, or a replay after a crash would not know about it.
             waits = origin is not None
             row, effects = self._outbox.put(
                 Kind.TASK, body, peer=order.peer, now=now, until_ms=until_ms, needs_flush=waits
@@ -217,17 +221,20 @@ class TaskSender:
         return task_id, effects
 
     def _same(self, order: NewTask, message_id: str, body_hash: bytes) -> bytes | None:
-        """Return the task that has this message already; raise if its id has another use.
+        """Return the existing task for a retried message.
 
-        Any node may be a member of a pool, so a pool shares the ids of an agent with all targets.
+        Raises SubmitRefused on an ID conflict.
+
+        Any node may be in a pool, so a pool task's message ID conflicts with those for the same
+        agent on any node.
         """
-        hint = "give each new message an id of its own"
+        hint = "use a unique id for each new message"
         for same in self._store.sent.by_message_id(message_id):
             is_same_target = (same.pool or same.peer) == order.peer
             if same.agent != order.agent or not (is_same_target or same.pool or tag_of(order.peer)):
                 continue
-            if order.client is not None and same.client is None:  # it was released
-                why = "an earlier token with this name has used the message id"
+            if order.client is not None and same.client is None:  # its client was removed
+                why = "an earlier token with this name already used the message id"
                 raise SubmitRefused(why, hint=hint)
             if not is_same_target or (same.body_hash != body_hash and order.given_id is None):
                 why = f"message id {message_id!r} belongs to task {same.id.hex()}"
@@ -236,14 +243,16 @@ class TaskSender:
         return None
 
     def _require_own_conversation(self, order: NewTask) -> None:
-        """Refuse the conversation of a removed program: the peer knows programs only by name."""
+        """Reject a conversation from a removed client, since the peer identifies clients only by
+        name.
+        """
         if order.client is None or order.context_id is None:
             return
         found = sent_conversation(order.peer, order.agent, order.context_id, order.client)
         if self._store.conversations.is_closed(found.key):
             raise SubmitRefused(
-                "an earlier token with this name has used the context id",
-                hint="begin a new conversation",
+                "an earlier token with this name already used the context id",
+                hint="start a new conversation",
             )
 
     def _keep_opening(self, order: NewTask, task_id: bytes, body: bytes, now: Moment) -> None:
@@ -264,7 +273,7 @@ class TaskSender:
         if task.ended_ms is not None or task.cancel:
             return []
         if task.is_placing:
-            outcome = Cancelled("withdrawn before a member of the pool had it")
+            outcome = Cancelled("withdrawn before a pool member received it")
             return self._end(task, SenderEvent.CANCELLED, outcome, now)
         until_ms = self._sealed_expiry_ms(task) + self._limits.result_grace_ms
         if SENDER_TRANSITIONS[task.phase][SenderEvent.CANCELLED].is_ended:
@@ -273,23 +282,23 @@ class TaskSender:
         return [Changed(task_id), *self._offer_cancel(task.peer, task_id, until_ms, now)]
 
     def cancel_made_by(self, task_id: bytes, now: Moment) -> list[Effect]:
-        """Cancel the tasks that a cancelled task has sent: no agent needs their answers."""
+        """Cancel a cancelled task's subtasks, whose results are no longer needed."""
         effects: list[Effect] = []
         for made in self._store.sent.open_of(task_id):
             effects += self.cancel(made, now)
         return effects
 
     def give_up(self, queue: OrderQueue, why: str, now: Moment) -> list[Effect]:
-        """End the oldest orders of a queue as refused."""
+        """Reject one batch of a pool queue's oldest tasks."""
         effects: list[Effect] = []
         while len(effects) < _SWEEP_ROWS and (order := self._store.orders.first(queue)):
             task = self._store.sent.get(order.id)
-            assert task is not None, "an order has its task"
+            assert task is not None, "a queued pool task has a row in tasks_sent"
             effects += self._end(task, SenderEvent.REFUSED, Rejected("refused", why), now)
         return effects
 
     def acknowledged(self, outgoing: Outgoing, line: Receipt, now: Moment) -> list[Effect]:
-        """Handle the peer's answer to a task, or to a cancel."""
+        """Handle the peer's receipt for a task or cancellation."""
         if outgoing.kind is Kind.CANCEL:
             self._outbox.drop(outgoing.peer, outgoing.number)
             if self._store.sent.get_for(outgoing.task_id, outgoing.peer):  # else it has moved
@@ -306,7 +315,7 @@ class TaskSender:
                 self._outbox.keep(outgoing)
                 return [Changed(task.id)]
             case Disposition.EXPIRED:
-                expired = Failed("expired", "expired before the peer had it")
+                expired = Failed("expired", "expired before the peer received it")
                 return self._end(task, SenderEvent.UNDELIVERABLE, expired, now)
             case Disposition.REFUSED if self.placing.take_back(task):
                 return [Changed(task.id)]
@@ -318,9 +327,10 @@ class TaskSender:
                 return self._end(task, SenderEvent.REFUSED, Rejected("refused", why), now)
 
     def date_again(self, outgoing: Outgoing, now: Moment) -> list[Effect]:
-        """Replace a cancel from a time when our clock was ahead: the peer would take it then.
+        """Handle an envelope that was timestamped while our clock was ahead.
 
-        The id of a task is that of its envelope, so a task ends, and its sender can send it again.
+        A cancellation is re-signed. Re-signing a task would change its ID, so the task fails and
+        must be sent again.
         """
         if outgoing.kind is Kind.CANCEL:
             self._outbox.drop(outgoing.peer, outgoing.number)
@@ -328,20 +338,20 @@ class TaskSender:
             return self._offer_cancel(outgoing.peer, outgoing.task_id, until_ms, now)
         task = self._store.sent.get(outgoing.task_id)
         assert task is not None, "a task in the outbox has its row"
-        why = "it was sent while the clock of this node was ahead; send it again"
+        why = "the task was sent while this node's clock was ahead; send it again"
         return self._end(task, SenderEvent.UNDELIVERABLE, Failed("expired", why), now)
 
     def result(self, envelope: Envelope, now: Moment) -> list[Effect]:
         """Handle the result of a task that we sent; it also acknowledges the task."""
         task_id = envelope.in_reply_to
-        assert task_id is not None, "a result without in_reply_to is not an envelope"
+        assert task_id is not None, "result envelopes always have in_reply_to"
         text = JsonBody.decode(envelope.body).text
         state = messages.check_result(text, task_id.hex())
         task = self._store.sent.get_for(task_id, envelope.author)
         if task is None:
             disposition = Disposition.UNKNOWN
         elif task.peer != envelope.author:
-            raise MalformedTask("a result from a node that did not get the task")
+            raise MalformedTask("received a result from a node that did not get the task")
         else:
             disposition = Disposition.DONE
         self._outbox.receipts.note(envelope.author, envelope.id, disposition, now.mono_s)
@@ -359,16 +369,17 @@ class TaskSender:
     def progress(self, envelope: Envelope) -> list[Effect]:
         """Handle a progress update of a task that we sent; only the latest is stored."""
         task_id = envelope.in_reply_to
-        assert task_id is not None, "progress without in_reply_to is not an envelope"
+        assert task_id is not None, "progress envelopes always have in_reply_to"
         update = JsonBody.decode(envelope.body).text
         messages.check_update(update, task_id.hex())
         task = self._store.sent.get_for(task_id, envelope.author)
         steps = steps_in(update)
-        # Steps may follow the result, unless the task has lost its title, and so was erased.
+        # Steps may arrive after the result. Ignore them if the task was erased, which clears its
+        # title.
         if task is None or (task.ended_ms is not None and not (steps and task.title)):
             return []
         if task.peer != envelope.author:
-            raise MalformedTask("progress from a node that did not get the task")
+            raise MalformedTask("received progress from a node that did not get the task")
         if steps is not None:
             self._store.steps.put(task_id, task.peer, steps)
             return [Changed(task_id)]
@@ -385,19 +396,19 @@ class TaskSender:
         return [Changed(task_id)]
 
     def piece(self, envelope: Envelope) -> list[Effect]:
-        """Handle a piece of the answer to a task that we sent; nothing is stored."""
+        """Handle a chunk of streamed text for a task that we sent. It is kept only in memory."""
         task_id = envelope.in_reply_to
-        assert task_id is not None, "a piece without in_reply_to is not an envelope"
+        assert task_id is not None, "piece envelopes always have in_reply_to"
         piece = dialogue.PieceBody.decode(envelope.body)
         task = self._store.sent.get_for(task_id, envelope.author)
         if task is None or task.ended_ms is not None:
             return []
         if task.peer != envelope.author:
-            raise MalformedTask("a piece from a node that did not get the task")
+            raise MalformedTask("received streamed text from a node that did not get the task")
         return [Changed(task_id)] if self.previews.add(task_id, piece) else []
 
     def hello(self, peer: bytes, epoch: bytes, now: Moment) -> list[Effect]:
-        """Send again what a restarted peer may have lost since it acknowledged it."""
+        """If the peer has restarted, resend the acknowledged tasks that it may have lost."""
         if self._store.peer(peer).epoch == epoch:
             return []
         self._store.set_epoch(peer, epoch)
@@ -406,18 +417,18 @@ class TaskSender:
         return self._outbox.pump(peer, now)
 
     def sweep(self, now: Moment) -> list[Effect]:
-        """End tasks that were not acknowledged in time, or not answered long after their expiry."""
+        """Fail tasks that expired unacknowledged, or that have no result after the grace period."""
         effects: list[Effect] = []
         clock_ms = self._clock.settled_ms(now)
         for task in self._store.sent.overdue(DeliveryStatus.QUEUED, clock_ms, _SWEEP_ROWS):
             outcome: Outcome = Failed("expired", "expired before the peer acknowledged it")
             if task.is_placing:
-                outcome = Failed("expired", "expired before a member of the pool took it")
+                outcome = Failed("expired", "expired before a pool member accepted it")
             elif self._outbox.mail.may_have_arrived(task):
                 outcome = Failed("unknown", MAY_BE_DONE)
             until_ms = self._sealed_expiry_ms(task)
             effects += self._end(task, SenderEvent.TIMED_OUT, outcome, now)
-            if until_ms > task.expires_ms:  # it may have arrived, and would live on there
+            if until_ms > task.expires_ms:  # the peer may have it, with the longer expiry
                 effects += self._offer_cancel(task.peer, task.id, until_ms, now)
         late_ms = clock_ms - self._limits.result_grace_ms
         for task in self._store.sent.overdue(DeliveryStatus.ACKNOWLEDGED, late_ms, _SWEEP_ROWS):
@@ -435,7 +446,9 @@ class TaskSender:
         return self._store.sent.purge(before_ms, keep, _SWEEP_ROWS) == _SWEEP_ROWS
 
     def _sealed_expiry_ms(self, task: SentTask) -> int:
-        """Return the expiry in the envelope of an unfinished task, which the peer goes by."""
+        """Return the expiry in an unfinished task's envelope, which is the one that the peer
+        enforces.
+        """
         offered = None if task.outbox is None else self._store.outbox.get(task.peer, task.outbox)
         return task.expires_ms if offered is None else offered.until_ms
 
@@ -450,15 +463,15 @@ class TaskSender:
         return effects
 
     def _body(self, order: NewTask, message_id: str) -> tuple[bytes, bytes, str]:
-        """Return the body of a TASK, the hash of what it says, and its title.
+        """Build a TASK body and validate it as the receiver will.
 
-        The body is checked with the rules of the receiver.
+        Return it with its hash and title.
         """
         if len(order.chain) > HOPS_MAX + is_begun_by_node(order.chain):
             hops = f"{len(order.chain)} agents, at most {HOPS_MAX} are allowed"
-            raise SubmitRefused(f"the task came through {hops}")
+            raise SubmitRefused(f"the task was delegated through {hops}")
         if dialogue.OURS in (order.metadata or ()):
-            raise MalformedTask(f"the key {dialogue.OURS!r} of the metadata belongs to the nodes")
+            raise MalformedTask(f"the metadata key {dialogue.OURS!r} is reserved")
         bare = messages.user_message(order.parts, message_id, order.context_id, order.references)
         message = dialogue.with_metadata(bare, order.metadata or {})
         title = messages.check_message(message).title
@@ -468,11 +481,12 @@ class TaskSender:
         )
         body = task.encode()
         if len(body) > BODY_BYTES_MAX:
-            too_long = f"{len(body)} bytes, at most {BODY_BYTES_MAX} fit an envelope"
+            too_long = f"{len(body)} bytes, but the limit is {BODY_BYTES_MAX}"
             raise SubmitRefused(f"the task has {too_long}")
-        if order.scope is not None:  # the only field whose limits are checked when it is read
+        if order.scope is not None:  # a scope's limits are only checked on decoding
             TaskBody.decode(body)
         check_task(task, self._author.public_key)
+        # Hash before adding history, labels and tracing, which may differ on a retry.
         body_hash = task.hash(body)
         if order.history or order.given_id or message_id != (order.message_id or message_id):
             task = replace(task, message=_carrying(order, bare, BODY_BYTES_MAX - len(body)))
@@ -485,12 +499,12 @@ class TaskSender:
             traced = replace(
                 task, message=messages.with_traceparent(task.message, order.traceparent)
             ).encode()
-            if len(traced) <= BODY_BYTES_MAX:  # else the task goes without
+            if len(traced) <= BODY_BYTES_MAX:  # otherwise omit the trace context
                 body = traced
         return body, body_hash, title
 
     def _scope(self, order: NewTask) -> Scope | None:
-        """Return the scope of a task; without its pools for a peer that would not read them."""
+        """Return the task's scope, omitting pool targets if the peer is too old to parse them."""
         scope = order.scope
         if scope is None or not any(cap.names_pool for cap in scope.caps):
             return scope
@@ -514,15 +528,15 @@ class TaskSender:
             raise SubmitRefused(f"expiry {expires_ms} ms is not {span}")
         short_ms = now.wall_ms + SHORT_LIFE_MS
         support = PeerSupport(self._store.database, me=self._author.public_key)
-        is_pool = bool(tag_of(order.peer))  # each release that has pools takes long tasks
+        is_pool = bool(tag_of(order.peer))  # every release with pools supports long tasks
         if expires_ms <= short_ms or is_pool or support.supports(order.peer, Feature.LONG_TASKS):
             return expires_ms
         if order.origin is None:
             raise SubmitRefused(
-                "the peer is not known to take a task that lives more than 7 days",
-                hint="send it with --expires 7d; or upgrade the peer, and link to it once",
+                "the peer is not known to accept tasks that last more than 7 days",
+                hint="send it with --expires 7d, or upgrade the peer and connect to it once",
             )
-        return short_ms  # a subtask inherits its expiry, which nobody has chosen for this peer
+        return short_ms  # a subtask only inherited its expiry, so shorten it
 
     def _require_room(self, order: NewTask, size: int) -> None:
         account = self._store.peer(order.peer)
@@ -533,18 +547,18 @@ class TaskSender:
             account.queued >= share * limits.outbox_rows_max
             or account.queued_bytes + size > share * limits.outbox_bytes_max
         ):
-            waiting = f"{account.queued} tasks of {account.queued_bytes} bytes"
+            waiting = f"{account.queued} tasks ({account.queued_bytes} bytes)"
             raise OutboxFull(
-                f"{waiting} wait for this peer already",
-                hint="wait until the peer is back, or withdraw tasks: akshi-node task cancel ID",
+                f"the outbox is full: {waiting} are already queued for this peer",
+                hint="wait until the peer is back, or cancel tasks: akshi-node task cancel ID",
             )
 
     def _end(
         self, task: SentTask, event: SenderEvent, outcome: Outcome, now: Moment
     ) -> list[Effect]:
-        """End a task that got no result from the peer."""
+        """Finish a task with a locally generated result, because the peer sent none."""
         phase = self._transition(task, event)
-        assert not isinstance(outcome, Completed), "only the peer can say that"
+        assert not isinstance(outcome, Completed), "only the peer can complete a task"
         self._store.sent.end(
             task.id,
             phase,
@@ -555,9 +569,10 @@ class TaskSender:
         return [Changed(task.id)]
 
     def _transition(self, task: SentTask, event: SenderEvent) -> SenderPhase:
-        """Return the phase that follows `event`; the caller writes it to the row of the task.
+        """Return the task's next phase after `event`. The caller must store it.
 
-        This moves the task in the peer's account, and stops sending its envelopes if it has ended.
+        This updates the peer's counters and, if the task has finished, removes its envelopes from
+        the outbox.
         """
         phase = SENDER_TRANSITIONS[task.phase][event]
         if phase.status is not task.status:
@@ -580,15 +595,17 @@ class TaskSender:
 def _require_movable(order: NewTask) -> None:
     """Refuse `at_least_once` where no other node could do the task."""
     if order.at_least_once and not tag_of(order.peer):
-        why = "only the task of a pool can go to another node"
+        why = "only a task sent to a pool can be retried on another node"
         raise SubmitRefused(why, hint="send it to @TAG/AGENT, or leave out --at-least-once")
     if order.at_least_once and order.context_id is not None:
-        why = "a conversation stays with its member, which has its history"
+        why = "a conversation cannot move to another pool member, which would not have its history"
         raise SubmitRefused(why, hint="leave out --conversation, or --at-least-once")
 
 
 def _carrying(order: NewTask, bare: str, room: int) -> str:
-    """Return the Message with a client's own id and the history, as far as `room` bytes go."""
+    """Add the client's original message ID, and as much history as fits in `room` bytes, to a
+    Message.
+    """
     own_id = order.given_id or (order.message_id if order.client is not None else None)
     room -= len(dialogue.compact(own_id).encode()) + _CARRIED_BYTES
     history: list[Mapping[str, Any]] = []

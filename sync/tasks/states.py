@@ -1,19 +1,20 @@
-"""The states of a task, and all transitions between them.
+"""Task states and the transitions between them.
 
-Two nodes have a task, and each has a table here:
+Each task exists on two nodes, and each side has a transition table:
 
-    RECEIVER_TRANSITIONS  the node that runs it; its states are those of A2A, `TaskState`
-    SENDER_TRANSITIONS    the node that asked for it; it also tracks the delivery, `SenderPhase`
+    RECEIVER_TRANSITIONS  the node that runs the task, using the A2A states in `TaskState`
+    SENDER_TRANSITIONS    the node that sent it, which tracks delivery in `SenderPhase`
 
-People and programs see a `TaskState` at both nodes. The sender shows the state that the receiver
-has last reported, or an end that it had to assume. No column holds a state: `SentTask.state` and
-`TaskReceiver.state_of` derive it from the facts about a task, so it cannot contradict them.
+Users and clients see a `TaskState` on both nodes. The sender shows the receiver's last reported
+state, or a final state that it generated itself, as on a timeout. States are not stored:
+`SentTask.state` and `TaskReceiver.state_of` derive them from other columns, so they cannot be
+inconsistent.
 
-To add a state, add its line to `TaskState`. The checks of messages, the lists in SQL, the command
-line, the dashboard and the A2A gateway take it from there. If this node shall enter the state, too,
-add its transitions below, and write the code that causes them.
+To add a state, add it to `TaskState`, which drives message validation, SQL filters, the CLI, the
+dashboard and the A2A gateway. If this node can enter the state, also add its transitions below and
+the code that triggers them.
 
-Spec: docs/spec/tasks.md. tests/sync/tasks/test_states.py compares the tables with the engine.
+See docs/spec/tasks.md. tests/sync/tasks/test_states.py checks the tables against the engine.
 """
 
 import enum
@@ -24,21 +25,21 @@ Severity = Literal["normal", "warning", "error"]
 
 
 class TaskState(enum.StrEnum):
-    """A state of A2A 1.0. Its value is its name there, on our wire, and in our JSON.
+    """An A2A 1.0 task state. The value is the name used on the wire and in JSON.
 
     Attributes:
-        number: its number in a2a.proto, which A2A clients may send instead of the name.
-        is_final: a task in this state has ended. A RESULT has such a state, a PROGRESS another.
-        label: its name in the dashboard.
-        severity: how the dashboard marks it.
-        word: its name on the command line, such as `input-required`.
+        number: The enum number in a2a.proto, which clients may send instead of the name.
+        is_final: Whether the task has finished. A RESULT is always final, a PROGRESS never.
+        label: The name shown in the dashboard.
+        severity: How the dashboard styles the state.
+        word: The name used by the CLI, such as `input-required`.
     """
 
     # Each line: name in A2A, number, is_final, label, severity.
 
     # Stored, and waiting for a link, or for a free slot of its agent.
-    SUBMITTED = "TASK_STATE_SUBMITTED", 1, False, "at work", "normal"
-    WORKING = "TASK_STATE_WORKING", 2, False, "at work", "normal"
+    SUBMITTED = "TASK_STATE_SUBMITTED", 1, False, "in progress", "normal"
+    WORKING = "TASK_STATE_WORKING", 2, False, "in progress", "normal"
     COMPLETED = "TASK_STATE_COMPLETED", 3, True, "done", "normal"
     # The agent failed, or the sender gave up waiting.
     FAILED = "TASK_STATE_FAILED", 4, True, "failed", "error"
@@ -46,9 +47,9 @@ class TaskState(enum.StrEnum):
     # The receiver will not start it.
     REJECTED = "TASK_STATE_REJECTED", 7, True, "refused", "error"
     # The agent has asked the sender, and waits for the reply.
-    INPUT_REQUIRED = "TASK_STATE_INPUT_REQUIRED", 6, False, "asks back", "warning"
+    INPUT_REQUIRED = "TASK_STATE_INPUT_REQUIRED", 6, False, "needs a reply", "warning"
     # This node never enters this one, but a peer may report it as progress.
-    AUTH_REQUIRED = "TASK_STATE_AUTH_REQUIRED", 8, False, "at work", "normal"
+    AUTH_REQUIRED = "TASK_STATE_AUTH_REQUIRED", 8, False, "in progress", "normal"
 
     number: int
     is_final: bool
@@ -64,22 +65,22 @@ class TaskState(enum.StrEnum):
         return state
 
 
-# For a state that is given as text, which may be any.
+# For testing arbitrary strings, which may not be valid states.
 FINAL_STATES: Final = frozenset(state for state in TaskState if state.is_final)
 
 # --- the receiver ---------------------------------------------------------------------------------
 
-# The states that may follow each state; None is a task without a row. A task that arrives too late,
-# or finds no room, gets no row. The row of an ended task is deleted once the task has expired:
-# until then, a repeated task gets the stored answer instead of a second run.
+# The states that may follow each state. None means that the task has no row, which is also the case
+# if it arrives expired or the queue is full. A finished task's row is kept until it expires, so
+# that a retransmission gets the stored result instead of running again.
 #
-# The receiver derives its states, so it does not look them up here: a new line changes nothing at
-# run time. The tests fail if the receiver makes another transition, or never makes one of these.
+# This table is documentation and is not consulted at run time. Tests fail if the receiver makes an
+# unlisted transition, or never makes a listed one.
 RECEIVER_TRANSITIONS: Final[Mapping[TaskState | None, set[TaskState]]] = {
     None: {
         TaskState.SUBMITTED,
-        # Its sender has no right to the agent, or has used its message id for another message. The
-        # refusal is stored: the right may come later, but the sender was told "never".
+        # The sender lacks permission, or reused a message ID. The refusal is stored, because it
+        # must stand even if the permission is granted later.
         TaskState.REJECTED,
         # The same message has ended as another task, whose result is copied.
         TaskState.COMPLETED,
@@ -89,7 +90,7 @@ RECEIVER_TRANSITIONS: Final[Mapping[TaskState | None, set[TaskState]]] = {
     TaskState.SUBMITTED: {
         # Its agent has a free slot.
         TaskState.WORKING,
-        # Its sender cancelled it, or lost the right to the agent.
+        # The sender cancelled it, or lost permission to use the agent.
         TaskState.CANCELED,
         # It expired while it waited.
         TaskState.REJECTED,
@@ -103,15 +104,15 @@ RECEIVER_TRANSITIONS: Final[Mapping[TaskState | None, set[TaskState]]] = {
         TaskState.COMPLETED,
         TaskState.FAILED,
         TaskState.CANCELED,
-        # The attempt was lost, or the node restarted: WORKING exists only in memory. The next
-        # attempt gets the stored answers to its host calls, so no effect is repeated.
+        # The attempt was lost or the node restarted (WORKING exists only in memory). The next
+        # attempt replays the recorded host calls, so no side effect is repeated.
         TaskState.SUBMITTED,
         # Its agent has asked the sender.
         TaskState.INPUT_REQUIRED,
     },
     # The question is stored, so this state lasts with or without an attempt.
     TaskState.INPUT_REQUIRED: {
-        # The reply has arrived, and an attempt waits for it; or none does, and one must start.
+        # The reply arrived. The task continues if an attempt is waiting, and is queued otherwise.
         TaskState.WORKING,
         TaskState.SUBMITTED,
         # Its sender cancelled it, or no reply came before it expired. The agent may then still
@@ -126,7 +127,10 @@ RECEIVER_TRANSITIONS: Final[Mapping[TaskState | None, set[TaskState]]] = {
 
 
 class DeliveryStatus(enum.IntEnum):
-    """The status under which the peer's account counts a sent task. The numbers are on disk."""
+    """A sent task's delivery status, as tallied in the per-peer counters.
+
+    Values are stored on disk.
+    """
 
     QUEUED = 0
     ACKNOWLEDGED = 1
@@ -141,7 +145,7 @@ class SenderPhase(enum.Enum):
 
     QUEUED = DeliveryStatus.QUEUED, False, False
     ACKNOWLEDGED = DeliveryStatus.ACKNOWLEDGED, False, False
-    # In the next three, the sender has written a result itself, so that nobody waits for ever.
+    # In the next three, the sender generated a result itself, so that callers stop waiting.
     EXPIRED = DeliveryStatus.EXPIRED, True, False
     REFUSED = DeliveryStatus.REFUSED, True, False
     UNANSWERED = DeliveryStatus.ACKNOWLEDGED, True, False
@@ -154,13 +158,13 @@ class SenderPhase(enum.Enum):
 
 
 class SenderEvent(enum.Enum):
-    """Something that can change the phase of a sent task. The receipt "busy" changes none."""
+    """An event that can change a sent task's phase. A "busy" receipt is not one."""
 
     ACCEPTED = enum.auto()  # a receipt says that the peer has the task
     REFUSED = enum.auto()  # a receipt says that the peer will never take it
     UNDELIVERABLE = enum.auto()  # it arrived too late, or is dated by a clock that was ahead
-    CANCELLED = enum.auto()  # by somebody at this node; the peer is always told
-    TIMED_OUT = enum.auto()  # it has expired; if acknowledged, its grace has passed, too
+    CANCELLED = enum.auto()  # cancelled locally; the peer is always notified
+    TIMED_OUT = enum.auto()  # expired, plus the grace period if it was acknowledged
     ANSWERED = enum.auto()  # the peer's result has arrived
 
 
@@ -173,7 +177,7 @@ SENDER_TRANSITIONS: Final[Mapping[SenderPhase, Mapping[SenderEvent, SenderPhase]
         # The peer may be away for days, so the task ends at once.
         SenderEvent.CANCELLED: SenderPhase.EXPIRED,
         SenderEvent.TIMED_OUT: SenderPhase.EXPIRED,
-        # A quick agent saves the receipt: its result also acknowledges the task.
+        # A fast agent's result doubles as the acknowledgment.
         SenderEvent.ANSWERED: SenderPhase.ANSWERED,
     },
     SenderPhase.ACKNOWLEDGED: {
@@ -198,7 +202,10 @@ SENDER_TRANSITIONS: Final[Mapping[SenderPhase, Mapping[SenderEvent, SenderPhase]
 
 
 class WaitReason(enum.StrEnum):
-    """A reason for waiting, in the words of a PROGRESS; they say nothing of any request."""
+    """Why a task is waiting, as sent in a PROGRESS message.
+
+    The values reveal no request details. Other releases match them, so they must not be reworded.
+    """
 
     APPROVAL = "it waits for an approval"
     SUBTASK = "it waits for an approval for a subtask of its agent"
@@ -207,5 +214,5 @@ class WaitReason(enum.StrEnum):
 
     @classmethod
     def of(cls, text: str) -> Self | None:
-        """Return the reason that the text of a PROGRESS names, or None."""
-        return next((one for one in cls if one == text), None)
+        """Return the reason whose value is `text`, or None."""
+        return next((reason for reason in cls if reason == text), None)

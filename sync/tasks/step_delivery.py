@@ -1,4 +1,4 @@
-"""Store the steps of the tasks that run here, and send them to their senders; see `steps.py`."""
+"""Store local tasks' steps and send them to the tasks' senders. See `steps.py`."""
 
 import math
 from dataclasses import replace
@@ -15,21 +15,24 @@ from sync.tasks.outbox import Outbox
 from sync.tasks.steps import KEY, WorkStep
 from sync.tasks.store import TaskStore
 
-UPDATE_BYTES_MAX: Final = 48 << 10  # of the steps in one envelope
-UPDATES_A_TURN: Final = 8  # for one peer; its link has other things to carry, too
-PAUSE_S: Final = 0.05  # between two such turns
+UPDATE_BYTES_MAX: Final = 48 << 10  # per envelope
+UPDATES_A_TURN: Final = 8  # per peer and batch, to leave capacity for other traffic
+PAUSE_S: Final = 0.05  # between batches
 
 
 class StepDelivery:
-    """Call its methods in a transaction."""
+    """Send coding agents' steps to peers in rate-limited batches.
+
+    Call its methods in a transaction.
+    """
 
     def __init__(self, store: TaskStore, outbox: Outbox, *, me: bytes) -> None:
         self._store = store
         self._outbox = outbox
         self._me = me
         self._support = PeerSupport(store.database, me=me)
-        self._due: dict[bytes, float] = {}  # the next turn of each peer that has unsent steps
-        self._lossy: set[bytes] = set()  # peers whose link has refused an envelope
+        self._due: dict[bytes, float] = {}  # the next send time for each peer with unsent steps
+        self._lossy: set[bytes] = set()  # peers whose link dropped an envelope
 
     @property
     def deadline(self) -> float:

@@ -1,9 +1,9 @@
-"""The steps of a coding agent, such as its commands and edits, as both nodes of a task keep them.
+"""A coding agent's steps, such as commands and edits, which both sender and receiver store.
 
     agent ──▶ StepTable ── StepDelivery ══PROGRESS══▶ the sender's StepTable
 
-An update may be lost. So each new link carries the steps of the tasks whose result is not
-acknowledged again, before that result. Spec: docs/spec/tasks.md, "Steps".
+Updates may be lost. So on each new link, the steps of every task with no acknowledged result are
+resent ahead of that result. See docs/spec/tasks.md, "Steps".
 """
 
 import json
@@ -45,9 +45,9 @@ SCHEMA: Final = (
 RESUME: Final = "resume"  # the kind of the step that the node adds after an interruption
 KINDS: Final = ("read", "edit", "delete", "move", "search", "execute", "think", "fetch", RESUME)
 STATUSES: Final = ("running", "completed", "failed")
-TEXT_BYTES_MAX: Final = 1_000  # of the start of a title, and of the end of an output
-STEPS_MAX: Final = 500  # of one task; the oldest go
-PEER_STEPS_MAX: Final = 10_000  # of all tasks with one node, at most 22 MB; likewise
+TEXT_BYTES_MAX: Final = 1_000  # titles keep their start, and outputs keep their end
+STEPS_MAX: Final = 500  # per task; the oldest are deleted
+PEER_STEPS_MAX: Final = 10_000  # per peer, at most 22 MB; the oldest are deleted
 UPDATE_STEPS_MAX: Final = 100  # in one update
 _NUMBER_MAX: Final = (1 << 31) - 1
 _CUT: Final = "…"
@@ -56,7 +56,10 @@ KEY: Final = "steps"  # in the metadata of an update
 
 @dataclass(frozen=True, slots=True)
 class WorkStep:
-    """One step. They are numbered from 1; 0 asks for the next number."""
+    """One action by a coding agent.
+
+    Steps are numbered from 1, and 0 means "assign the next number".
+    """
 
     number: int
     kind: str
@@ -67,10 +70,9 @@ class WorkStep:
 
     @classmethod
     def read(cls, fields: object) -> Self:
-        """Return the step in a JSON object. Unknown keys are ignored, and an unknown kind is other.
+        """Parse a step from a JSON object, or raise MalformedTask.
 
-        Raises:
-            MalformedTask
+        Unknown keys are ignored, and an unknown kind becomes "other".
         """
         if not isinstance(fields, dict):
             raise MalformedTask("a step is not an object")
@@ -78,13 +80,13 @@ class WorkStep:
         code = fields.get("exit_code")
         kind, title, output = (fields.get(key, "") for key in ("kind", "title", "output"))
         if type(number) is not int or not 0 <= number <= _NUMBER_MAX:
-            raise MalformedTask("the number of a step is out of range")
+            raise MalformedTask("a step's number is out of range")
         if code is not None and (type(code) is not int or abs(code) > _NUMBER_MAX):
-            raise MalformedTask("the exit code of a step is out of range")
+            raise MalformedTask("a step's exit code is out of range")
         if not (isinstance(title, str) and isinstance(output, str)):
-            raise MalformedTask("the title or the output of a step is not text")
+            raise MalformedTask("a step's title and output must be strings")
         if (status := fields.get("status")) not in STATUSES:
-            raise MalformedTask(f"the status of a step is none of {', '.join(STATUSES)}")
+            raise MalformedTask(f"a step's status must be one of {', '.join(STATUSES)}")
         return cls(number, kind if kind in KINDS else "other", title, str(status), code, output)
 
     def encode(self) -> str:
@@ -102,16 +104,15 @@ def _cut(text: str, *, keeps_end: bool = False) -> str:
 
 
 def steps_in(update: str) -> list[WorkStep] | None:
-    """Return the steps in a checked TaskStatusUpdateEvent; None if it is other progress.
+    """Return the steps in a validated TaskStatusUpdateEvent, or None if it has none.
 
-    Raises:
-        MalformedTask
+    Raises MalformedTask if they are invalid.
     """
     ours = json.loads(update).get("metadata", {}).get(OURS) if f'"{KEY}"' in update else None
     if not isinstance(ours, dict) or KEY not in ours:
         return None
     if not isinstance(ours[KEY], list) or len(ours[KEY]) > UPDATE_STEPS_MAX:
-        raise MalformedTask(f"an update has an array of at most {UPDATE_STEPS_MAX} steps")
+        raise MalformedTask(f"expected an array of at most {UPDATE_STEPS_MAX} steps in the update")
     steps = list(map(WorkStep.read, ours[KEY]))
     if not all(step.number for step in steps):
         raise MalformedTask("a step has no number")
@@ -119,11 +120,11 @@ def steps_in(update: str) -> list[WorkStep] | None:
 
 
 class StepTable:
-    """The steps of sent and of received tasks. Methods write in the caller's transaction."""
+    """Storage for the steps of sent and received tasks. Methods use the caller's transaction."""
 
     def __init__(self, database: SqlConnection) -> None:
         self._db = database
-        self._is_used: bool | None = None  # a node without coding agents saves a statement a task
+        self._is_used: bool | None = None  # saves a query per task if there are no coding agents
 
     @property
     def is_used(self) -> bool:
@@ -148,7 +149,7 @@ class StepTable:
     def put(
         self, task_id: bytes, peer: bytes, steps: Sequence[WorkStep], *, is_unsent: bool = False
     ) -> None:
-        """Store steps of a task with `peer`; each replaces the one with its number."""
+        """Store a task's steps, replacing any with the same number and evicting the oldest."""
         self._is_used = True
         for step in steps:
             number, kind, title, status, code, output = astuple(step)
@@ -172,7 +173,10 @@ class StepTable:
             self._db.execute("DELETE FROM task_steps WHERE task_id = ?", (task_id,))
 
     def take_unsent(self, peer: bytes, *, bytes_max: int) -> tuple[bytes, list[str]]:
-        """Return a task of `peer` and the JSON of some of its unsent steps, which count as sent."""
+        """Mark a batch of one task's unsent steps as sent.
+
+        Return the task's ID and the steps as JSON.
+        """
         rows = self._db.rows(
             "SELECT task_id, number, kind, title, status, exit_code, output FROM task_steps"
             " INDEXED BY task_steps_unsent WHERE peer = ? AND is_unsent ORDER BY rowid LIMIT ?",
@@ -190,7 +194,7 @@ class StepTable:
         return first, taken
 
     def doubt(self, peer: bytes) -> None:
-        """Count the steps of each task of `peer` as unsent whose result is not acknowledged."""
+        """Mark steps for resending, for each of `peer`'s tasks that has no acknowledged result."""
         self._db.execute(
             "UPDATE task_steps SET is_unsent = 1 WHERE peer = ? AND EXISTS (SELECT 1"
             " FROM tasks_received WHERE id = task_id AND (finished_ms IS NULL OR outbox NOT NULL))",

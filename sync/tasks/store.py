@@ -1,10 +1,12 @@
-"""Read and write the tables of tasks; `schema.py` has the tables, and `rows.py` their rows.
+"""Data access for the task tables.
 
-This file contains no rules; those are in the engine. Every method runs in the caller's transaction.
-`sync.tasks.lists` has the questions of people.
+See `schema.py` for the tables and `rows.py` for the row types.
 
-New rows and the lengths of queues are also in memory, and accounts are written once a commit. So
-only one `TaskStore` may write these tables. A rollback empties its memory.
+Policy belongs in the engine, and user-facing list queries in `sync.tasks.lists`. Every method runs
+in the caller's transaction.
+
+Recent rows and queue lengths are cached, and per-peer counters are written once per commit, so only
+one `TaskStore` may write to these tables. A rollback clears the caches.
 """
 # ruff: noqa: S608 - what is put into the statements is a constant of this file
 
@@ -36,17 +38,18 @@ _TOTALS = RecordRows(PeerTotals)
 _NO_ACCOUNT = PeerTotals()._asdict()
 _NOT_PARKED = "NOT EXISTS (SELECT 1 FROM tasks_parked WHERE task_id = id)"
 _WITHOUT_TEXTS = "json_remove(result, '$.artifacts', '$.status.message', '$.history')"
+# This text is stored and compared, so it must not be reworded.
 ERASED = "its conversation was deleted"
-ACCOUNTS_MAX = 256  # in memory; beyond this, all are read again
-AGENTS_MAX = 256  # whose queues are in memory; likewise
-SEARCHED_ROWS = 128  # for answers to drop, at each acknowledgement
-NEW_ROWS_MAX = 64  # of each table; a row has up to 60 KB
+ACCOUNTS_MAX = 256  # peers with cached counters; the cache is cleared when full
+AGENTS_MAX = 256  # agents with cached queue lengths; cleared when full
+SEARCHED_ROWS = 128  # rows scanned per acknowledgment for results to drop
+NEW_ROWS_MAX = 64  # cached rows per table; each is up to 60 KB
 
 
 class NewRows(Generic[RecordT]):
-    """The latest rows of a table; most are read again within milliseconds.
+    """A cache of a table's newest rows, most of which are reread within milliseconds.
 
-    Whoever changes or deletes a row calls `drop` or `clear` first, and may `add` the changed row.
+    Call `drop` or `clear` before changing or deleting a row.
     """
 
     def __init__(self, database: SqlConnection) -> None:
@@ -65,9 +68,9 @@ class NewRows(Generic[RecordT]):
 
 
 class TaskStore:
-    """All tables of tasks, the accounts and the clock.
+    """All task tables, the per-peer counters and the stored clock.
 
-    Only one store may write these tables, because it keeps rows in memory.
+    Only one store may write to these tables, because it caches rows.
     """
 
     def __init__(self, database: SqlConnection) -> None:
@@ -97,18 +100,18 @@ class TaskStore:
         return self._db.commits
 
     def peer(self, peer: bytes) -> PeerTotals:
-        """Return the account of `peer`; all counters are 0 if there was no task."""
+        """Return the task counters for `peer`, which are all zero for an unknown peer."""
         return PeerTotals._make(self._account(peer).values())
 
     def sponsor(self, peer: bytes, sponsor: bytes) -> None:
-        """Count the tasks of `peer` for its sponsor, too, even after the sponsor has dropped it."""
+        """Permanently count `peer`'s tasks toward `sponsor`'s quota as well."""
         if sponsor != peer:
             self._db.execute("INSERT OR IGNORE INTO tasks_sponsored VALUES (?, ?)", (sponsor, peer))
             if self._sponsors is not None:
                 self._sponsors.add(sponsor)
 
     def with_sponsored(self, sponsor: bytes) -> PeerTotals:
-        """Return what a peer and all those that it has sponsored take at this node together."""
+        """Return the combined storage use of `sponsor` and all peers that share its quota."""
         if self._sponsors is None:
             rows = self._db.rows("SELECT DISTINCT sponsor FROM tasks_sponsored")
             self._sponsors = {row[0] for row in rows}
@@ -121,20 +124,23 @@ class TaskStore:
             " WHERE peer IN (SELECT ?1 UNION SELECT peer FROM tasks_sponsored WHERE sponsor = ?1)",
             (sponsor,),
         )
-        assert row is not None, "a sum is a row"
+        assert row is not None, "an aggregate query always returns a row"
         received, owed, owed_bytes, kept_bytes = row
         return PeerTotals(
             received=received, owed=owed, owed_bytes=owed_bytes, kept_bytes=kept_bytes
         )
 
     def all_peers(self) -> PeerTotals:
-        """Return the sum of all accounts: very many, if grants are handed on to ever new keys."""
+        """Return the delivery counters summed over all peers.
+
+        Delegated grants can create very many.
+        """
         self._write_accounts()
         row = self._db.row(
             "SELECT coalesce(sum(sent), 0), coalesce(sum(acknowledged), 0),"
             " coalesce(sum(expired), 0), coalesce(sum(refused), 0) FROM tasks_peers"
         )
-        assert row is not None, "a sum is a row"
+        assert row is not None, "an aggregate query always returns a row"
         return PeerTotals(*row)
 
     def peers(self) -> list[bytes]:
@@ -142,7 +148,7 @@ class TaskStore:
         return [row[0] for row in self._db.rows("SELECT peer FROM tasks_peers ORDER BY peer")]
 
     def count(self, peer: bytes, **changes: int) -> None:
-        """Add to the counters of the peer's account."""
+        """Add the given amounts to the peer's counters."""
         account = self._changed_account(peer)
         for name, change in changes.items():
             account[name] += change
@@ -162,7 +168,7 @@ class TaskStore:
         self._db.execute("UPDATE tasks_clock SET high_ms = max(high_ms, ?)", (wall_ms,))
 
     def correct_clock(self, wall_ms: int) -> None:
-        """Lower the stored clock after a clock that was ahead."""
+        """Lower the stored high-water marks after a fast clock was corrected."""
         self._write_accounts()
         self._forget_accounts()
         self._db.execute("UPDATE tasks_clock SET high_ms = ?", (wall_ms,))
@@ -181,7 +187,9 @@ class TaskStore:
         return self._accounts[peer]
 
     def _changed_account(self, peer: bytes) -> dict[str, Any]:
-        assert self._db.in_transaction, "its commit writes the account"
+        assert self._db.in_transaction, (
+            "counters are written on commit, so this needs a transaction"
+        )
         account = self._account(peer)
         self._unwritten.add(peer)
         return account
@@ -230,28 +238,24 @@ class SentTable:
         return None if row is None else SENT.read(row)
 
     def get_for(self, task_id: bytes, author: bytes) -> SentTask | None:
-        """Return the task about which `author` writes; None for a pool's task of another member.
+        """Like `get`, but return None for a pool task that is not assigned to `author`.
 
-        That member may be honest: an older copy of this store may not know of its binding.
+        That member is not necessarily misbehaving: a restored database may predate the assignment.
         """
         task = self.get(task_id)
         return None if task and task.pool is not None and task.peer != author else task
 
     def client_of(self, task_id: bytes) -> str:
-        """Return the program with a token for which a task runs, or an empty text.
-
-        Agents of this node that it has asked may have asked others.
-        """
+        """Return the API client that a task originated from, through any local subtasks, or ""."""
         task = self.get(task_id)
         while task is not None and task.origin_task is not None:
             task = self.get(task.origin_task)
         return "" if task is None else task.client or ""
 
     def first_ended(self, task_ids: Sequence[bytes]) -> SentTask | None:
-        """Return the first of these tasks that has ended or waits for a reply, or None.
+        """Return the first of these tasks that has finished or needs a reply, or None.
 
-        The texts of the others are not read: a peer chooses their length, and how often it changes
-        one of them.
+        The other tasks' content is not loaded, because peers control its size and update rate.
         """
         rows = self._db.rows(
             "SELECT id FROM tasks_sent AS sent WHERE (ended_ms IS NOT NULL OR EXISTS (SELECT 1"
@@ -267,7 +271,7 @@ class SentTable:
         return self._where("is_named AND message_id = ?", message_id)
 
     def open_of(self, origin_task: bytes) -> list[bytes]:
-        """Return the unfinished tasks that a task of this node has sent."""
+        """Return the unfinished subtasks of `origin_task`."""
         rows = self._db.rows(
             "SELECT id FROM tasks_sent WHERE origin_task = ? AND ended_ms IS NULL ORDER BY number",
             (origin_task,),
@@ -275,9 +279,9 @@ class SentTable:
         return [row[0] for row in rows]
 
     def origins_told(self, words: str, *, limit: int) -> list[bytes]:
-        """Return the tasks with an open subtask whose progress begins with `words`.
+        """Return the tasks with an unfinished subtask whose progress message starts with `words`.
 
-        It looks only at the `limit` newest open tasks that this node has sent.
+        Only the `limit` newest unfinished sent tasks are examined.
         """
         rows = self._db.rows(
             "SELECT origin_task FROM tasks_sent WHERE number IN (SELECT number FROM tasks_sent"
@@ -296,14 +300,14 @@ class SentTable:
         )
 
     def clients(self) -> list[str]:
-        """Return the clients that have sent a task, and were not released since."""
+        """Return the API clients that have stored tasks."""
         rows = self._db.rows("SELECT DISTINCT client FROM tasks_sent WHERE client IS NOT NULL")
         return [row[0] for row in rows]
 
     def release(self, client: str) -> list[bytes]:
-        """Forget which tasks a client has sent; return those that have not ended.
+        """Dissociate a client from its tasks, and return the unfinished ones.
 
-        Their subtasks are returned, too: a subtask may outlive the task that has sent it.
+        This includes unfinished subtasks, which can outlive their parents.
         """
         self._new.clear()
         rows = self._db.rows(
@@ -318,7 +322,9 @@ class SentTable:
         return [row[0] for row in rows]
 
     def queued(self, peer: bytes | None) -> int:
-        """Count the queued tasks from their rows, not from the account; None: those for all."""
+        """Count the queued tasks for `peer` (or all peers) from the rows, bypassing the
+        counters.
+        """
         sql = "SELECT count(*) FROM tasks_sent WHERE ended_ms IS NULL AND counted = ?"
         params = (DeliveryStatus.QUEUED,) if peer is None else (DeliveryStatus.QUEUED, peer)
         count: int = self._db.value(sql if peer is None else f"{sql} AND peer = ?", params)
@@ -355,7 +361,10 @@ class SentTable:
         )
 
     def set_cancel(self, task_id: bytes, outbox: int | None) -> None:
-        """Store that the task was cancelled, and the row of the request until the peer answers."""
+        """Mark a task as cancelled.
+
+        `outbox` is the cancellation's row, or None once acknowledged.
+        """
         self._update(task_id, cancel=True, cancel_outbox=outbox)
 
     def end(
@@ -381,7 +390,10 @@ class SentTable:
         self._on_end(task_id)
 
     def of_conversation(self, target: bytes, agent: str, context_id: str) -> list[bytes]:
-        """Return the owner's tasks with this context id for a node or a pool. This reads all."""
+        """Return the owner's tasks in a conversation with a node or pool.
+
+        This is a full table scan.
+        """
         rows = self._db.rows(
             "SELECT id FROM tasks_sent WHERE context_id = ? AND agent = ?"
             " AND coalesce(pool, peer) = ? AND client IS NULL AND origin_task IS NULL",
@@ -390,12 +402,12 @@ class SentTable:
         return [row[0] for row in rows]
 
     def ended_of(self, origin_task: bytes) -> list[tuple[bytes, bytes]]:
-        """Return the peer and the id of the ended tasks that a task of this node has sent."""
+        """Return (peer, task ID) for each finished subtask of `origin_task`."""
         sql = "SELECT peer, id FROM tasks_sent WHERE origin_task = ? AND ended_ms IS NOT NULL"
         return self._db.rows(sql, (origin_task,))
 
     def erase(self, task_id: bytes) -> None:
-        """Delete the texts of a task, but keep what tells a repeat of it."""
+        """Delete a task's content, keeping what is needed to detect a duplicate."""
         self._new.drop(task_id)
         self._db.execute(
             "UPDATE tasks_sent SET title = '', reason = iif(result IS NULL, reason, ?),"
@@ -429,14 +441,14 @@ class SentTable:
 
 
 class ReceivedTable:
-    """The tasks that peers sent to this node. A parked one is in no queue."""
+    """Storage for the tasks received from peers. Parked tasks are excluded from the queues."""
 
     def __init__(self, database: SqlConnection, parked_tasks: parked.ParkedTasks) -> None:
         self._db = database
         self._parked = parked_tasks
         self._new = NewRows[ReceivedTask](database)  # unfinished ones only
         self._queues: dict[str, Counter[Queue]] = {}  # by agent
-        self._searched: dict[bytes, int] = {}  # by sponsor: the row where `oldest_answers` goes on
+        self._searched: dict[bytes, int] = {}  # the `oldest_answers` cursor, by quota owner
         database.after_rollback.append(self._queues.clear)
 
     def _update(self, task_id: bytes, columns: str, *params: object) -> None:
@@ -444,7 +456,7 @@ class ReceivedTable:
         self._db.execute(f"UPDATE tasks_received SET {columns} WHERE id = ?", (*params, task_id))
 
     def _count(self, task: ReceivedTask, change: int) -> None:
-        """Change the length of the task's queue, if that is in memory."""
+        """Adjust the cached length of the task's queue."""
         if (queues := self._queues.get(task.agent)) is not None:
             queue = Queue.of(task.peer, task.provenance)
             queues[queue] += change
@@ -489,9 +501,9 @@ class ReceivedTable:
         )
 
     def queues(self, agent: str) -> Mapping[Queue, int]:
-        """Return the number of unfinished tasks for the agent in each queue that has some.
+        """Return the length of each of the agent's nonempty queues.
 
-        The result is not a copy: it changes with the next task.
+        The result is a live view, not a copy.
         """
         if agent not in self._queues:
             if len(self._queues) >= AGENTS_MAX:
@@ -509,7 +521,7 @@ class ReceivedTable:
         return sum(self.queues(agent).values())
 
     def park(self, task_id: bytes, *, keys: Iterable[bytes], until_ms: int, why: str) -> None:
-        """Take a task that has begun out of its queue, until it is woken."""
+        """Remove a started task from its queue until it is woken."""
         task = self.get(task_id)
         assert task is not None, "an unfinished task is stored"
         self._new.drop(task_id)
@@ -527,7 +539,7 @@ class ReceivedTable:
         return None if row is None else row[0]
 
     def lasting(self, agent: str, *, before_ms: int, limit: int) -> list[bytes]:
-        """Return some unfinished tasks that came before a time and are not parked."""
+        """Return up to `limit` unfinished, unparked tasks received before `before_ms`."""
         rows = self._db.rows(
             "SELECT id FROM tasks_received WHERE finished_ms IS NULL AND agent = ?"
             f" AND {_NOT_PARKED} AND created_ms < ? LIMIT ?",
@@ -536,7 +548,7 @@ class ReceivedTable:
         return [row[0] for row in rows]
 
     def number_of(self, task_id: bytes) -> int:
-        """Return a number that is higher for a task that came later; 0 for an unknown task."""
+        """Return a task's arrival sequence number, or 0 if it is unknown."""
         return self._db.value("SELECT number FROM tasks_received WHERE id = ?", (task_id,)) or 0
 
     def unfinished_of(self, peer: bytes) -> list[bytes]:
@@ -551,7 +563,7 @@ class ReceivedTable:
         return self._ids("agent = ?", agent)
 
     def unfinished_through(self, did: str) -> list[bytes]:
-        """Return the tasks whose chain names the node, and some whose scope does."""
+        """Return unfinished tasks delegated through `did`, plus any whose scope mentions it."""
         return self._ids("instr(chain, ?) > 0", did)
 
     def overdue(self, before_ms: int) -> list[bytes]:
@@ -559,7 +571,7 @@ class ReceivedTable:
         return self._ids("expires_ms <= ?", before_ms)
 
     def next_expiry_ms(self, after_ms: int) -> int | None:
-        """Return the first expiry of an unfinished task that lies beyond `after_ms`."""
+        """Return the earliest expiry after `after_ms` among unfinished tasks."""
         at: int | None = self._db.value(
             "SELECT min(expires_ms) FROM tasks_received"
             " WHERE finished_ms IS NULL AND expires_ms > ?",
@@ -571,7 +583,7 @@ class ReceivedTable:
         self._update(task_id, "cancel = 1, reason = ?", why)
 
     def set_outbox(self, task_id: bytes, outbox: int | None) -> None:
-        """Store the row of the result in the outbox; None after the peer has acknowledged it."""
+        """Record the outbox row that holds a task's result, or None once it is acknowledged."""
         self._update(task_id, "outbox = ?", outbox)
 
     def finish(
@@ -587,12 +599,10 @@ class ReceivedTable:
             self._count(task, -1)
 
     def empty(self, peer: bytes, after: int, limit: int) -> tuple[int | None, int]:
-        """Delete the answers in finished tasks of `peer`, but keep the final state of each task.
+        """Delete the content of `peer`'s acknowledged results, keeping each task's final state.
 
-        This checks `limit` rows of any peer after the row `after`.
-
-        Returns:
-            The last row that was checked, or None at the end; and the number of freed bytes.
+        This scans `limit` rows after the row `after`. It returns the last row scanned (or None at
+        the end) and the number of bytes freed.
         """
         rows = self._db.rows(
             "SELECT number, octet_length(result), peer = ? AND finished_ms IS NOT NULL"
@@ -607,10 +617,10 @@ class ReceivedTable:
         return (rows[-1][0] if len(rows) == limit else None), freed
 
     def oldest_answers(self, sponsor: bytes, size: int) -> Iterator[tuple[bytes, bytes]]:
-        """Yield id and peer of acknowledged tasks whose answers have more than `size` bytes.
+        """Yield (task ID, peer) for acknowledged results over `size` bytes in `sponsor`'s quota.
 
-        The peers are `sponsor` and those that it has sponsored. Each call reads at most
-        SEARCHED_ROWS rows, behind the last one that was yielded or read, in a circle.
+        Each call scans at most SEARCHED_ROWS rows, resuming where the last call stopped and
+        wrapping around.
         """
         after = self._searched.get(sponsor, 0)
         first = self._db.value("SELECT min(number) FROM tasks_received WHERE number > ?", (after,))
@@ -626,13 +636,13 @@ class ReceivedTable:
         self._searched[sponsor] = end
 
     def drop_answer(self, task_id: bytes) -> int:
-        """Delete the answer in a finished task, but keep its state; return the freed bytes."""
+        """Delete a finished task's output but keep its state. Return the bytes freed."""
         sql = "SELECT octet_length(result) FROM tasks_received WHERE id = ?"
         size: int = self._db.value(sql, (task_id,))
         return size - self._drop_answer("id = ?", task_id)
 
     def erase(self, task_id: bytes) -> int:
-        """Delete all texts of a finished task, but keep its state; return the freed bytes."""
+        """Delete all of a finished task's content but keep its state. Return the bytes freed."""
         sql = "SELECT octet_length(result) FROM tasks_received WHERE id = ?"
         size: int = self._db.value(sql, (task_id,)) or 0
         columns = f"title = '', reason = iif(result IS NULL, reason, ?), result = {_WITHOUT_TEXTS}"
@@ -673,12 +683,12 @@ class ReceivedTable:
 
 
 class OutboxTable:
-    """The sealed envelopes that are sent until they are answered."""
+    """Storage for signed envelopes that are retransmitted until acknowledged."""
 
     def __init__(self, database: SqlConnection) -> None:
         self._db = database
         self._new = NewRows[Outgoing](database)
-        # By peer, the first and last row that `waiting` still has to make due again.
+        # Per peer, the range of acknowledged rows that `waiting` has yet to requeue.
         self._again: dict[bytes, tuple[int, int]] = {}
         database.after_rollback.append(self._rolled_back)
 
@@ -722,11 +732,11 @@ class OutboxTable:
         return rows
 
     def after(self, peer: bytes, number: int, limit: int) -> list[Outgoing]:
-        """Return the envelopes for the peer behind the row `number`, also acknowledged ones."""
+        """Return the peer's envelopes after row `number`, including acknowledged ones."""
         return self._where("peer = ? AND number > ? ORDER BY number LIMIT ?", peer, number, limit)
 
     def has_waiting(self, peer: bytes) -> bool:
-        """Return True if the peer has not acknowledged an envelope."""
+        """Return whether the peer has any unacknowledged envelope."""
         sql = "SELECT 1 FROM tasks_outbox WHERE peer = ? AND kept = 0 LIMIT 1"
         return self._db.value(sql, (peer,)) is not None
 
@@ -735,7 +745,7 @@ class OutboxTable:
         return [peer for (peer,) in self._db.rows("SELECT DISTINCT peer FROM tasks_outbox")]
 
     def overdue(self, before_ms: int, limit: int) -> list[Outgoing]:
-        """Return expired envelopes, except tasks, which end by their own rows."""
+        """Return expired envelopes other than tasks, whose expiry is tracked in tasks_sent."""
         return self._where("kind <> 'task' AND until_ms <= ? LIMIT ?", before_ms, limit)
 
     def last_number(self) -> int:
@@ -750,10 +760,10 @@ class OutboxTable:
         )
 
     def offer_kept(self, peer: bytes) -> bool:
-        """Make acknowledged envelopes due again; return False if the peer has no envelope.
+        """Requeue the peer's acknowledged envelopes. Return False if it has no envelopes.
 
-        `waiting` changes the rows when it reads them, since 10,000 at once take 20 ms or more. A
-        crash in between loses nothing: each start offers all of them again.
+        `waiting` updates the rows lazily, because updating 10,000 takes over 20 ms. A crash in
+        between is harmless, since every startup requeues them all.
         """
         last = self._db.value("SELECT max(number) FROM tasks_outbox WHERE peer = ?", (peer,))
         if last is not None:
@@ -768,7 +778,7 @@ class OutboxTable:
 
 @cache
 def _update_of_sent(*fields: str) -> str:
-    """Return the statement that sets `fields` of the sent task with an id."""
+    """Return the UPDATE statement that sets `fields` on one sent task."""
     changes = ", ".join(f"{SENT_COLUMNS.get(name, name)} = ?" for name in fields)
     return f"UPDATE tasks_sent SET {changes} WHERE id = ?"
 

@@ -43,11 +43,11 @@ class TaskView(NamedTuple):
     is_by_peer: bool = False  # the reason comes from the peer, not from this node
     title: str = ""  # the start of its text
     context_id: str = ""  # of A2A; by default the id of the task
-    client: str | None = None  # the program that asked for it, if one did
+    client: str | None = None  # the API client that sent it, if any
     updated_ms: int = 0
     delivery: DeliveryStatus | None = None  # of a sent task
     progress_count: int = 0
-    pool: bytes | None = None  # the key of its pool; also its `peer`, while it has no member
+    pool: bytes | None = None  # the pool's key, which is also `peer` until it is assigned
     is_cancel_asked: bool = False  # of a sent task
 
     @property
@@ -56,7 +56,9 @@ class TaskView(NamedTuple):
 
     @property
     def step(self) -> int:
-        """Return the number of this state: submitted is 0, then working, each progress, the end."""
+        """A version counter: 0 when submitted, plus one for starting, each progress update, and
+        finishing.
+        """
         if self.state is TaskState.SUBMITTED and not self.progress_count:
             return 0
         return 1 + self.progress_count + self.is_ended
@@ -83,7 +85,7 @@ class DeliveryTotals:
 
 
 class TaskViews:
-    """Answers queries from the database and the engine, also outside a transaction."""
+    """Read-only task queries. They do not need a transaction."""
 
     def __init__(
         self,
@@ -103,7 +105,7 @@ class TaskViews:
         self._receiver = receiver
 
     def ledger(self, peer: bytes | None) -> DeliveryTotals:
-        """Return the number of tasks sent to `peer`, by status; None: to all there ever were."""
+        """Count the tasks sent to `peer`, or to all peers if it is None, by delivery status."""
         account = self._store.all_peers() if peer is None else self._store.peer(peer)
         return DeliveryTotals(
             peer=peer or b"",
@@ -118,10 +120,9 @@ class TaskViews:
         return [self.ledger(peer) for peer in self._store.peers()]
 
     def get(self, task_id: bytes, role: Role | None = None) -> TaskView:
-        """Return the task with this id; for a task to this node itself, its sending side.
+        """Look up a task, or raise UnknownTask.
 
-        Raises:
-            UnknownTask
+        For a local task, the default is its sending side.
         """
         if role != "received" and (sent := self._store.sent.get(task_id)) is not None:
             return _view_sent(sent)
@@ -130,9 +131,10 @@ class TaskViews:
         raise UnknownTask(task_id)
 
     def of_own_device(self, task_id: bytes) -> ReceivedTask | None:
-        """Return the task with this id if the person at an own device has sent it here.
+        """Return a received task if the owner sent it directly from another of their devices.
 
-        A finished task has lost its chain, so it counts if that person's conversation has it.
+        A finished task no longer has its delegation chain, so it qualifies if it is in that
+        device's conversation.
         """
         task = self._store.received.get(task_id)
         devices = self._receiver.devices
@@ -143,7 +145,7 @@ class TaskViews:
         return task if is_kept and devices.is_other(task.peer) else None
 
     def continued_by(self, task_id: bytes) -> tuple[bytes, str, str] | None:
-        """Return the node, agent and context id with which the owner continues an own task."""
+        """Return (node, agent, context ID) for continuing one of the owner's tasks, or None."""
         if (sent := self._store.sent.get(task_id)) is not None:
             is_own = sent.client is None and sent.origin_task is None and sent.reason != ERASED
             context_id = sent.context_id or task_id.hex()
@@ -154,7 +156,7 @@ class TaskViews:
         return copy.peer, copy.agent, copy.context_id
 
     def held_back(self, view: TaskView) -> str:
-        """Return why the peer does not take a queued task now, in its words; or an empty text."""
+        """Return the peer's stated reason for deferring a queued task, or an empty string."""
         reason = self._outbox.delivery.reason(view.peer, self._envelope_of(view))
         return reason or self._outbox.mail.posting(view.peer, view.id)[1]
 
@@ -165,7 +167,7 @@ class TaskViews:
         return row.id if row else view.id
 
     def delivery_word(self, view: TaskView) -> str:
-        """Return how far a task has come, as `TaskInfo` says it."""
+        """Return a task's delivery status as the string used in `TaskInfo`."""
         if view.delivery is None:
             return "accepted"
         if view.delivery is DeliveryStatus.QUEUED and self.posted_ms(view):
@@ -174,7 +176,7 @@ class TaskViews:
         return "unknown" if is_unknown else view.delivery.name.lower()
 
     def posted_ms(self, view: TaskView) -> int:
-        """Return when a broker has last stored a task that is not acknowledged; 0 if none has."""
+        """Return when an unacknowledged task was last stored at a broker, or 0."""
         is_queued = view.delivery is DeliveryStatus.QUEUED
         return self._outbox.mail.posting(view.peer, view.id)[0] if is_queued else 0
 
@@ -186,16 +188,16 @@ class TaskViews:
         return table.open(view.id)
 
     def has_asked(self, task_id: bytes, call: int) -> bool:
-        """Return whether a host call here has a question that was not withdrawn."""
+        """Return whether a local task's host call asked a question that was not withdrawn."""
         return self._store.asked.by_call(task_id, call) is not None
 
     def reply_to(self, task_id: bytes, call: int) -> str | None:
-        """Return the reply to the question that a host call here has asked, or None."""
+        """Return the reply to the question asked by a local task's host call, or None."""
         question = self._store.asked.by_call(task_id, call)
         return None if question is None or question.reply is None else without_bits(question.reply)
 
     def history(self, task_id: bytes, limit: int) -> Sequence[str]:
-        """Return the last A2A Messages of the conversation before a task that runs here."""
+        """Return the last `limit` A2A Messages that precede a local task in its conversation."""
         return self._receiver.asking.history(task_id, limit)
 
     def earlier_task_with(self, task_id: bytes, text: str) -> bytes | None:
@@ -203,12 +205,12 @@ class TaskViews:
         return self._receiver.asking.earlier_task_with(task_id, text)
 
     def preview(self, task_id: bytes, *, after: int, role: Role = "sent") -> str:
-        """Return what the agent of a task has written, behind `after` characters."""
+        """Return a task's streamed text, skipping the first `after` characters."""
         previews = self._previews if role == "sent" else self._receiver.previews
         return previews.text(task_id, after=after)
 
     def sender_of(self, task_id: bytes) -> tuple[bytes, tuple[str, ...]]:
-        """Return the peer and the chain of an unfinished task that this node has received."""
+        """Return the sending peer and delegation chain of an unfinished received task."""
         task = self._store.received.get(task_id)
         assert task is not None, "an unfinished task is stored"
         return task.peer, task.chain
@@ -219,11 +221,11 @@ class TaskViews:
         return None if found is None else found[0]
 
     def missed(self, view: TaskView, *, after: int) -> list[ProgressUpdate]:
-        """Return the recent progress of a task after a step, and before the step of `view`."""
+        """Return the buffered progress updates between step `after` and `view.step`."""
         return self._store.recent_progress.between(view.id, after, view.step)
 
     def made_by(self, task_id: bytes, *, limit: int) -> list[TaskView]:
-        """Return the tasks that a task of this node has sent, oldest first, without answers."""
+        """Return a task's subtasks, oldest first, without their output."""
         return [_view_sent(task) for task in self._lists.made_by(task_id, limit)]
 
     def list(
@@ -235,11 +237,10 @@ class TaskViews:
         below: int | None = None,
         besides: bytes = b"",
     ) -> Page[TaskView]:
-        """Return some of the wanted tasks, latest first, and where the next page begins.
+        """Return one page of the tasks that match `wanted`, newest first.
 
-        Received tasks of the peer `besides` are left out.
-
-        Cost: up to 3 ms for each task with a long result.
+        Tasks received from the peer `besides` are excluded. A task with a large result takes up to
+        3 ms.
         """
         limit = max(0, min(limit, LIST_ROWS_MAX))
         if role == "sent":
@@ -249,19 +250,17 @@ class TaskViews:
         return Page([self._view_received(task) for task in received.tasks], received.below)
 
     def open_of_owner(self, devices: Collection[bytes], *, limit: int) -> Sequence[bytes]:
-        """Return the ids of the newest open tasks that a person has sent: here, or on `devices`."""
+        """Return the newest unfinished tasks that the owner sent, from this node or from
+        `devices`.
+        """
         return self._lists.open_of_owner(devices, limit)
 
     def of_client(self, wanted: OfClient, before: Place) -> ClientTasks:
-        """Return some of the tasks that a client has sent, the last updated first."""
+        """Return one page of a client's tasks, most recently updated first."""
         return self._lists.of_client(wanted, before)
 
     def why(self, task_id: bytes, now: Moment) -> dict[str, Fact]:
-        """Return all facts about the state of a task; the caller puts them into words.
-
-        Raises:
-            UnknownTask
-        """
+        """Return diagnostic fields that explain a task's state. Raises UnknownTask."""
         view = self.get(task_id)
         facts: dict[str, Fact] = {
             "task": task_id.hex(),

@@ -1,6 +1,6 @@
-"""Tell the sender of a task why it waits here, in fixed words that say nothing of any request.
+"""Tell a task's sender why it is waiting, using fixed phrases that reveal no request details.
 
-The words are the text of a PROGRESS, so every release shows them. Spec: docs/spec/tasks.md.
+The phrase is sent as ordinary PROGRESS text, so every release can show it. See docs/spec/tasks.md.
 """
 
 from collections.abc import Iterable, Mapping
@@ -15,20 +15,22 @@ from sync.tasks.outbox import Outbox
 from sync.tasks.states import WaitReason
 from sync.tasks.store import TaskStore
 
-TOLD_AT_ONCE: Final = 32  # each needs a signature; the others follow with the next call
+TOLD_AT_ONCE: Final = 32  # notices per batch, since each needs a signature
 
 
 class WaitNotices:
-    """What each sender was told last."""
+    """Track which wait reason each task's sender was last told, and send changes."""
 
     def __init__(self, store: TaskStore, outbox: Outbox) -> None:
         self._store = store
         self._outbox = outbox
-        # By task: its sender, and the reason; None if that may have been lost.
+        # By task: its sender and the last reason sent, or None if that may have been lost.
         self._told: dict[bytes, tuple[bytes, WaitReason | None]] = {}
 
     def due(self, waits: Mapping[bytes, WaitReason]) -> list[bytes]:
-        """Return some tasks whose senders know something other than `waits`, and have a link."""
+        """Return a batch of tasks whose connected senders have not been told the reason in
+        `waits`.
+        """
         changed = (
             task_id
             for task_id in {**waits, **self._told}
@@ -39,7 +41,7 @@ class WaitNotices:
     def tell(
         self, due: Iterable[bytes], waits: Mapping[bytes, WaitReason], now: Moment
     ) -> list[Effect]:
-        """Send each task's reason, or an empty text if it has none. Call it in a transaction."""
+        """Send each task's wait reason, or empty text to clear it. Call this in a transaction."""
         effects: list[Effect] = []
         for task_id in due:
             task = self._store.received.get(task_id)
@@ -56,11 +58,13 @@ class WaitNotices:
         return effects
 
     def replaced(self, task_id: bytes) -> None:
-        """Note that the sender has got the agent's own progress in place of a reason."""
+        """Record that the agent's own progress message superseded the wait reason."""
         self._told.pop(task_id, None)
 
     def link_up(self, peer: bytes) -> None:
-        """Tell `peer` everything again: the last link may have lost it."""
+        """Mark all of `peer`'s notices for resending, since the previous link may have lost
+        them.
+        """
         for task_id, (sender, _) in self._told.items():
             if sender == peer:
                 self._told[task_id] = peer, None

@@ -84,9 +84,9 @@ TAIL = GOOD[-66:]
         (b"\xd2\x84\x43" + HEADER + b"\xb8\x00\x40" + TAIL, "unprotected"),
         (b"\xd2\x84\x43" + HEADER + b"\xa0\xf6" + TAIL, "expected a byte string"),  # detached
         (GOOD[:-1], "truncated"),
-        (GOOD + b"\x00", "after the end"),
-        (GOOD[:-66] + b"\x58\x3f" + GOOD[-64:], "byte string of 64"),
-        (GOOD[:-66] + b"\x78\x40" + GOOD[-64:], "byte string of 64"),
+        (GOOD + b"\x00", "trailing bytes"),
+        (GOOD[:-66] + b"\x58\x3f" + GOOD[-64:], "64-byte string"),
+        (GOOD[:-66] + b"\x78\x40" + GOOD[-64:], "64-byte string"),
     ],
 )
 def test_split_refuses_other_encodings(data: bytes, why: str) -> None:

@@ -68,7 +68,7 @@ def test_published_invalid_dids_are_refused(case: dict[str, str]) -> None:
         (GOOD + "#" + GOOD[8:], "are too many"),
         (GOOD + "#key", "not base58"),
         # The library forgives white space at the end; we do not.
-        (GOOD + "\n", "one spelling"),
+        (GOOD + "\n", "canonical encoding"),
         (GOOD[:-1], "32 bytes|not an ed25519"),
         (GOOD + "1", "32 bytes|not an ed25519"),
         (" " + GOOD, "expected did:key:z"),

@@ -213,7 +213,7 @@ def test_open_refuses_a_missing_field(kind: Kind) -> None:
 @pytest.mark.parametrize("kind", Kind)
 def test_open_refuses_additional_fields(kind: Kind) -> None:
     for field in (0, 8, 1 << 63):
-        with raises_malformed("envelope", match="a field that is not one of"):
+        with raises_malformed("envelope", match="its key is not one of"):
             opened(signed(header_of(kind), {**fields_of(kind), field: 0}))
     both = {**fields_of(kind), 2: ME.public_key, 3: "topic"}
     with raises_malformed("envelope", match="not both"):
@@ -326,7 +326,7 @@ def test_a_task_lives_at_most_thirty_days_and_an_attestation_may_live_longer() -
     longest = {**fields_of(Kind.TASK), 5: NOW_MS + TASK_LIFE_MS_MAX}
     opened(signed(header_of(Kind.TASK), longest))
     longer = {**longest, 5: NOW_MS + TASK_LIFE_MS_MAX + 1}
-    with raises_malformed("envelope", match="lives at most"):
+    with raises_malformed("envelope", match="valid for at most"):
         opened(signed(header_of(Kind.TASK), longer))
     opened(signed(header_of(Kind.ATTESTATION), {**longer, 2: ME.public_key}))
 

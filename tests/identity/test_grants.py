@@ -179,12 +179,12 @@ def test_a_chain_is_four_kib_at_most() -> None:
 @pytest.mark.parametrize("back_to", [C, D])
 def test_grant_cannot_return_to_an_earlier_holder(back_to: SigningKey) -> None:
     parent = grant(D, E, parent=grant())
-    with pytest.raises(TrustRefused, match="comes back"):
+    with pytest.raises(TrustRefused, match="contains a cycle"):
         grant(E, back_to, parent=parent)
 
 
 def test_only_the_holder_can_pass_on_a_grant() -> None:
-    with pytest.raises(TrustRefused, match="not this node's"):
+    with pytest.raises(TrustRefused, match="does not hold"):
         grant(E, F, parent=grant())
 
 

@@ -175,7 +175,7 @@ def test_a_seed_is_32_bytes(seed: bytes) -> None:
 def test_signing_key_prints_its_did_but_not_its_seed() -> None:
     key = key_of(0x5EED)
     assert repr(key) == f"SigningKey({key.did})"
-    with pytest.raises(TypeError, match="not pickled"):
+    with pytest.raises(TypeError, match="cannot be pickled"):
         pickle.dumps(key)
 
 

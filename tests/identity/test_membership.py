@@ -109,7 +109,7 @@ def test_a_membership_names_its_fleet_and_tags_for_seven_days():
     assert (one.name, one.tags, one.invitation) == ("gpu-7", {"ci", "gpu"}, INVITATION)
     assert one.until_ms == NOW_MS + 7 * DAY_MS
     assert opened(CHAIN, NOW_MS + 99 * DAY_MS, may_be_over=True) == one
-    with pytest.raises(Malformed, match="lives at most"):
+    with pytest.raises(Malformed, match="valid for at most"):
         ACME.chain(KEY, until_ms=NOW_MS + LIFE_MS + 1)
 
 

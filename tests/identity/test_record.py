@@ -133,7 +133,7 @@ def test_decode_returns_a_record_or_raises_its_error(data: bytes) -> None:
         ({10: b"abc"}, "hashes expects items of 2 bytes"),
         ({10: bytes(6)}, "hashes expects tuple of length 0 to 2"),
         ({10: [b"ab"]}, "hashes expects bytes"),
-        ({11: 1}, "a field that does not exist"),
+        ({11: 1}, "unknown field"),
     ],
 )
 def test_decode_refuses_a_wrong_field(changes: dict[int, Any], why: str) -> None:

@@ -45,7 +45,7 @@ def test_a_member_is_named_after_its_fleet():
 
 
 def test_a_fleet_has_each_tag_once():
-    with pytest.raises(Malformed, match="each once"):
+    with pytest.raises(Malformed, match="without duplicates"):
         Fleet(ACME, lines=(GPU, GPU))
 
 
@@ -63,7 +63,7 @@ def test_only_a_label_or_a_right_that_a_node_has_is_taken():
     assert not store.without_right(ANN, ECHO).covers(ANN, "a2a", "echo", 0)
     with pytest.raises(TrustRefused, match="ann has no tag"):
         store.without_tag(ANN, "ci")
-    with pytest.raises(TrustRefused, match=r"did:key:\w+ has no right"):
+    with pytest.raises(TrustRefused, match=r"did:key:\w+ does not have the permission"):
         store.without_right(BOB, ECHO)
 
 
@@ -78,7 +78,7 @@ def test_a_node_takes_neither_the_key_nor_the_name_of_a_fleet():
 def test_a_file_with_a_fleet_twice_is_refused():
     document = json.loads(TrustStore().with_fleet(Fleet(ACME)).to_json())
     document["fleets"] *= 2
-    with pytest.raises(Malformed, match="stands twice"):
+    with pytest.raises(Malformed, match="listed twice"):
         TrustStore.from_json(json.dumps(document))
 
 

@@ -67,7 +67,9 @@ def test_trust_store_is_immutable() -> None:
 
 
 def test_the_twin_of_a_trusted_key_is_refused() -> None:
-    with pytest.raises(TrustRefused, match=f"is the twin of {ALICE_DID}, which is trusted"):
+    with pytest.raises(
+        TrustRefused, match=f"is the twin .* of {ALICE_DID}, which is already trusted"
+    ):
         TrustStore().add(ALICE).add(twin(ALICE))
     TrustStore().add(ALICE).remove(ALICE).add(twin(ALICE))
 
@@ -327,7 +329,7 @@ def test_only_the_owners_word_ends_the_right_to_approve():
     less = store.without_approving(ALICE)
     assert less.own_devices() == []
     assert less.covers(ALICE, "a2a", "reader", 0)
-    with pytest.raises(TrustRefused, match="no own device"):
+    with pytest.raises(TrustRefused, match="not registered as your own device"):
         store.without_approving(BOB)
 
 

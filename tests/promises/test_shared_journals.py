@@ -124,7 +124,7 @@ def test_a_full_quota_is_reported_and_a_larger_one_brings_the_rest() -> None:
             for _ in range(70):
                 ada.must("journal", "append", "notes", "x" * 16_000)
             assert "raise journal_mb in [quota]" in bob.wait_event("envelope.refused")["why"]
-            assert f"{ada.did} fill its 1 MiB" in bob.must("status").out
+            assert f"{ada.did} reached their quota of 1 MiB" in bob.must("status").out
             config = bob.process.config
             config.write_text(config.read_text().replace("journal_mb = 1", "journal_mb = 2"))
             bob.start()

@@ -225,7 +225,7 @@ def test_a_parked_question_runs_out_and_then_takes_no_reply(node):
     task_id = sent(node, "goes_on")
     wait_question(node, task_id)
     wait_until(lambda: "WORKING" in call(node, tasks.get, task_id)["state"].upper(), "the limit")
-    with pytest.raises(Exception, match="waits for no reply"):
+    with pytest.raises(Exception, match="not waiting for a reply"):
         call(node, tasks.reply, task_id, "yes")
     call(node, tasks.cancel, task_id)
 

@@ -189,7 +189,7 @@ def test_a_revoked_key_is_dropped_by_everybody_for_good(alice: Node, bob: Node) 
             assert "revoked" in bob.must("trust", "show", lost.did).out
             again = bob.type("trust", "add", lost.did)
             assert again.code == 3
-            assert "never comes back" in again.err
+            assert "revocation is permanent" in again.err
             assert not bob.is_linked(lost.did)
             assert lost.type("task", "send", "bob/echo", "hello", "--timeout", "1s").code == 4
 

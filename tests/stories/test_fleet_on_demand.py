@@ -124,7 +124,7 @@ def test_a_few_keepers_keep_what_members_write_also_after_these_have_gone(monkey
         one.must("fleet", "revoke", "ann")
         wait_until(lambda: not one.is_linked(ann.did), "end of her link")
         ann.must("journal", "append", "results", "too late")
-        assert "expected at most 32 small letters" in bob.type(*share[:-1], "@Keeper").err
+        assert "expected at most 32 lowercase letters" in bob.type(*share[:-1], "@Keeper").err
         bob.must("journal", "unshare", *share[2:])
         assert "results" not in bob.must("trust", "list").out
         bob.must("fleet", "leave")

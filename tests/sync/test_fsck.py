@@ -70,7 +70,7 @@ def test_the_first_index_that_is_not_proven_is_told() -> None:
     (found,) = check_journals(two.database, network=NETWORK).logs
     assert 320 - 256 <= found.proven <= 320
     assert found.lost == ENTRIES - found.proven
-    assert "do not have the signed root" in str(found.why)
+    assert "do not match the signed root" in str(found.why)
 
 
 def test_a_sound_store_is_sound() -> None:

@@ -185,14 +185,14 @@ def drop_large_packets(ada: Machine, ben: Machine) -> None:
 def set_clock_back(ada: Machine, ben: Machine) -> None:
     ben.set_clock(behind_s=900)
     ben.wait_log("clock.stepped")
-    differ = "the clocks differ: that of ada is 15 min ahead of that of this machine"
+    differ = "the clocks differ: ada is 15 min ahead of this machine"
     said = ben.typed("task", "send", "ada/echo", "early", "--timeout", "1s", may_fail=True)
     assert differ in said
     assert "the task may have run" in said
     task = re.search(r"task (\w{64})", said)[1]
     assert differ in ben.typed("why", task)
     assert differ in ben.typed("doctor", may_fail=True)
-    ada.typed_until("that of ben is 15 min behind", "peers")
+    ada.typed_until("ben is 15 min behind", "peers")
     ben.set_clock(behind_s=0)
     ben.typed("task", "watch", task)
     until(lambda: "clock" not in ben.typed("peers") + ada.typed("peers"), "agreement")

@@ -16,7 +16,7 @@ def test_a_hook_gives_its_default_until_it_is_filled_and_is_filled_once():
     hook = Hook(lambda name: f"no {name}")
     assert hook("budget") == "no budget"
     hook.fill(str.upper)
-    with pytest.raises(AssertionError, match="filled already"):
+    with pytest.raises(AssertionError, match="already set"):
         hook.fill(str.lower)
     assert hook("budget") == "BUDGET"
 
@@ -24,7 +24,7 @@ def test_a_hook_gives_its_default_until_it_is_filled_and_is_filled_once():
 def test_the_features_fill_each_hook_of_commands():
     for hook in (vars(home_hooks()) | vars(command_hooks())).values():
         if isinstance(hook, Hook):
-            with pytest.raises(AssertionError, match="filled already"):
+            with pytest.raises(AssertionError, match="already set"):
                 hook.fill(print)
 
 

@@ -48,7 +48,10 @@ def test_a_peer_stores_no_more_than_its_quota_and_hinders_no_other() -> None:
     mesh.write(modest, "a line")
     mesh.settle(30)
     assert receiver.texts(mesh.now) == [TEXT] * FITTING + ["a line"]
-    why = f"the journal entries of {Did(greedy.id)} fill its 1 MiB on this node; {RAISE_QUOTA}"
+    why = (
+        f"the journal entries of {Did(greedy.id)} reached their quota of 1 MiB on this node; "
+        f"{RAISE_QUOTA}"
+    )
     assert EntryNotKept(greedy.id, why) in receiver.effects
     assert not any(isinstance(effect, Misbehaved) for effect in receiver.effects)
 
@@ -164,7 +167,7 @@ def test_an_agent_stores_no_more_than_its_quota_in_many_tasks() -> None:
     for number in range(FITTING):
         run_task(number)
     for _ in ("before a restart", "after it"):
-        with pytest.raises(JournalError, match="fills its 1 MiB; raise journal_mb"):
+        with pytest.raises(JournalError, match="reached its quota of 1 MiB; raise journal_mb"):
             run_task(FITTING)
         receiver.start(mesh.now, quota_mb=1)
 

@@ -122,7 +122,7 @@ def test_the_window_bounds_a_pair_and_a_cancel_does_not_wait_for_it() -> None:
     ids = [pair.submit() for _ in range(6)]
     first = pair.post(pair.ann)
     assert len(first) == 3
-    assert "must first answer" in pair.ann.engine.tasks.mail.why_unposted(pair.bob.me)
+    assert "must first acknowledge" in pair.ann.engine.tasks.mail.why_unposted(pair.bob.me)
     pair.cancel(ids[0])
     second = pair.post(pair.ann)
     assert kinds(second) == [Kind.CANCEL]

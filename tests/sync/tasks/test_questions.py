@@ -167,11 +167,11 @@ def test_progress_does_not_hide_a_question():
 
 def test_only_an_open_question_takes_a_reply():
     ann, bob, task_id = begun()
-    with pytest.raises(SubmitRefused, match="waits for no reply"):
+    with pytest.raises(SubmitRefused, match="not waiting for a reply"):
         ann.reply(task_id, "Paris")
     bob.ask(task_id, "Which city?")
     deliver(ann, bob)
-    with pytest.raises(SubmitRefused, match="fit an envelope"):
+    with pytest.raises(SubmitRefused, match="bytes, but the limit is"):
         ann.reply(task_id, "x" * 70_000)
     ann.reply(task_id, "Paris")
     ann.wire.clear()
@@ -294,7 +294,7 @@ def test_the_agent_gets_the_callers_own_id_metadata_and_history():
     given = json.loads(message)
     assert (given["messageId"], given["metadata"], trace) == ("own", {"lang": "fr"}, traceparent)
     assert [text_of(one)[0] for one in bob.tasks.views.history(task_id, 10)] == ["b", "c"]
-    with pytest.raises(MalformedTask, match="belongs to the nodes"):
+    with pytest.raises(MalformedTask, match="is reserved"):
         ann.submit(bob, metadata={"akshi": {}})
     with pytest.raises(MalformedTask, match="messageId"):
         ann.submit(bob, history=[{"role": "ROLE_USER"}])

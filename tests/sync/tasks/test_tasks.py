@@ -503,6 +503,6 @@ def test_right_removed_while_stopped_prevents_the_start(ann: Node, bob: Node) ->
     assert not bob.running
     for task_id in ids:
         assert bob.tasks.views.get(task_id).state is TaskState.CANCELED
-        assert ann.tasks.views.get(task_id).reason == "not allowed any more: no right a2a:echo"
+        assert ann.tasks.views.get(task_id).reason == "no longer allowed: no right a2a:echo"
     assert ann.is_conserved()
     assert bob.is_conserved()

@@ -213,7 +213,7 @@ def test_progress_does_not_say_that_a_task_has_ended() -> None:
     task_id = ann.submit(bob)
     update = status_update(task_id.hex(), None, "done", START_MS)
     ended = update.replace(TaskState.WORKING, TaskState.COMPLETED)
-    with pytest.raises(errors.MalformedTask, match="progress does not say"):
+    with pytest.raises(errors.MalformedTask, match="must not have the final state"):
         ann.handle(arrived(bob, ann, Kind.PROGRESS, dumps({1: ended}), task_id))
     assert state(ann, task_id) is TaskState.SUBMITTED
 
@@ -227,7 +227,7 @@ def test_body_and_message_must_name_one_message_id() -> None:
 
 def test_task_engine_refuses_other_kinds_of_envelopes() -> None:
     ann, bob = pair()
-    with pytest.raises(errors.MalformedTask, match="not about tasks"):
+    with pytest.raises(errors.MalformedTask, match="not a task message"):
         bob.handle(arrived(ann, bob, Kind.CHECKPOINT, dumps({}), b"r" * 32))
 
 

@@ -37,7 +37,7 @@ def test_full_outbox_refuses_a_task() -> None:
     ann, bob = pair(TaskLimits(outbox_rows_max=3))
     for _ in range(3):
         ann.submit(bob)
-    with pytest.raises(errors.SubmitRefused, match="3 tasks of") as caught:
+    with pytest.raises(errors.SubmitRefused, match="full: 3 tasks") as caught:
         ann.submit(bob)
     assert caught.value.hint
     assert ann.tasks.views.ledger(bob.me).sent == 3
@@ -58,14 +58,14 @@ def test_no_task_is_too_long_for_its_trace() -> None:
     received = bob.store.received.get(task_id)
     assert received is not None
     assert split_traceparent(received.message)[1] == ""
-    with pytest.raises(errors.SubmitRefused, match="fit an envelope"):
+    with pytest.raises(errors.SubmitRefused, match="bytes, but the limit is"):
         ann.submit(bob, short + "x" * (room + 1), message_id="more")
 
 
 def test_a_queue_is_full_by_bytes_too() -> None:
     ann, bob = pair(TaskLimits(outbox_bytes_max=10_000))
     ann.submit(bob, "x" * 8_000)
-    with pytest.raises(errors.SubmitRefused, match="1 tasks of"):
+    with pytest.raises(errors.SubmitRefused, match="full: 1 tasks"):
         ann.submit(bob, "x" * 8_000)
 
 
@@ -146,7 +146,7 @@ def test_an_answer_that_was_dropped_is_not_repeated_as_an_empty_one() -> None:
     deliver(ann, bob)
     assert len(bob.begun) == 1
     assert state(ann, again) is TaskState.FAILED
-    assert "delivered before" in ann.tasks.views.get(again).reason
+    assert "already delivered" in ann.tasks.views.get(again).reason
 
 
 def test_results_of_finished_tasks_are_freed_when_trust_ends() -> None:
@@ -226,7 +226,7 @@ def test_results_nobody_acknowledges_hold_up_new_tasks() -> None:
     bob.wire.clear()
     other = forged(ann, bob, "hello", "mine")
     bob.receive(ann, other)
-    assert last_receipt(bob) == (3, "too many results wait for your acknowledgement")
+    assert last_receipt(bob) == (3, "too many results are waiting for the sender's acknowledgement")
 
 
 def test_the_window_bounds_what_is_on_its_way() -> None:
@@ -271,7 +271,7 @@ def test_events_of_closed_links_are_ignored() -> None:
 
 def test_too_large_task_is_refused() -> None:
     ann, bob = pair()
-    with pytest.raises(errors.SubmitRefused, match="fit an envelope"):
+    with pytest.raises(errors.SubmitRefused, match="bytes, but the limit is"):
         ann.submit(bob, "x" * 61_000)
     hop = f"{ann.key.did}/librarian"
     with pytest.raises(errors.SubmitRefused, match="5 agents"):

@@ -298,7 +298,7 @@ def test_fsck_keeps_a_sound_membership_and_names_a_damaged_one(written):
     with database.transaction():
         fleet.one.store.keep_membership(fleet.ann.id, one_bit_off(fleet.chains[fleet.ann]))
     assert {log.why for log in check_journals(database, network=NETWORK).logs} == {
-        "the membership of its author is damaged"
+        "the author's membership is corrupt"
     }
     with database.transaction():
         assert repair_journals(database, network=NETWORK).lost == 0

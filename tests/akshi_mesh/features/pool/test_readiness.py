@@ -146,7 +146,7 @@ async def test_a_task_moves_three_times_and_never_to_a_node_outside_its_pool(
 async def test_the_option_is_refused_where_no_other_node_could_do_the_task(autojump_clock):
     async with open_world() as world:
         ann, (member,) = await world.pool(1)
-        with pytest.raises(SubmitRefused, match="only the task of a pool"):
+        with pytest.raises(SubmitRefused, match="only a task sent to a pool"):
             ann.submit(peer=member.me, at_least_once=True)
         with pytest.raises(SubmitRefused, match="a conversation stays"):
             ann.submit(context_id="trip", at_least_once=True)

@@ -94,7 +94,7 @@ def test_a_restoration_that_cannot_be_recorded_restores_nothing(world: World) ->
 def test_a_change_that_fails_after_its_record_is_recorded_as_failed(world: World) -> None:
     world.set()
     world.home.security.chmod(0o750)
-    with pytest.raises(Exception, match="lets others in"):
+    with pytest.raises(Exception, match="gives other users access"):
         world.service.rotate("token", OTHER)
     world.home.security.chmod(0o700)
     assert [(r.code, r.detail) for r in world.audit_log.records[1:]] == [

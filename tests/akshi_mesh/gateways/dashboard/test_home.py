@@ -83,7 +83,7 @@ async def test_home_says_what_the_node_does_and_for_whom() -> None:
     status = STATUS | {"agents": [AGENT], "peers": [PEER | {"did": TASK_INFO["peer"]}]}
     text = await page({node_operations.status: status, task_operations.list_: [failed, working]})
     assert text.index(">milk</a>") < text.index("failed</span>"), "it has not ended"
-    assert "at work" in text
+    assert "in progress" in text
     assert "for studio" in text
     assert "<script>alert" not in text
 
