@@ -419,10 +419,10 @@ def _codec(name: str, hint: Any, outer: list[Any]) -> tuple[_Convert, _Convert]:
     if hasattr(kind, "parse"):
         text = _leaf(name, str, notes)
         return lambda value: kind.parse(text(value)), str
-    return _leaf(name, kind, notes), _as_it_is
+    return _leaf(name, kind, notes), _unchanged
 
 
-def _as_it_is(value: Any) -> Any:
+def _unchanged(value: Any) -> Any:
     return value
 
 

@@ -194,7 +194,7 @@ def appoint(
         nonce=nonce,
         issued_ms=issued_ms,
         expires_ms=until_ms,
-        audience=_sound(registrar),
+        audience=_validated_key(registrar),
     )[1]
     return open_appointment(data, network=network, now_ms=issued_ms, registrar=registrar)
 
@@ -230,7 +230,7 @@ def make_membership(
         nonce=nonce,
         issued_ms=issued_ms,
         expires_ms=until_ms,
-        audience=_sound(member),
+        audience=_validated_key(member),
         in_reply_to=appointment.id,
     )[1]
     chain = cbor.dumps([appointment.raw, data])
@@ -406,7 +406,7 @@ def _check_name(name: str) -> None:
         )
 
 
-def _sound(key: bytes) -> bytes:
+def _validated_key(key: bytes) -> bytes:
     try:
         check_public_key(key)
     except MalformedKey as failure:

@@ -63,8 +63,8 @@ Effect = task_events.Effect | journal_events.Effect
 # Task envelopes, which are accepted only directly from their author.
 _ACKNOWLEDGED = {Kind.TASK, Kind.RESULT, Kind.CANCEL, Kind.QUESTION, Kind.REPLY}
 # Approval requests and decisions, and operators' audit reconciliation queries.
-_PEOPLE = {Kind.APPROVAL_REQUEST, Kind.APPROVAL, Kind.RECONCILE, Kind.RECONCILED}
-_DIRECT = {Kind.RECEIPT, Kind.PROGRESS, Kind.PIECE} | _ACKNOWLEDGED | _PEOPLE
+_FOR_OPERATORS = {Kind.APPROVAL_REQUEST, Kind.APPROVAL, Kind.RECONCILE, Kind.RECONCILED}
+_DIRECT = {Kind.RECEIPT, Kind.PROGRESS, Kind.PIECE} | _ACKNOWLEDGED | _FOR_OPERATORS
 _BY_MAIL = {Kind.RECEIPT} | _ACKNOWLEDGED
 _BLOB = SCHEME.encode()
 # Journal responses queued for a full link. This is 4 MiB, more than a peer requests at a time.
@@ -375,7 +375,7 @@ class SyncEngine:
         handled = read.handled
         for number, event in read.events:
             try:
-                if not self._take_in(event, read.now):
+                if not self._dispatch(event, read.now):
                     break
             # The message changed nothing, so there is nothing to roll back.
             except MalformedTask as wrong:
@@ -388,7 +388,7 @@ class SyncEngine:
                 break
         return TakenMessages(handled, complaints)
 
-    def _take_in(self, event: task_events.Event | _FromPeers, now: Moment) -> bool:
+    def _dispatch(self, event: task_events.Event | _FromPeers, now: Moment) -> bool:
         """Pass the event to its engine; return False if it breaks the protocol."""
         if isinstance(event, _HelloArrived):
             self.support.remember(event.peer, event.hello)
@@ -462,7 +462,7 @@ class SyncEngine:
             return (task_events.EnvelopeFromFuture(peer, id_, _ahead_min(early)),)
         if kind is Kind.RECEIPT:  # receipts are never resent, so their timestamp is current
             self.clocks.heard(peer, opened.issued_ms)
-        if kind in _PEOPLE:
+        if kind in _FOR_OPERATORS:
             self._output.for_people(peer, opened)
             return ()
         may_name_blob = kind is not Kind.PIECE and _BLOB in opened.body
@@ -490,11 +490,11 @@ class SyncEngine:
                 if self.tasks.mail.serves(peer):  # if there is a link, its hello is more recent
                     greeting = unpack_hello(hello)
                     self.support.remember(peer, greeting)
-                    self._take_in(task_events.PeerHello(peer, greeting.epoch), now)
+                    self._dispatch(task_events.PeerHello(peer, greeting.epoch), now)
                 for data in envelopes:
                     handled += 1
                     for event in self._posted(peer, data, now):
-                        self._take_in(event, now)
+                        self._dispatch(event, now)
                     if is_late():
                         break
             except (IdentityError, MalformedTask) as wrong:  # the envelope has changed nothing

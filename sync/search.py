@@ -168,7 +168,8 @@ class SearchIndex:
         if embeds:
             self._choose_model(database)
         # Index all keywords first, because an embedding costs a hundred times as much.
-        for add in (self._add_words, self._add_vectors)[: 1 + embeds]:
+        passes = [self._add_words, self._add_vectors] if embeds else [self._add_words]
+        for add in passes:
             for log, key, journal, size in rows:
                 known = self._logs.setdefault(log, _Log(key))
                 while add(database, source, log, journal, known, size):
@@ -427,7 +428,8 @@ class SearchIndex:
     def _reset(self) -> None:
         """Delete the index; the next call creates a new one."""
         self.close()
-        self._logs, self._journals = {}, set()
+        self._logs = {}
+        self._journals = set()
         forget_index(Path(self._path))
 
     def close(self) -> None:

@@ -69,8 +69,8 @@ class PeerSupport:
 
     def supports(self, peer: bytes, feature: Feature) -> bool:
         """Return whether `peer` advertised `feature`. False if it has never connected."""
-        said = self._said(peer)
-        return said is not None and feature.wire_name in said[1]
+        advertised = self._advertised(peer)
+        return advertised is not None and feature.wire_name in advertised[1]
 
     def lacks(self, peer: bytes, feature: Feature) -> bool:
         """Return whether `peer` is known not to support `feature`.
@@ -94,15 +94,17 @@ class PeerSupport:
 
     def lacking(self, peer: bytes) -> list[Feature]:
         """Return the features that `peer` is known not to support."""
-        said = self._said(peer)
+        advertised = self._advertised(peer)
         return [
-            feature for feature in Feature if said is not None and feature.wire_name not in said[1]
+            feature
+            for feature in Feature
+            if advertised is not None and feature.wire_name not in advertised[1]
         ]
 
     def release_of(self, peer: bytes) -> str | None:
         """Return the peer's version string, or None if it has never connected."""
-        said = self._said(peer)
-        return None if said is None else said[0]
+        advertised = self._advertised(peer)
+        return None if advertised is None else advertised[0]
 
     def remember(self, peer: bytes, hello: Hello) -> None:
         """Store the release and features from `hello`, in the caller's transaction."""
@@ -110,11 +112,11 @@ class PeerSupport:
             {Feature.AGENT_ENTRIES.wire_name} if hello.reads_mutual else set()
         )
         release = hello.release or UNNAMED_RELEASE
-        if peer != self._me and self._said(peer) != (release, names):
+        if peer != self._me and self._advertised(peer) != (release, names):
             row = (peer, release, " ".join(sorted(names)))
             self._database.execute("INSERT OR REPLACE INTO peer_support VALUES (?, ?, ?)", row)
 
-    def _said(self, peer: bytes) -> tuple[str, frozenset[str]] | None:
+    def _advertised(self, peer: bytes) -> tuple[str, frozenset[str]] | None:
         if peer == self._me:
             return RELEASE, FEATURE_NAMES
         sql = "SELECT release, features FROM peer_support WHERE peer = ?"

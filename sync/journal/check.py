@@ -184,7 +184,7 @@ def _check(
             proven = batch.frontier
         if proven != log.frontier and not log.disputed:
             proven, why = _by_proof(database, store, log, proven, network)
-        elif not _subtrees_hold(database, log, holes):
+        elif not _subtrees_match(database, log, holes):
             why = "stored hashes of complete subtrees do not match the entries"
     except (DatabaseDamaged, JournalError, IdentityError) as failure:
         why = str(failure)
@@ -279,7 +279,7 @@ def _check_times(database: SqlConnection, log: Log, start: int, times: list[int]
         raise JournalError(f"entries starting at {start} are indexed under the wrong time")
 
 
-def _subtrees_hold(database: SqlConnection, log: Log, holes: Sequence[Hole]) -> bool:
+def _subtrees_match(database: SqlConnection, log: Log, holes: Sequence[Hole]) -> bool:
     stored: dict[int, bytes] = dict(
         database.rows("SELECT number, hash FROM journal_subtrees WHERE log = ?", (log.row,))
     )

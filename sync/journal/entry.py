@@ -145,7 +145,7 @@ class Entry:
         A fast path for the usual encoding makes this six times faster. Raises JournalError.
         """
         try:
-            time = _usual_time(data)
+            time = _fast_parse_time(data)
         except (IndexError, UnicodeDecodeError):
             time = None
         return cls.parse(data).time if time is None else time
@@ -188,7 +188,7 @@ _FIELDS: Final = frozenset({1, 2, 3, 4, 5, 6})
 _TASK_ID_HEAD: Final = b"\x06\x58\x20"  # key 6, and 32 bytes
 
 
-def _usual_time(data: bytes) -> int | None:
+def _fast_parse_time(data: bytes) -> int | None:
     """Return the timestamp of a valid entry in the usual layout, or None if it needs a full parse.
 
     The layout is: a5 or a6, 01 1b time, 02 50 nonce, 03 originator, 04 tag, 05 text, 06 58 20 task
@@ -203,7 +203,8 @@ def _usual_time(data: bytes) -> int | None:
     for key, chars_max in ((3, ORIGINATOR_CHARS_MAX), (4, TAG_CHARS_MAX), (5, ENTRY_BYTES_MAX)):
         if data[at] != key:
             return None
-        size, at = data[at + 1] - 0x60, at + 2  # of a text; longer ones have 1 or 2 more bytes
+        size = data[at + 1] - 0x60  # a CBOR text head; 24 and 25 mean 1 or 2 more length bytes
+        at += 2
         if size == 24 and data[at] >= 24:
             size = data[at]
             at = at + 1
@@ -293,7 +294,7 @@ class Previous(Record):
 
 
 @dataclass(frozen=True, slots=True)
-class _EntryBody(Record):
+class _CheckpointBody(Record):
     BYTES_MAX: ClassVar = BODY_BYTES_MAX
     MALFORMED: ClassVar = JournalError
 
@@ -323,7 +324,7 @@ class Checkpoint:
     def body(self) -> bytes:
         """The encoded body of the checkpoint's envelope."""
         log = self.log
-        return _EntryBody(log.journal, log.epoch, self.size, self.root, self.previous).encode()
+        return _CheckpointBody(log.journal, log.epoch, self.size, self.root, self.previous).encode()
 
     def sealed(self, author: Author, now: Moment) -> Self:
         """Return a copy of this checkpoint whose `raw` is an envelope signed by `author`."""
@@ -348,7 +349,7 @@ class Checkpoint:
             )
         if opened.topic is not None or opened.in_reply_to is not None:
             raise JournalError("a checkpoint must not have a topic or in_reply_to")
-        body = _EntryBody.decode(opened.body)
+        body = _CheckpointBody.decode(opened.body)
         log = LogName(body.journal, opened.author, body.epoch)
         return cls(log, body.size, body.root, body.previous, data)
 

@@ -155,9 +155,8 @@ class Entries(Record):
     attestation: Annotated[bytes | None, 6, Length(1, ATTESTATION_BYTES_MAX)] = None
     # The Merkle frontier at `start`, included when the sender has a gap just before it.
     peaks: Annotated[bytes | None, 7, Length(HASH_BYTES, PATH_HASHES_MAX * HASH_BYTES)] = None
-    membership: Annotated[bytes | None, 8, Length(1, CHAIN_BYTES_MAX)] = (
-        None  # of the author's node
-    )
+    # The fleet membership of the author's node.
+    membership: Annotated[bytes | None, 8, Length(1, CHAIN_BYTES_MAX)] = None
 
     @property
     def has_room_for_membership(self) -> bool:

@@ -69,7 +69,8 @@ class JournalRetention:
         ends: dict[bytes, int] = {}
         for key, seq, length in self._store.oldest(journal, REMOVED_MAX) if surplus > 0 else ():
             ends[key] = max(seq + 1, ends.get(key, 0))
-            if (surplus := surplus - length - ENTRY_OVERHEAD_BYTES) <= 0:
+            surplus -= length + ENTRY_OVERHEAD_BYTES
+            if surplus <= 0:
                 break
         for key, end in ends.items():
             log = self._store.log(key)
@@ -81,6 +82,7 @@ class JournalRetention:
         for log, end in islice(ends, LOGS_MAX):
             count, length = self._store.remove(log, min(end, log.size), REMOVED_MAX - total)
             self._quotas.release(log.name.author, length + count * ENTRY_OVERHEAD_BYTES)
-            if (total := total + count) >= REMOVED_MAX:
+            total += count
+            if total >= REMOVED_MAX:
                 break
         return total

@@ -88,7 +88,10 @@ class Sharing:
                 self._ids[place] = [key]
                 self._logs[place] = [(row, (state.journal, node), (state.journal, state.author))]
                 self._ids_of.setdefault((state.journal, node), set()).add(key)
-                (self._member_nodes.add if state.is_of_member else self._member_nodes.discard)(node)
+                if state.is_of_member:
+                    self._member_nodes.add(node)
+                else:
+                    self._member_nodes.discard(node)
 
     def _between(self, first: bytes, last: bytes) -> slice:
         return slice(bisect_left(self._ids, first), bisect_right(self._ids, last))

@@ -351,7 +351,8 @@ class JournalStore:
         """Return the states of logs changed since the last call, with None for a deleted log."""
         states = {key: self._state(key) for key in self.changed}
         if self._commits != self._db.commits:
-            self._commits, self._uncommitted = self._db.commits, set()
+            self._commits = self._db.commits
+            self._uncommitted = set()
         if self._db.in_transaction:
             self._uncommitted |= self.changed
         self.changed.clear()
@@ -786,7 +787,9 @@ class JournalStore:
             if at is not None and not accepted
         }
         previous = {epoch: before for _, epoch, before, *_ in logs}
-        named = _named_by(previous, {epoch for epoch, has_root in open_forks.items() if has_root})
+        named = _count_forked_descendants(
+            previous, {epoch for epoch, has_root in open_forks.items() if has_root}
+        )
         for row, epoch, _, fork_index, _, _, disputed, size, visible in logs:
             is_certain = named[epoch] == len(open_forks) - (epoch in open_forks)
             shown = size if fork_index is None else min(size, fork_index)
@@ -994,7 +997,9 @@ def _log(row: tuple[Any, ...] | None) -> Log | None:
     )
 
 
-def _named_by(previous: Mapping[bytes, bytes | None], forked: Set[bytes]) -> Counter[bytes]:
+def _count_forked_descendants(
+    previous: Mapping[bytes, bytes | None], forked: Set[bytes]
+) -> Counter[bytes]:
     """Count, for each log, the logs in `forked` that descend from it.
 
     Each log is visited once, because an author can create any number of forks. Counts do not

@@ -205,7 +205,9 @@ class Wants:
                 if not allowed(peer, log):
                     self._remove_holder(want, peer)
                     continue
-                want.asked, want.retry_at, want.until = peer, now_s + RETRY_S, want.holders[peer]
+                want.asked = peer
+                want.retry_at = now_s + RETRY_S
+                want.until = want.holders[peer]
                 self._in_flight[peer] += 1
                 del self._idle[log]
                 asks.append((peer, log))

@@ -115,7 +115,8 @@ class TaskEngine:
             me=author.public_key,
             cancel_made_by=self._sender.cancel_made_by,
         )
-        self.placing, self.receiver = self._sender.placing, self._receiver
+        self.placing = self._sender.placing
+        self.receiver = self._receiver
         self.views = TaskViews(store, outbox, clock, self._receiver, self._sender.previews)
         self.waits = WaitNotices(store, outbox)
         self._previews = self._receiver.previews

@@ -161,7 +161,8 @@ class OutgoingMail:
         )
         rows: list[Outgoing] = []
         for number, size_bytes in due:
-            if (room_bytes := room_bytes - size_bytes) < 0:
+            room_bytes -= size_bytes
+            if room_bytes < 0:
                 break
             row = self._store.outbox.get(peer, number)
             assert row is not None, "a posted envelope is still in the outbox"
@@ -263,7 +264,8 @@ class OutgoingMail:
         taken = list[Receipt]()
         room_bytes -= _RECEIPT_BYTES
         for line in list(waiting.values())[:RECEIPTS_MAX]:
-            if (room_bytes := room_bytes - _LINE_BYTES - len(line.reason.encode())) < 0 and taken:
+            room_bytes -= _LINE_BYTES + len(line.reason.encode())
+            if room_bytes < 0 and taken:
                 break
             taken.append(waiting.pop(line.id))
         if not waiting:

@@ -58,7 +58,9 @@ class _Texts:
         is_first = self._texts.pop(task_id, None) is None
         known.text += new
         self._texts[task_id] = known
-        self._characters += is_first * ENTRY_CHARACTERS + len(new)
+        self._characters += len(new)
+        if is_first:
+            self._characters += ENTRY_CHARACTERS
         while self._characters > CHARACTERS_MAX:
             self._drop(next(iter(self._texts)))
         return True
@@ -86,9 +88,7 @@ class OutgoingPreviews(_Texts):
     def __init__(self, outbox: Outbox) -> None:
         super().__init__()
         self._outbox = outbox
-        self._unsent: dict[
-            bytes, _Text
-        ] = {}  # the texts that have grown, the longest waiting first
+        self._unsent: dict[bytes, _Text] = {}  # longest waiting first
         self._lossy: set[bytes] = set()  # peers whose link dropped an envelope
 
     @property

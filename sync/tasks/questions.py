@@ -61,7 +61,7 @@ def reply_key(task_id: bytes) -> bytes:
     return b"reply " + task_id
 
 
-class _Half:
+class _QuestionSide:
     """The outbox handling shared by the asking and replying sides."""
 
     def __init__(
@@ -142,7 +142,7 @@ class _Half:
         self._outbox.receipts.note(envelope.author, envelope.id, disposition, now.mono_s)
 
 
-class Asking(_Half):
+class Asking(_QuestionSide):
     """Question handling on the node that runs the task. Call its methods in a transaction."""
 
     def __init__(
@@ -323,7 +323,7 @@ class Asking(_Half):
         return Conversation(task.conversation_key, account, node, task.agent, name, task.title)
 
 
-class Replying(_Half):
+class Replying(_QuestionSide):
     """Question handling on the node that sent the task. Call its methods in a transaction."""
 
     def __init__(self, store: TaskStore, outbox: Outbox, limits: TaskLimits) -> None:

@@ -202,7 +202,7 @@ class TaskReceiver:
             return self.task(envelope, now)
         # If rows this old were purged, the task may already have run, so do not report a rejection.
         is_forgotten = row.expires_ms <= self._store.peer(peer).purged_through_ms
-        if is_forgotten or self._lacks_room(peer, share=SHARE_OF_AGENTS):
+        if is_forgotten or self._why_over_quota(peer, share=SHARE_OF_AGENTS):
             return []
         self._add(row)
         return self._finish(row, Rejected("expired", "expired before it arrived"), now)
@@ -241,9 +241,9 @@ class TaskReceiver:
         self._outbox.drop(result.peer, result.number)
         self._store.received.set_outbox(result.task_id, None)
         if len(result.data) > self._short_bytes:
-            self._make_room(result)
+            self._evict_results(result)
 
-    def _make_room(self, result: Outgoing) -> None:
+    def _evict_results(self, result: Outgoing) -> None:
         """Drop the content of acknowledged results, oldest first, until the peer is within its
         quota.
 
@@ -259,7 +259,8 @@ class TaskReceiver:
             for task_id, peer in rows.oldest_answers(sponsor, self._short_bytes):
                 freed = rows.drop_answer(task_id)
                 self._store.count(peer, kept_bytes=-freed)
-                if (surplus := surplus - freed) <= 0:
+                surplus -= freed
+                if surplus <= 0:
                     return
         self._store.count(result.peer, kept_bytes=-rows.drop_answer(result.task_id))
 
@@ -479,14 +480,14 @@ class TaskReceiver:
         if envelope.expires_ms <= max(clock_ms, purged_through_ms):
             self._clock.ms(now, exact=True)
             return Disposition.EXPIRED, "expired before it arrived"
-        why = self._lacks_room(envelope.author, share=SHARE_OF_AGENTS if is_of_agents else 1.0)
+        why = self._why_over_quota(envelope.author, share=SHARE_OF_AGENTS if is_of_agents else 1.0)
         return (Disposition.BUSY, why) if why else None
 
     def _why_not_allowed(self, task: ReceivedTask) -> str | None:
         reason = self._policy.may_task(task.peer, task.agent)
         return reason or self.devices.refusal(task.peer, task.named_context)
 
-    def _lacks_room(self, peer: bytes, *, share: float) -> str:
+    def _why_over_quota(self, peer: bytes, *, share: float) -> str:
         """Return a reason if the peer has used the fraction `share` of a quota, or an empty
         string.
         """
@@ -600,13 +601,13 @@ class TaskReceiver:
                 break
             if running >= self._policy.slots(agent):
                 break
-            row = self._next_begun(agent, now) or (self._next_task(agent) if waits else None)
+            row = self._next_to_resume(agent, now) or (self._next_task(agent) if waits else None)
             if row is None:
                 break
             effects += self._start(row, now)
         return effects
 
-    def _next_begun(self, agent: str, now: Moment) -> ReceivedTask | None:
+    def _next_to_resume(self, agent: str, now: Moment) -> ReceivedTask | None:
         """Return a task to resume: the one to replay first after a restart, or a woken parked
         task.
         """
@@ -634,7 +635,7 @@ class TaskReceiver:
         if len(self._last_turn) > _TURNS_MAX:
             self._last_turn.clear()
         if len(turns) > 1:
-            turns.sort(key=partial(self._place_of, agent))
+            turns.sort(key=partial(self._round_robin_key, agent))
         for turn in turns:
             row = self._next_of(Queue(*turn[1:]), agent)
             if row is not None:
@@ -643,7 +644,7 @@ class TaskReceiver:
                 return row
         return None
 
-    def _place_of(self, agent: str, turn: _Turn) -> list[tuple[bool, Any]]:
+    def _round_robin_key(self, agent: str, turn: _Turn) -> list[tuple[bool, Any]]:
         """Return a round-robin sort key that starts just after the last choice at each level."""
         place = []
         for depth, step in enumerate(turn):

@@ -321,7 +321,7 @@ class Recordings:
         self._count += 1
         self._bytes += len(trace)
         if self._count > TRACES_MAX + _SLACK or self._bytes > TRACES_BYTES_MAX:
-            self._make_room()
+            self._evict_oldest()
 
     def find(self, task_id: bytes) -> bytes | None:
         """Return the recording of a task, or None if there is none."""
@@ -330,7 +330,7 @@ class Recordings:
         )
         return found
 
-    def _make_room(self) -> None:
+    def _evict_oldest(self) -> None:
         self._db.execute(
             "DELETE FROM task_traces WHERE number <="
             " (SELECT number FROM task_traces ORDER BY number DESC LIMIT 1 OFFSET ?)",

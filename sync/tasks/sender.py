@@ -173,7 +173,7 @@ class TaskSender:
         if order.message_id is not None and (known := self._same(order, message_id, body_hash)):
             return known, []
         expires_ms = self._expiry(order, now)
-        self._require_room(order, len(body))
+        self._require_capacity(order, len(body))
         until_ms = expires_ms  # the envelope's expiry, copied to the row once acknowledged
         if order.is_lasting and order.expires_ms is None:
             until_ms = max(expires_ms, now.wall_ms + SHORT_LIFE_MS)
@@ -489,7 +489,7 @@ class TaskSender:
         # Hash before adding history, labels and tracing, which may differ on a retry.
         body_hash = task.hash(body)
         if order.history or order.given_id or message_id != (order.message_id or message_id):
-            task = replace(task, message=_carrying(order, bare, BODY_BYTES_MAX - len(body)))
+            task = replace(task, message=_with_client_data(order, bare, BODY_BYTES_MAX - len(body)))
             body = task.encode()
         elif order.label is not None and len(body) + _LABEL_BYTES <= BODY_BYTES_MAX:
             metadata = {**(order.metadata or {}), **order.label.metadata}
@@ -538,7 +538,7 @@ class TaskSender:
             )
         return short_ms  # a subtask only inherited its expiry, so shorten it
 
-    def _require_room(self, order: NewTask, size: int) -> None:
+    def _require_capacity(self, order: NewTask, size: int) -> None:
         account = self._store.peer(order.peer)
         limits = self._limits
         is_of_owner = order.origin is None and order.client is None
@@ -602,7 +602,7 @@ def _require_movable(order: NewTask) -> None:
         raise SubmitRefused(why, hint="leave out --conversation, or --at-least-once")
 
 
-def _carrying(order: NewTask, bare: str, room: int) -> str:
+def _with_client_data(order: NewTask, bare: str, room: int) -> str:
     """Add the client's original message ID, and as much history as fits in `room` bytes, to a
     Message.
     """
@@ -613,7 +613,8 @@ def _carrying(order: NewTask, bare: str, room: int) -> str:
         return dialogue.with_metadata(bare, order.metadata or {})
     for earlier in reversed(order.history):
         text = dialogue.compact(earlier)
-        if (room := room - len(text.encode()) - 1) < 0:
+        room -= len(text.encode()) + 1
+        if room < 0:
             break
         messages.read_message(text)
         history.append(earlier)

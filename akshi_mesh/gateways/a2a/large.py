@@ -111,7 +111,8 @@ class LargeBodies:
         room = KEPT_BYTES_MAX
         # Keep the smallest parts inline for as long as they fit. The others become blobs.
         for content in sorted(contents, key=lambda content: content.end - content.start):
-            if (room := room - (content.end - content.start)) >= 0:
+            room -= content.end - content.start
+            if room >= 0:
                 contents.remove(content)
         for content in contents:
             url = await self._store(caller, body, content)
