@@ -77,7 +77,7 @@ def test_attestation_without_the_agents_signature_is_forged(agreed: bytes) -> No
 
 
 def test_attestation_refuses_other_kinds_of_envelopes() -> None:
-    with raises_malformed("envelope", match="of kind checkpoint"):
+    with raises_malformed("envelope", match="got checkpoint"):
         open_attestation(sealed(cbor.dumps(BODY), Kind.CHECKPOINT), network="akshi", now_ms=9)
 
 

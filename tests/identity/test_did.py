@@ -65,7 +65,7 @@ def test_published_invalid_dids_are_refused(case: dict[str, str]) -> None:
         ("", "expected did:key:z"),
         (GOOD.replace("key", "web"), "expected did:key:z"),
         (GOOD.upper(), "expected did:key:z"),
-        (GOOD + "#" + GOOD[8:], "are too many"),
+        (GOOD + "#" + GOOD[8:], "too long"),
         (GOOD + "#key", "not base58"),
         # The library forgives white space at the end; we do not.
         (GOOD + "\n", "canonical encoding"),

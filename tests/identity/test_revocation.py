@@ -33,7 +33,7 @@ def sealed(**fields: Any) -> bytes:
 
 def test_revocation_must_be_public_with_an_empty_body() -> None:
     assert open_revocation(sealed(), network="akshi") == KEY.public_key
-    with raises_malformed("envelope", match="of kind checkpoint, where revocation belongs"):
+    with raises_malformed("envelope", match="expected kind revocation, got checkpoint"):
         open_revocation(sealed(kind=Kind.CHECKPOINT), network="akshi")
     for body in (b"", b"\x80", b"\xa1\x01\x02"):
         with raises_malformed("envelope"):

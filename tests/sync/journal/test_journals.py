@@ -532,7 +532,7 @@ def test_the_keys_of_agents_get_a_node_no_further_logs(monkeypatch: pytest.Monke
         mesh.perform(one, one.write(f"by {number}", mesh.now, author=agent.public_key))
         mesh.settle(1)
     assert len(two.texts(mesh.now)) == 3
-    assert EntryNotKept(one.id, "3 journal logs of one node are kept, no more") in two.effects
+    assert EntryNotKept(one.id, "reached the limit of 3 journal logs per node") in two.effects
 
 
 def test_passing_a_grant_on_gets_its_holder_no_further_logs(
@@ -561,7 +561,7 @@ def test_an_attestation_is_kept_only_with_a_log_of_its_agent(
     agent = agent_of(mesh, one)
     mesh.perform(one, one.write("by an agent", mesh.now, author=agent.public_key))
     mesh.settle(1)
-    assert EntryNotKept(one.id, "0 journal logs of one node are kept, no more") in two.effects
+    assert EntryNotKept(one.id, "reached the limit of 0 journal logs per node") in two.effects
     assert two.store.attestation(agent.public_key) is None
 
 

@@ -148,5 +148,5 @@ async def test_the_option_is_refused_where_no_other_node_could_do_the_task(autoj
         ann, (member,) = await world.pool(1)
         with pytest.raises(SubmitRefused, match="only a task sent to a pool"):
             ann.submit(peer=member.me, at_least_once=True)
-        with pytest.raises(SubmitRefused, match="a conversation stays"):
+        with pytest.raises(SubmitRefused, match="a conversation cannot move"):
             ann.submit(context_id="trip", at_least_once=True)
