@@ -372,7 +372,7 @@ class ClientService:
         """
         if name not in self._clients:
             raise NotFound(f"no client {name[:80]!r}", hint="akshi-node client list")
-        del self._clients[name]  # first, so that it takes effect even if the disk fails
+        del self._clients[name]  # first, so that it takes effect even if the write fails
         self._reindex()
         self._cancel_requests(name)
         self._note("client-removed", name, ())

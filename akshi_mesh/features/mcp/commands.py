@@ -58,7 +58,7 @@ def _row(info: McpServerInfo) -> Sequence[str]:
 
 def add(
     session: Session,
-    name: Annotated[str, Argument("NAME", help="The name by which the agent knows the server.")],
+    name: Annotated[str, Argument("NAME", help="A name for the server.")],
     words: Annotated[
         list[str] | None,
         Argument("SERVER", help="After --: a command, a URL, JSON, a JSON file, or - for stdin."),

@@ -71,7 +71,7 @@ class TaskEventPoller:
                     yield self._event("end", view, f"{how} “{view.title}”"), True
 
     def _question(self, view: TaskView, message: str, *, details: bool) -> NotifyEvent:
-        # A remote node does not report what its task has read, so assume that it is private.
+        # A remote node does not report its task's label, so assume that the text is private.
         is_private = not self._is_here(view) or self.has_private_data(view.id)
         if is_private and not details:
             return self._event("question", view, "has a question for you")

@@ -195,7 +195,7 @@ class KnownSecrets:
     _: KW_ONLY
     sources: tuple[SecretSource, ...]  # the secrets declared in the configuration
     environ: Mapping[str, str]
-    now_ms: Callable[[], int]  # the clock by which old values expire
+    now_ms: Callable[[], int]  # the clock for expiring old values
     passed: tuple[str, ...] = ()  # variables passed to MCP servers, which may contain credentials
 
     def __post_init__(self) -> None:

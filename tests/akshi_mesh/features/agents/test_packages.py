@@ -338,8 +338,11 @@ def test_the_command_and_the_operation_add_a_file_by_the_same_rules(nodes, tmp_p
     add_file = partial(bob.process.client.call, operations.add_file, str(file), trial=False)
     bob.must("agents", "add", str(file), "--no-trial", "--allow", "journal", "--budget", "1USD")
     assert section(bob, "agent")["spend"] == {"daily": "1.00USD"}
-    assert "is agent agent in" in bob.type("agents", "add", str(file), "--name", "other").err
-    with pytest.raises(ControlError, match="is agent agent in"):
+    assert (
+        "is already configured as agent agent in"
+        in bob.type("agents", "add", str(file), "--name", "other").err
+    )
+    with pytest.raises(ControlError, match="is already configured as agent agent in"):
         add_file(name="other", once=True)
     with pytest.raises(ControlError, match="changed while it was being added"):
         add_file(cid="another")

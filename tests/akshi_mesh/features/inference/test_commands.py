@@ -146,7 +146,7 @@ def test_stopped_node_gets_a_tested_route_with_prices_and_a_stored_key(node, pro
         (("--model", "grok-4"), "short", 2, "invalid API key"),
         (("--model", "grok-4", "--effort", "much"), KEY, 2, "one of none"),
         (("--model", "grok-4", "--key-env", "NO_SUCH_VARIABLE"), "", 2, "is not set"),
-        ((), KEY, 2, "it offers first-model, second-model"),
+        ((), KEY, 2, "the provider offers first-model, second-model"),
     ],
 )
 def test_failure_names_its_cause_and_changes_nothing(node, providers, words, key, code, said):
@@ -223,7 +223,10 @@ def test_short_prompts_are_booked_at_the_price_of_short_prompts(node, providers)
 
 
 def test_geminis_models_are_offered_by_their_plain_names(node, providers):
-    assert "it offers first-model," in add(node, "gemini", "--url", providers.url("gemini")).err
+    assert (
+        "the provider offers first-model,"
+        in add(node, "gemini", "--url", providers.url("gemini")).err
+    )
 
 
 def test_a_cloud_model_of_ollama_is_remote_under_any_name(node):

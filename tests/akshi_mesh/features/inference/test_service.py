@@ -306,7 +306,9 @@ async def test_a_provider_that_is_not_there(no_pauses: None) -> None:
     for _ in range(FAILURES_MAX):
         failure = await failure_of(router)
         assert failure.code is FaultCode.UNAVAILABLE
-    assert (await failure_of(router)).why.endswith("of late: its provider cannot be reached")
+    assert (await failure_of(router)).why.endswith(
+        "after repeated failures:  its provider cannot be reached"
+    )
 
 
 async def test_a_picture_for_a_model_that_sees_none_is_a_wrong_prompt() -> None:
