@@ -48,7 +48,7 @@ class BackgroundLog:
         self.stream.move(path, moved=lambda: None)
 
     def take_over(self) -> None:
-        """Replace `sys.stderr`, which has shown the startup messages so far, with this log."""
+        """Replace `sys.stderr`, which showed the startup messages, with this log."""
         before = sys.stderr
         sys.stderr = self.stream
         assert isinstance(before, QueuedStream), "`output.detach` comes first"

@@ -95,7 +95,7 @@ class CrashHandler:
         if cause is None or self._crash is not None:
             return
         if self._ready_at_s is None:
-            # A user sees the errors of a first start. After a crash nobody is watching, and its
+            # A user sees the errors of a first start. A restart is unattended, and the crash's
             # cause may persist for a while, so a failed start counts as another crash.
             if not restart.crashes:
                 return

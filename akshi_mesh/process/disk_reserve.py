@@ -37,7 +37,7 @@ class DiskReserve:
             return 0
 
     def fill(self) -> None:
-        """Extend the reserve to its full size if the disk has twice the missing space.
+        """Extend the reserve to its full size if twice the missing space is free.
 
         On a small disk, the first reserve takes at most a quarter of the free space.
         """

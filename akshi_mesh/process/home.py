@@ -223,7 +223,7 @@ class HomeBusy(Unreachable):
 
 @dataclass(frozen=True, slots=True)
 class Home:
-    """The paths in one home directory. Constructing a `Home` does not touch the disk."""
+    """The paths in one home directory. Constructing a `Home` performs no I/O."""
 
     path: Path
     runtime_dir: Path | None = None  # $XDG_RUNTIME_DIR

@@ -161,7 +161,7 @@ class QueuedStream(io.TextIOBase):
         while rest:
             try:
                 rest = rest[os.write(self._descriptor, rest) :]
-            except BlockingIOError:  # another process has made the shared descriptor non-blocking
+            except BlockingIOError:  # another process made the shared descriptor non-blocking
                 poller = select.poll()
                 poller.register(self._descriptor, select.POLLOUT)
                 poller.poll()

@@ -15,7 +15,7 @@ from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.process.home import Home
 
 UPLOAD_BYTES_MAX: Final = 34 << 20  # above the maximum package size
-UPLOADS_MAX: Final = 8  # any more evict the oldest
+UPLOADS_MAX: Final = 8  # beyond this, the oldest upload is deleted
 _ID: Final = re.compile(r"[0-9a-f]{32}")
 
 

@@ -121,7 +121,7 @@ class Database:
         self._path = path
         self._durability = durability
         self._depth = 0
-        self._has_begun = False  # whether SQLite's transaction has begun within our outermost block
+        self._has_begun = False  # whether SQLite's transaction is open within our outermost block
         self._sync_wanted = False
         self._is_flush_required = self._is_flush_deferred = False  # for the open transaction
         self._make_room: MakeRoom | None = None  # frees disk space if the commit is urgent
@@ -136,8 +136,8 @@ class Database:
         self.stops: Callable[[], bool] = bool
         self.migrated: Path | None = None  # the backup of a database that was migrated
         self.commits = 0  # outermost commits since the start
-        self.failures = 0  # statements that failed because of the disk or another program
-        self.syncs = 0  # commits that have waited for the disk
+        self.failures = 0  # statements that failed with a storage or locking error
+        self.syncs = 0  # commits that waited for fsync
         self.flushed = 0  # everything up to this position is on disk
         self.required = 0  # messages to peers wait until `flushed` reaches this position
         # Hooks for tables that buffer state in memory. They write it before each commit and
@@ -662,7 +662,7 @@ def _as_store_error(error: apsw.Error, where: apsw.Connection | str) -> Exceptio
 
 
 def _for_reading(path: str) -> tuple[str, int]:
-    """Return the URI and the flags with which SQLite opens `path` read-only."""
+    """Return the URI and SQLite flags for opening `path` read-only."""
     if _is_at_rest(Path(path)):
         name = f"file:{quote(path)}?immutable=1"
         return name, apsw.SQLITE_OPEN_READONLY | apsw.SQLITE_OPEN_URI

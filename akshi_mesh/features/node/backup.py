@@ -53,9 +53,7 @@ STALE_S: Final = 86_400.0  # age at which the leftovers of a killed backup are d
 _TAG_BYTES: Final = sodium.crypto_secretstream_xchacha20poly1305_ABYTES
 _LAST: Final = sodium.crypto_secretstream_xchacha20poly1305_TAG_FINAL
 _MORE: Final = sodium.crypto_secretstream_xchacha20poly1305_TAG_MESSAGE
-_SKIPPED_NAMES: Final = frozenset(
-    {"__pycache__", "node_modules"}
-)  # unused by the Python agent runtime
+_SKIPPED_NAMES: Final = frozenset({"__pycache__", "node_modules"})  # unused by Python agents
 
 
 @dataclass(frozen=True, slots=True)

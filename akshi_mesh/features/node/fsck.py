@@ -269,7 +269,7 @@ async def _check_with_own_zygote(home: Home, minimum: Level) -> list[Finding]:
 
 
 async def check_databases(databases: Databases, home: Home) -> list[Finding]:
-    """Check every agent database, including those of agents that are no longer configured."""
+    """Check every agent database, even for agents that are no longer configured."""
     findings: list[Finding] = []
     for agent in databases.agents():
         try:

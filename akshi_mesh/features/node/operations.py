@@ -58,7 +58,7 @@ class IsolationInfo(TypedDict):
 
 
 class MachineReport(TypedDict):
-    """The result of a check of the machine, the home and the configuration."""
+    """The result of checking the machine, the home and the configuration."""
 
     at_ms: int
     isolation: list[IsolationInfo]

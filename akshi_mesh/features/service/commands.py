@@ -48,7 +48,7 @@ RestartSec=2
 # Restarting does not fix an invalid configuration or a refused start.
 RestartPreventExitStatus=2 3
 KillMode=mixed
-# If the kernel kills an agent for lack of memory, the node keeps running.
+# If the OOM killer kills an agent, the node keeps running.
 OOMPolicy=continue
 # Each agent with a workspace gets its own cgroup.
 Delegate=memory pids
