@@ -227,7 +227,7 @@ app.add_command(
 
 
 def onboard() -> None:
-    """Print a guide that teaches a coding agent how to write Akshi agents.
+    """Print a guide that teaches a coding agent to write agents.
 
     Example: akshi-node onboard >> AGENTS.md
     """

@@ -45,7 +45,7 @@ if TYPE_CHECKING:
 
 
 def doctor(session: Session) -> None:
-    """Diagnose problems with the machine and the node, and suggest fixes.
+    """Diagnose the machine and the node, and suggest fixes.
 
     Example: akshi-node doctor
     """

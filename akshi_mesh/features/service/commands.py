@@ -92,7 +92,7 @@ def install(
         ),
     ] = None,
 ) -> None:
-    """Install a systemd service that starts the node now and at every boot.
+    """Start the node now and at every boot, as a systemd service.
 
     Example: akshi-node service install
     """
