@@ -54,6 +54,7 @@ from akshi_mesh.errors import CommandFailed, UsageError
 from akshi_mesh.feature import has
 from akshi_mesh.http.messages import write_head
 from identity.blobs import PIECE_BYTES, blob_at, fits_inline, kind_of
+from sandbox.formats.hints import run_on
 from sync.tasks.states import TaskState
 
 if TYPE_CHECKING:
@@ -590,7 +591,7 @@ class _Requests:
         if str(refusal) not in {*unknown, f"no such operation: {operation.name}"}:
             return refusal
         is_local = isinstance(self._place, LocalNode)
-        hint = RESTART if is_local else f"upgrade the node; on its machine, run: {RESTART}"
+        hint = RESTART if is_local else f"upgrade the node; {run_on('its machine')} {RESTART}"
         return type(refusal)(f"{OLDER_NODE}: {refusal}", hint=hint)
 
     async def read(self, connection: "NodeConnection") -> bytes:

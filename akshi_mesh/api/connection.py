@@ -29,6 +29,7 @@ from typing import Any, Final, Protocol, TypeVar
 from akshi_mesh.api.errors import Unavailable
 from akshi_mesh.errors import UsageError
 from akshi_mesh.http.messages import END, End, Head, MalformedHttp, MessageReader
+from sandbox.formats.hints import RunOn
 
 ResultT = TypeVar("ResultT")
 
@@ -238,7 +239,7 @@ class RemoteNode:
     def _gone(self, why: str) -> NoNode:
         return NoNode(
             f"could not reach a node at {self._name}: {why}",
-            hint="on that machine: akshi-node status",
+            hint=f"{RunOn.THAT_MACHINE} akshi-node status",
         )
 
 

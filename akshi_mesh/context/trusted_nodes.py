@@ -7,6 +7,7 @@ from typing import NamedTuple, Protocol
 from identity.keys import Did
 from identity.membership import Membership, RevocationList
 from identity.trust import Trusted, TrustStore
+from sandbox.formats.hints import RunOn
 
 
 class KnownMember(NamedTuple):
@@ -153,7 +154,7 @@ def hint_for_tag(trust: TrustedNodes, tag: str) -> str:
     """Return the hint for a tag that no node has."""
     if not trust.store.fleets:
         return f"akshi-node trust add PEER --tag {tag}"
-    invite = f"on the registrar: akshi-node fleet invite --tag {tag}"
+    invite = f"{RunOn.REGISTRAR} akshi-node fleet invite --tag {tag}"
     if own_membership(trust) is None:
         return invite
     return f"to see the tags: akshi-node fleet members; to add a node, {invite}"

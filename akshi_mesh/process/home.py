@@ -49,6 +49,7 @@ from akshi_mesh.errors import Refused, Unreachable, UsageError
 from akshi_mesh.process.disk_reserve import DiskReserve
 from identity.file_format import HOME_FORMAT, check_format
 from identity.files import make_private_directory, move_away
+from sandbox.formats.hints import run_on
 
 if TYPE_CHECKING:
     from identity.keys import Did
@@ -210,7 +211,7 @@ class HomeBusy(Unreachable):
         elif holder.elsewhere:
             what = f"the node at {path} is running {holder.elsewhere}"
             super().__init__(
-                what, hint="on that machine or in that container, run: akshi-node stop"
+                what, hint=f"{run_on('that machine or in that container')} akshi-node stop"
             )
         elif holder.work == "node":
             what = f"process {holder.pid} is already running the node at {path}"

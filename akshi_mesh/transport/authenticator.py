@@ -69,6 +69,7 @@ from akshi_mesh.transport.limits import (
 )
 from akshi_mesh.transport.wire import LENGTH_BYTES, READY, RecordReader, RecordWriter, pack
 from identity.keys import Did, SigningKey
+from sandbox.formats.hints import RunOn
 from sandbox.pacing.rate import LoopShare
 from sync.errors import StorageUnavailable
 from sync.hook import Hook
@@ -236,7 +237,7 @@ class Authenticator:
             raise Unanswered(
                 "no answer: it may not trust this node, or be in a network other than"
                 f" {self._network!r}",
-                hint=f"on the other machine: {command}",
+                hint=f"{RunOn.OTHER_MACHINE} {command}",
             )
         keys = dialling.settle(message, now_ms)
         if self.members().has_fleets and not secret:

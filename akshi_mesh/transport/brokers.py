@@ -44,6 +44,7 @@ from akshi_mesh.transport.copies import DuplicateNodeDetector, NodeRun
 from akshi_mesh.transport.errors import BrokerLost, NoAddressAnswers, NotReached, key_shared
 from akshi_mesh.transport.iroh_relay import IrohAccess, IrohRelay
 from akshi_mesh.transport.limits import THROUGH, SourceBudgets, StrangerLogLimit
+from sandbox.formats.hints import RunOn
 from sandbox.pacing.backoff import Backoff
 from sandbox.pacing.rate import TokenBucket
 
@@ -228,7 +229,7 @@ class Brokers:
         except NotReached as failure:
             if stream is not None and stream.is_absent:
                 hint = (
-                    f'on the other machine: akshi-node run, with "{broker.url}" in [mesh] brokers'
+                    f'{RunOn.OTHER_MACHINE} akshi-node run, with "{broker.url}" in [mesh] brokers'
                 )
                 why = f"the peer is not at the broker {broker.url}"
                 raise NoAddressAnswers(why, hint=hint) from failure

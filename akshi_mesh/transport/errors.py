@@ -17,6 +17,7 @@ No message of these errors contains a key, a secret or the body of a message.
 from typing import Final
 
 from identity.errors import AkshiError
+from sandbox.formats.hints import RunOn
 
 # The reason given, also to the peer, when an unexpected exception ends a dial or link.
 BUG: Final = "internal error; see `link.bug` in the log"
@@ -173,13 +174,15 @@ def no_address(me: str) -> NoAddressAnswers:
     """Return the failure to reach a peer without a known address; `me` is the DID of this node."""
     command = f"akshi-node trust add {me} --address HOST:PORT"
     why = "the peer has no known address, so it must connect to this node"
-    return NoAddressAnswers(why, hint=f"{ELSEWHERE}; or on the other machine: {command}")
+    return NoAddressAnswers(why, hint=f"{ELSEWHERE}; or {RunOn.OTHER_MACHINE} {command}")
 
 
 def key_shared(whose: str, *, is_claim: bool = False) -> DialFailed:
     """Return the error for two running nodes sharing a key. `is_claim`: a peer reported it."""
     why = f"two running nodes use the key of {whose}, a home was copied"
-    hint = "stop one of them; on that machine: akshi-node init --home NEW, and trust its new key"
+    hint = (
+        f"stop one of them; {RunOn.THAT_MACHINE} akshi-node init --home NEW, and trust its new key"
+    )
     hint += ", or let it join the fleet"
     if is_claim:
         return DialFailed(f"the peer says: {why}", hint=f"if you have copied the home, {hint}")

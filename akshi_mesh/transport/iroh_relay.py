@@ -31,6 +31,7 @@ from akshi_mesh.transport.iroh_side.frames import FRAME, IrohFrame, frame
 from akshi_mesh.transport.limits import THROUGH, StrangerLogLimit
 from identity.keys import SigningKey
 from sandbox.errors import JailMissing
+from sandbox.formats.hints import RunOn
 from sandbox.jail.policy import JailPolicy
 from sandbox.pacing.backoff import Backoff
 from sandbox.pacing.rate import LoopShare, settle
@@ -179,7 +180,7 @@ class IrohRelay:
             raise NoAddressAnswers(str(self.error), hint=self.error.hint)
         raise NoAddressAnswers(
             f"the peer is not at the relay {self.url}, or does not trust this node",
-            hint=f'on the other machine: akshi-node run, with "{self.url}" in [mesh] brokers;'
+            hint=f'{RunOn.OTHER_MACHINE} akshi-node run, with "{self.url}" in [mesh] brokers;'
             f" and: akshi-node trust add {self._access.key.did}",
         )
 

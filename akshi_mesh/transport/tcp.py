@@ -32,6 +32,7 @@ from akshi_mesh.transport.errors import (
     NoAddressAnswers,
 )
 from identity.errors import AkshiError
+from sandbox.formats.hints import RunOn
 from sandbox.pacing.socket_stream import FastSocketStream
 
 CONNECT_S: Final = 5.0
@@ -222,7 +223,7 @@ def _failure(why: str, address: Address) -> NoAddressAnswers:
         again = f"if it runs, start it again with --listen {listen} --keep"
         wildcard = Address("::" if ":" in address.host else "0.0.0.0", address.port)  # noqa: S104
         older = "" if address.is_local else f" (before release 0.4: {wildcard})"
-        hint = f"on the other machine: akshi-node run; {again}{older}"
+        hint = f"{RunOn.OTHER_MACHINE} akshi-node run; {again}{older}"
     elif why == os.strerror(errno.ENETUNREACH).lower():
         hint = f"connect this machine to its network; {ELSEWHERE}"
     return NoAddressAnswers(f"{address}: {why}", hint=hint)

@@ -21,6 +21,7 @@ from sandbox.agents.job_mark import ACTED, PROMPTED, RESUMES_MAX, STOPPED, mark_
 from sandbox.agents.task_context import TaskContext
 from sandbox.audit import AuditEvent
 from sandbox.errors import AuditUnavailable, FaultCode, PortRefused
+from sandbox.formats.hints import run_on
 from sandbox.hostcall import AttemptLimits
 from sandbox.pacing import alarm
 from sandbox.pacing.signal import Signal
@@ -39,7 +40,7 @@ _INTERRUPTED: Final = {
     STOPPED: "the task was interrupted when its node was stopped or restored",
     mark_of(RESUMES_MAX): f"the task was interrupted {RESUMES_MAX + 1} times",
 }
-_HALTED: Final = "payments are stopped; to continue, on its node, run: akshi-node spend resume"
+_HALTED: Final = f"payments are stopped; to continue, {run_on('its node')} akshi-node spend resume"
 
 
 class ConversationTurns:

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING
 from identity.errors import Malformed
 from identity.trust import CAPS_MAX, Capability, CapRight, DailySpend, Scope, TrustStore
 from sandbox.errors import FaultCode, MalformedInput
+from sandbox.formats.hints import RunOn
 from sandbox.rules.budget import Money
 from sandbox.rules.endpoint import EndpointRule, Url
 from sandbox.rules.names import CLIENT
@@ -185,7 +186,7 @@ def _all_missing(permissions: Permissions, use: Use, agent: "AgentSpec") -> str:
 
 def _spend_remedy(permissions: Permissions) -> str:
     command = permissions.hint.replace(permissions.who, permissions.name or permissions.who)
-    place = "on the agent's node, run: " if command.startswith("akshi-node ") else ""
+    place = f"{RunOn.AGENT_NODE} " if command.startswith("akshi-node ") else ""
     return f"; {place}{command} --spend AMOUNT/day" if command else ""
 
 

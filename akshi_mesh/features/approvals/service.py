@@ -56,6 +56,7 @@ from identity.envelope import APPROVAL_LIFE_MS_MAX, Envelope, Kind, seal
 from identity.errors import Malformed
 from identity.keys import Did, SigningKey
 from sandbox.errors import AuditUnavailable, SandboxError
+from sandbox.formats.hints import run_on
 from sandbox.pacing.rate import LoopShare
 from sandbox.pacing.signal import Signal
 from sandbox.ports import AuditPort
@@ -510,7 +511,7 @@ class ApprovalService:
         raise Denied(
             f"{info['name']} did not offer this node a rule: only its owner and own devices "
             "can answer with 'always'",
-            hint=f"on {info['name']}, run: akshi-node approvals always {info['id']}",
+            hint=f"{run_on(info['name'])} akshi-node approvals always {info['id']}",
         )
 
     async def _allow_for_device(

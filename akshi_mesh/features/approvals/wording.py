@@ -16,6 +16,7 @@ from akshi_mesh.features.approvals.operations import ApprovalInfo, decoded
 from akshi_mesh.features.approvals.reasons import objection_outline, objection_warning
 from akshi_mesh.presentation.escape import readable
 from sandbox.errors import MalformedInput
+from sandbox.formats.hints import run_on
 from sandbox.formats.plain_text import truncate
 from sandbox.hostcall import FUNCTIONS
 from sandbox.rules.budget import Money
@@ -218,7 +219,7 @@ def _warning(info: ApprovalInfo) -> tuple[str, str]:
         stores=tuple(fields.get("stores", ())),
         has_link=fields.get("has_link", False),
     )
-    where = "" if info["name"] == "self" else f"on {info['name']}, run: "
+    where = "" if info["name"] == "self" else f"{run_on(info['name'])} "
     clear = f"{where}akshi-node agents labels {info['agent']} --clear"
     return objection_warning(objection), clear if objection.stores else ""
 

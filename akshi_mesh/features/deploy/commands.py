@@ -17,6 +17,7 @@ from akshi_mesh.features.deploy.operations import (
     ReceivedOrder,
     show_line,
 )
+from sandbox.formats.hints import run_on
 
 POLL_S: Final = 0.2
 NAMED_MAX: Final = 5  # nodes in one hint
@@ -112,7 +113,7 @@ def _print(session: Session, deployment: Deployment) -> None:
             )
             nodes.setdefault((purpose, target.hint), []).append(target.node)
     for (purpose, hint), names in nodes.items():
-        output.note(f"{purpose}, on {_named(names)}, run: {hint}")
+        output.note(f"{purpose}, {run_on(_named(names))} {hint}")
 
 
 def _row(target: DeployTarget) -> tuple[str, ...]:

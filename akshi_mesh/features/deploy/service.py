@@ -38,6 +38,7 @@ from akshi_mesh.features.deploy.transfer import PackageFetcher
 from akshi_mesh.features.deploy.view import DeploymentViews
 from akshi_mesh.process.uploads import Uploads
 from akshi_mesh.transport.errors import DialFailed
+from sandbox.formats.hints import RunOn
 from sync.errors import PeerTooOld
 from sync.support import Feature
 
@@ -122,7 +123,7 @@ class DeployService(StoppedDeploy):
         if answer.errors is None:
             words = f"{_deployer(self.node, peer)} --agent {agent} --errors"
             why = f"{name} does not let this node read the errors of {agent}"
-            raise Denied(why, hint=f"on that machine: akshi-node deploy allow {words}")
+            raise Denied(why, hint=f"{RunOn.THAT_MACHINE} akshi-node deploy allow {words}")
         return [
             agents.LogLine(number, error.at_ms, error.task.hex(), error.kind, error.text, "")
             for number, error in enumerate(answer.errors, 1)

@@ -26,6 +26,7 @@ from akshi_mesh.features.fleet.operations import (
     RevokedMembers,
 )
 from identity.errors import AkshiError
+from sandbox.formats.hints import run_on
 
 if has("pool", "operations"):
     from akshi_mesh.features.pool import operations as pool_operations
@@ -295,7 +296,7 @@ def _print_line(made: NewLine) -> None:
     for right in made.proposed:
         output.note(f"it proposes: {right}")
     typed = "akshi-node join --accept --start" if made.proposed else "akshi-node join"
-    output.hint(f"copy the invitation; on each machine, run: {typed}")
+    output.hint(f"copy the invitation; {run_on('each machine')} {typed}")
 
 
 def _print_revoked(result: RevokedMembers) -> None:

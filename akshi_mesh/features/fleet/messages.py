@@ -16,14 +16,15 @@ from akshi_mesh.transport.handshake import IK, Handshake, known_static, prologue
 from identity.cbor import OPTIONAL, Between, Length, Record
 from identity.keys import PUBLIC_KEY_BYTES, SigningKey
 from identity.membership import TAGS_MAX
+from sandbox.formats.hints import RunOn
 
 REQUEST_BYTES_MAX: Final = 3_072
 ANSWER_BYTES_MAX: Final = 65_000
 PAGE_MAX: Final = 256  # members per response
-NEW_LINE: Final = "on the registrar: akshi-node fleet invite"
+NEW_LINE: Final = f"{RunOn.REGISTRAR} akshi-node fleet invite"
 NEW_KEY: Final = "only a new key can join: akshi-node init --home NEW"
 SET_CLOCK: Final = "timedatectl set-ntp true"
-NEW_NAME: Final = "choose another --name; or, on the registrar: akshi-node fleet revoke NODE"
+NEW_NAME: Final = f"choose another --name; or, {RunOn.REGISTRAR} akshi-node fleet revoke NODE"
 REMEDIES: Final = ("", NEW_LINE, NEW_KEY, SET_CLOCK, NEW_NAME)
 _Number = Annotated[int, Between(0, (1 << 63) - 1)]
 _Word = Annotated[str, Length(0, 64)]

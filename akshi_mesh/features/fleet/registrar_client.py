@@ -21,6 +21,7 @@ from akshi_mesh.transport.circuit import ABSENT, subject_name
 from akshi_mesh.transport.errors import BrokerLost, HandshakeFailed, LoginRefused
 from akshi_mesh.transport.wire import LENGTH_BYTES
 from identity.keys import SigningKey
+from sandbox.formats.hints import RunOn, run_on
 from sandbox.pacing.backoff import Backoff
 
 ANSWER_S: Final = 6.0  # per path; the registrar waits for a new mailbox before it responds
@@ -28,7 +29,8 @@ STARTING_S: Final = 4.0  # for a broker or a registrar that was just started to 
 PAUSE_FIRST_S: Final = 0.2
 PAUSE_MAX_S: Final = 2.0
 LOOK_AT_REGISTRAR: Final = (
-    "check that the registrar and its broker are running; on the registrar, run: akshi-node doctor"
+    f"check that the registrar and its broker are running; {run_on('the registrar')} akshi-node "
+    "doctor"
 )
 
 Exchange = Callable[[bytes], Awaitable[bytes]]
@@ -208,6 +210,6 @@ class RegistrarClient:
             return Denied(str(refusal), hint=refusal.hint or "")
         if holders == [self.key.public_key]:
             why = f"{refusal}: this node was revoked, or has been offline for too long"
-            return Denied(why, hint="on the registrar: akshi-node fleet members --all")
+            return Denied(why, hint=f"{RunOn.REGISTRAR} akshi-node fleet members --all")
         why = f"{refusal}: the invitation has expired, or was ended or revoked"
-        return Denied(why, hint="on the registrar: akshi-node fleet lines")
+        return Denied(why, hint=f"{RunOn.REGISTRAR} akshi-node fleet lines")

@@ -18,6 +18,7 @@ from akshi_mesh.errors import UsageError
 from akshi_mesh.features.grant import operations
 from akshi_mesh.features.grant.operations import GrantInfo
 from identity.files import write_own
+from sandbox.formats.hints import RunOn
 
 TEXT_BYTES_MAX = 64 * 1024
 SHORT_DIGITS = 12
@@ -76,9 +77,7 @@ def make(
             raise UsageError(f"{out}: {(failure.strerror or 'unusable').lower()}") from failure
     session.answer(grant, text=f"written: {out}" if out else grant.text)
     if not session.as_json:
-        output.hint(
-            f"on the holder's node, run: akshi-node grant use {shlex.quote(str(out or '-'))}"
-        )
+        output.hint(f"{RunOn.HOLDER_NODE} akshi-node grant use {shlex.quote(str(out or '-'))}")
 
 
 def use(

@@ -22,6 +22,7 @@ from akshi_mesh.features.invite.operations import InvitationInfo, Joined
 from akshi_mesh.transport.address import Address
 from akshi_mesh.transport.errors import ELSEWHERE
 from akshi_mesh.transport.limits import THROUGH
+from sandbox.formats.hints import run_on
 
 SHORT_DIGITS = 12
 LINE_CHARS_MAX = 4_096  # longer than any valid invitation
@@ -112,7 +113,7 @@ def invite(
     _print_ways(made)
     needs.note_missing(name, cap or (), spend)
     output.note(f"works once, until {output.when(made.until_ms)}")
-    output.hint("copy the invitation; on the other machine, run: akshi-node join")
+    output.hint(f"copy the invitation; {run_on('the other machine')} akshi-node join")
 
 
 def _print_ways(made: operations.NewInvitation) -> None:

@@ -16,6 +16,7 @@ from akshi_mesh.features.invite.invitation import Invitation
 from akshi_mesh.transport.broker_url import BrokerUrl
 from akshi_mesh.transport.errors import BrokerLost
 from akshi_mesh.transport.iroh_library import require_iroh
+from sandbox.formats.hints import RunOn
 
 # n0's public iroh relays, each with the largest UTC offset, in hours, that it is chosen for. The
 # time zone is used because measuring latency would contact all of them.
@@ -105,7 +106,8 @@ def agrees_to_line(session: Session, line: str, *, yes: bool) -> bool:
         if yes:
             output.note("--anywhere has no effect, since the invitation has no relay")
             output.hint(
-                "for an invitation with a relay, on the other machine: akshi-node invite --anywhere"
+                f"for an invitation with a relay, {RunOn.OTHER_MACHINE} akshi-node invite "
+                "--anywhere"
             )
         return False
     agreed = _agreed(session)

@@ -34,6 +34,7 @@ from identity.keys import Did
 from identity.trust import CapRight, DailySpend, Right, Scope, Trusted
 from sandbox.audit import AuditEvent
 from sandbox.errors import AuditUnavailable
+from sandbox.formats.hints import RunOn
 from sandbox.rules.permissions import read_scope
 from sync.errors import StorageUnavailable, StoreFull
 from sync.storage.database import Database
@@ -59,7 +60,7 @@ LIFE_MS_MAX: Final = 7 * 24 * 3_600_000
 KEPT_MS: Final = 30 * 24 * 3_600_000  # how long unused invitations are kept after expiry
 OPEN_MAX: Final = 64
 PREFIX_DIGITS_MIN: Final = 4
-FROM_AFAR: Final = "from another network, on the other machine: akshi-node invite --anywhere"
+FROM_AFAR: Final = f"from another network, {RunOn.OTHER_MACHINE} akshi-node invite --anywhere"
 TO_AGREE: Final = "to review what the relay can see and agree to it: akshi-node join"
 APPROVES: Final = "approves"  # stored among the capabilities of an own-device invitation
 
@@ -425,7 +426,7 @@ class InviteService:
             raise Denied(
                 f"{did} did not accept the invitation: it has expired, was withdrawn, or was "
                 "already used",
-                hint="on the other machine: akshi-node invite list",
+                hint=f"{RunOn.OTHER_MACHINE} akshi-node invite list",
             ) from failure
         except DialFailed as failure:
             raise Denied(f"{did} refused the connection: {failure}") from failure
@@ -574,7 +575,7 @@ def _unreached(
     did = Did(invitation.inviter)
     if is_at_relay:  # on a relay, a node without an open invitation ignores unknown callers
         why = f"{did} did not respond: it is not running, or the invitation is no longer open"
-        return PeerSilent(why, hint="on the other machine: akshi-node invite list")
+        return PeerSilent(why, hint=f"{RunOn.OTHER_MACHINE} akshi-node invite list")
     if invitation.brokers:
         return PeerSilent(f"{did} cannot be reached: {failure}", hint=failure.hint or FROM_AFAR)
     if invitation.neighbours:

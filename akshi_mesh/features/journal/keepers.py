@@ -30,6 +30,7 @@ from identity.errors import AkshiError, IdentityError
 from identity.keys import Did
 from identity.membership import Membership
 from identity.trust import EVERY_MEMBER
+from sandbox.formats.hints import run_on
 from sandbox.pacing.backoff import Backoff
 from sandbox.pacing.signal import Signal
 from sync.errors import StorageUnavailable
@@ -341,14 +342,14 @@ class Keepers:
                     raise self._not_shared(journal, keeper)
         self._failed.add(key)
         why = f"the keeper {keeper.name} did not accept all entries"
-        raise JournalOutOfSync(why, hint=f"on {keeper.name}, run: akshi-node status")
+        raise JournalOutOfSync(why, hint=f"{run_on(keeper.name)} akshi-node status")
 
     def _not_shared(self, journal: str, keeper: Member) -> JournalOutOfSync:
         command = f"trust add {as_grantee(self.trust, Did(self.mesh.me))} --allow journal:{journal}"
         if self.policy.keeps(journal):
             command = f"journal share {journal} --with @{self.policy.tags(journal)[0]}"
         why = f"the keeper {keeper.name} does not share the journal with this node"
-        return JournalOutOfSync(why, hint=f"on {keeper.name}, run: akshi-node {command}")
+        return JournalOutOfSync(why, hint=f"{run_on(keeper.name)} akshi-node {command}")
 
     def _tell_peers(self) -> None:
         with suppress(StorageUnavailable):  # peers then get the update when they reconnect

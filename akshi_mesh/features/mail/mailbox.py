@@ -21,6 +21,7 @@ from akshi_mesh.transport.broker_session import BrokerSession
 from akshi_mesh.transport.circuit import DENIED, BrokerMessage, subject_name
 from akshi_mesh.transport.errors import MailRefused
 from akshi_mesh.transport.jetstream import NO_CONSUMER, NO_STREAM, NS, STREAM
+from sandbox.formats.hints import run_on
 from sandbox.pacing.backoff import Backoff
 from sandbox.pacing.rate import LoopShare
 
@@ -33,7 +34,7 @@ FRESH_S: Final = 1.0  # how long an "empty" result stays valid
 TIMEOUT_S: Final = 30.0  # reconnecting after a suspend takes up to 20 s
 _ACK: Final = f"{jetstream.ACKS}."
 _UPGRADE: Final = (
-    "upgrade the fleet's registrar, and start it; on the registrar, run: akshi-node doctor"
+    f"upgrade the fleet's registrar, and start it; {run_on('the registrar')} akshi-node doctor"
 )
 
 

@@ -9,8 +9,9 @@ from akshi_mesh.http.broker import broker_access
 from akshi_mesh.transport.broker_access import BrokerAccess
 from akshi_mesh.transport.broker_url import BrokerUrl
 from akshi_mesh.transport.iroh_relay import IrohAccess
+from sandbox.formats.hints import RunOn
 
-IN_A_FLEET: Final = "these credentials come from the fleet; on the registrar: akshi-node doctor"
+IN_A_FLEET: Final = f"these credentials come from the fleet; {RunOn.REGISTRAR} akshi-node doctor"
 REVOKED: Final = "this node was revoked from its fleet: akshi-node fleet leave"
 
 

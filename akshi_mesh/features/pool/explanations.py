@@ -10,6 +10,7 @@ from typing import Final
 
 from akshi_mesh.compat.reason_texts import PoolEnd, pool_end_in
 from akshi_mesh.features.pool.messages import Standing
+from sandbox.formats.hints import RunOn
 from sync.tasks.pools import OrderQueue
 
 
@@ -33,18 +34,21 @@ EMPTY: Final = "no node has the tag "
 # Ordered by relevance: the first entry that applies determines the hint.
 _WORDS: Final[Mapping[Standing | NoResponseReason, tuple[str, str]]] = {
     Standing.OPEN: ("busy", ""),
-    Standing.NO_RIGHT: ("without the right a2a:{agent} for this node", "on each member: {grant}"),
+    Standing.NO_RIGHT: (
+        "without the right a2a:{agent} for this node",
+        f"{RunOn.EACH_MEMBER} {{grant}}",
+    ),
     Standing.NO_AGENT: ("without an agent {agent}", "{listing}"),
-    Standing.STOPPED: ("with {agent} stopped", "on each member: akshi-node agents list"),
+    Standing.STOPPED: ("with {agent} stopped", f"{RunOn.EACH_MEMBER} akshi-node agents list"),
     Standing.UNABLE: ("lacking a model, secret, folder or server", "{listing}"),
     Standing.FAILING: ("whose last tasks have failed", "{listing}"),
-    Standing.DRAINING: ("draining", "on a member: akshi-node fleet resume"),
+    Standing.DRAINING: ("draining", f"{RunOn.A_MEMBER} akshi-node fleet resume"),
     NoResponseReason.OLD: (
         "of a release without pools",
         "upgrade the members; see: akshi-node peers",
     ),
     NoResponseReason.SILENT: ("not answering", "akshi-node peers"),
-    NoResponseReason.ABSENT: ("not linked", "on a member: akshi-node run"),
+    NoResponseReason.ABSENT: ("not linked", f"{RunOn.A_MEMBER} akshi-node run"),
 }
 _ENDS: Final[Mapping[PoolEnd | None, Obstacle]] = {
     "no-member": NoCandidateReason.NO_MEMBER,

@@ -23,6 +23,7 @@ from identity.envelope import Kind
 from identity.keys import Did
 from sandbox.agents.agent import Condition
 from sandbox.agents.supervisor import Supervisor
+from sandbox.formats.hints import RunOn
 from sandbox.rules.approvals import Approval, ApprovalState
 from sandbox.rules.remedies import allow_command, trust_command
 from sync.clock import Moment
@@ -73,7 +74,7 @@ def hint_for_peer(view: TaskView, *, me: Did | str) -> str:
     """
     if view.is_by_peer and view.reason.startswith(REFUSED_RIGHT):
         command = _grant(me, view.agent)
-        return f"if it has an agent {view.agent!r}, on the other machine: {command}"
+        return f"if it has an agent {view.agent!r}, {RunOn.OTHER_MACHINE} {command}"
     return ""
 
 
@@ -91,7 +92,7 @@ def hint_for_denied_call(view: TaskView, *, me: Did, as_member: Sequence[str] = 
     senders = (str(sender), *as_member)
     found = (trust_command(missing_trust_in(why, who), who, agent) for who in senders)
     command = next(filter(None, found), "") or allow_command(missing_right_in(why, agent))
-    return f"on the other machine: {command}" if command and not is_here else command
+    return f"{RunOn.OTHER_MACHINE} {command}" if command and not is_here else command
 
 
 def hint_for_owner(view: TaskView, *, agents: Collection[str], command: str = "") -> str:
@@ -241,14 +242,14 @@ class Explainer:
         # An agent's own progress never has this state.
         is_submitted = view.state is TaskState.SUBMITTED
         if is_submitted and view.progress and status_text(view.progress) == HELD:
-            resume = f"on the other machine: akshi-node task resume {view.id.hex()}"
+            resume = f"{RunOn.OTHER_MACHINE} akshi-node task resume {view.id.hex()}"
             return quoted(self.name_of(view.peer), HELD), resume
         state = self.state_there(view.peer, view.agent) if self._is_open_on_peer(view) else ""
         if state == Condition.STARTING and self.clock().wall_ms - view.created_ms >= SLOW_START_MS:
             return f"agent {view.agent} is starting on {self.name_of(view.peer)}", ""
         if state == Condition.STOPPED:
             why = f"agent {view.agent} is stopped on {self.name_of(view.peer)}"
-            return why, f"on the other machine: {AGENTS}"
+            return why, f"{RunOn.OTHER_MACHINE} {AGENTS}"
         here = self._waits_here(view)
         told = self._reported_wait_text(view)
         is_subtask = bool(told[0]) and _reported_wait(view) is WaitReason.SUBTASK
@@ -271,7 +272,7 @@ class Explainer:
             return "", ""
         if wait is not WaitReason.APPROVAL:
             return self.placed(view, wait), ""
-        where = "" if self.is_asked_by(view.peer) else "on the other machine: "
+        where = "" if self.is_asked_by(view.peer) else f"{RunOn.OTHER_MACHINE} "
         return self.placed(view, wait), f"{where}akshi-node approvals list"
 
     def is_held(self, view: TaskView) -> bool:

@@ -20,6 +20,7 @@ from identity.files import load_trust, save_trust
 from identity.grants import Grant, GrantHop
 from identity.keys import Did
 from identity.trust import EVERY_MEMBER, NOTHING, Fleet, Right, Scope, TagLine, Trusted, TrustStore
+from sandbox.formats.hints import run_on
 from sandbox.rules.budget import Money
 from sandbox.rules.permissions import Permissions, client_in, permissions_of, permissions_of_client
 from sync.clock import latest_ms
@@ -437,7 +438,9 @@ class PeerPolicy:
         """
         if peer != self._me and not self._trust.covers(peer, "a2a", agent):
             command = f"{self._trust.command_for(peer)} --allow a2a:{agent}"
-            return f"{REFUSED_RIGHT}a2a:{agent}; if the agent exists, on its node, run: {command}"
+            return (
+                f"{REFUSED_RIGHT}a2a:{agent}; if the agent exists, {run_on('its node')} {command}"
+            )
         if agent not in self._agents:
             return f"no agent {agent!r} on this node"
         return None

@@ -26,6 +26,7 @@ from akshi_mesh.storage.audit_log import refuse_without_storage
 from identity.keys import Did
 from sandbox.agent_spec import KEEP_DAYS, AgentSpec
 from sandbox.errors import FaultCode, PortRefused
+from sandbox.formats.hints import run_on
 from sandbox.pacing.ticks import wait_tick
 from sandbox.runtimes.native import workspace_jail
 from sandbox.runtimes.native.in_jail.acp.akshi_git import is_fetch
@@ -222,7 +223,7 @@ class WorkspaceService:
         idle = (Workspace(directory) for directory in directories if directory not in self._busy)
         single = [workspace for workspace in idle if not workspace.facts.is_named]
         if not single:
-            why = f"{agent} has {WORKSPACES_MAX} workspaces; to remove some, on its node, run:"
+            why = f"{agent} has {WORKSPACES_MAX} workspaces; to remove some, {run_on('its node')}"
             raise PortRefused(FaultCode.UNAVAILABLE, f"{why} akshi-node workspace list")
         try:
             await self._delete(

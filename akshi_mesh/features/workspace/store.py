@@ -19,6 +19,7 @@ from typing import Final
 
 from identity.files import replace_file
 from sandbox.errors import FaultCode, PortRefused
+from sandbox.formats.hints import run_on
 from sandbox.rules.labels import Label
 
 ID_BYTES: Final = 10  # the id is this many bytes of the conversation's key
@@ -115,4 +116,6 @@ class WorkspaceStore:
 def not_stored(failure: OSError) -> PortRefused:
     """Return the error for a task whose workspace could not be written."""
     why = f"could not write the task's workspace: {(failure.strerror or 'unknown').lower()}"
-    return PortRefused(FaultCode.UNAVAILABLE, f"{why}; on its node, run: akshi-node workspace list")
+    return PortRefused(
+        FaultCode.UNAVAILABLE, f"{why}; {run_on('its node')} akshi-node workspace list"
+    )
