@@ -16,6 +16,7 @@ from akshi_mesh.cli.output import progress
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command, group
 from akshi_mesh.errors import CommandFailed, Unreachable, UsageError
+from akshi_mesh.presentation.escape import escape_text
 from akshi_mesh.process.background import fork_until_ready
 from akshi_mesh.process.home import Home
 from testnet import control
@@ -311,14 +312,19 @@ def _say_what_to_try(mesh: LocalMesh, agent: str | None, is_fleet: bool) -> None
     home = shlex.quote(str(mesh.nodes[0].home.path))
     targets = [mesh.nodes[-1].name]
     if is_fleet:
-        output.print_lines(f"try: akshi-node fleet members --home {home}")
+        _suggest(f"akshi-node fleet members --home {home}")
         if len(mesh.nodes) > 1:
             targets.append("@worker")
     if agent is not None:
         for target in targets:
-            output.print_lines(f"try: akshi-node task send {target}/{agent} hello --home {home}")
+            _suggest(f"akshi-node task send {target}/{agent} hello --home {home}")
     if not is_fleet:
-        output.print_lines(f"try: akshi-node journal append notes hello --home {home}")
+        _suggest(f"akshi-node journal append notes hello --home {home}")
+
+
+def _suggest(command_line: str) -> None:
+    # Never wrap the line, because users copy it.
+    print(f"try: {escape_text(command_line)}", flush=True)
 
 
 def _program() -> str:

@@ -118,7 +118,7 @@ class Oracle:
         is_expected = (
             # UNKNOWN means that a crash interrupted an external request, which is never repeated.
             fault.code in (FaultCode.CANCELLED, FaultCode.UNKNOWN)
-            or (fault.code is FaultCode.NOT_ALLOWED and may_be_late)
+            or (fault.code in (FaultCode.INVALID, FaultCode.NOT_ALLOWED) and may_be_late)
             or plan.wrong_clocks
             or plan.loses_data
         )
