@@ -161,7 +161,8 @@ def checkout(session: Session, remote: Remote, branch: str | None) -> None:
         for path in run:
             output.note(f"git or an editor may run this, so read it first: {path!r}")
         hints = _hints(repository, remote, branch, has_hooks=bool(run))
-        if tip not in (facts["tip"], seen, old):
+        is_joined = tip not in (facts["tip"], seen, old)
+        if is_joined and not git.is_ancestor(sent[0], facts["tip"]):
             earlier = (seen or old)[:12]
             output.note(f"the agent replaced work that you fetched; it remains in commit {earlier}")
         if not is_moved and not lost:

@@ -409,8 +409,9 @@ def test_each_turn_is_a_commit_and_the_branch_only_grows(ends):
 def test_the_branch_also_grows_if_the_workspace_records_no_turns(ends):
     for number, commit in enumerate(("", "", f"{COMMIT} A", f"{COMMIT} B --amend", "")):
         ends.agent(f"echo {number} > a; {commit}")
-        ends.publish()
+        said = ends.publish()
         assert git(ends.mine, "show", "coder/fix:a") == str(number)
+        assert ("replaced work" in said) == (number in (1, 2, 3))
     assert ends.checkout() == "coder/fix: nothing new\n"
 
 
