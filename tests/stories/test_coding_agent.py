@@ -422,7 +422,7 @@ def test_the_chat_shows_the_patch_and_the_page_removes_the_workspace(both, chrom
         terminal.see("| -    return a - b")
         terminal.see("| +    return a + b")
         terminal.see("| +\\x1b[2J")
-        terminal.see("with changes.patch: type /save")
+        terminal.see("received changes.patch: type /save")
     name = server.process.client.call(tasks.conversations, "self/coder")[0]["context_id"]
     coded = base64.b64encode(SCRIPT.encode()).decode()
     Talk(server, name, "self/coder").sh(f"echo {coded} | base64 -d > a.html; seq 9000 > long")
