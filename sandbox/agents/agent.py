@@ -623,7 +623,7 @@ class Agent:
                         outcome = await outcome_in_workspace(session, self._pool.limits, directory)
                     else:
                         outcome = await session.outcome(self._pool.limits)
-            except PortRefused as refused:  # the disk cannot be written; the caller tries again
+            except PortRefused as refused:  # a write failed; the caller retries
                 return AttemptFailed(refused.fault.code.value, refused.fault.why)
             finally:
                 self.sessions.pop(task.id, None)

@@ -125,7 +125,7 @@ _EXPIRY_SLACK_S = 2.0  # lets an approval request report its own expiry first
 # Retries for storing a result. They take about an hour, during which the task keeps its worker.
 DISK_TRIES_MAX = 1_000
 _DISK_BACKOFF = Backoff(0.1, 4.0, jitter=0)
-_CALL_LIMIT = Fault(FaultCode.BUDGET_EXCEEDED, "this task has made the maximum number of calls")
+_CALL_LIMIT = Fault(FaultCode.BUDGET_EXCEEDED, "this task reached the maximum number of calls")
 
 WHY_CHARS_MAX = 2_000  # length of a guest's error message, which goes into a signed result
 _CODES = {
@@ -191,7 +191,7 @@ class Attempt:
 
     def accept(self, call: Call) -> None:
         """Register `call` in arrival order. Raises ProtocolBroken if it is out of sequence."""
-        # The node itself numbers a native agent's calls, to match those of earlier attempts.
+        # The node itself numbers a native agent's calls, to match earlier attempts.
         if call.number != self._next and not self.context.agent.command:
             raise ProtocolBroken("worker", why=f"expected call {self._next}, got {call.number}")
         self._next += 1

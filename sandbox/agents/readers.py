@@ -163,7 +163,7 @@ class Readers:
         self._hidden = hidden
         self._jail = jail
         self._busy = trio.CapacityLimiter(BUSY_MAX)
-        self._idle: dict[object, _ReaderProcess] = {}  # by user, the oldest first
+        self._idle: dict[object, _ReaderProcess] = {}  # by user, oldest first
         self._nursery: trio.Nursery | None = None
 
     async def run(

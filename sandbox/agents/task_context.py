@@ -71,7 +71,7 @@ MS_PER_MIB = 5.0
 LOG_CHARS_BURST = 1 << 20
 LOG_CHARS_PER_S = float(64 << 10)
 LOG_LINE_CHARS = 200  # length of a log line without the agent's text
-THREADS_PER_AGENT = 2  # a hanging file system blocks only these threads, not those of other agents
+THREADS_PER_AGENT = 2  # a hanging file system blocks only these threads, not other agents
 AnswerT = TypeVar("AnswerT")
 SUMMARY_CHARS_MAX: Final = 200
 FORMER_RULES_MAX: Final = 64  # old rule versions kept per agent, for its parked tasks
@@ -705,7 +705,7 @@ class TaskContext:
             finally:
                 self._scopes.remove(scope)
         if leaves:
-            raise ActFailed(FaultCode.UNKNOWN, f"the call was interrupted: {self.why_abandoned}")
+            raise ActFailed(FaultCode.UNKNOWN, f"the call was cut off: {self.why_abandoned}")
         raise ActFailed(FaultCode.CANCELLED, self.why_abandoned)
 
     def log(self, level: str, text: str) -> None:

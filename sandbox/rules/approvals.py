@@ -55,7 +55,7 @@ _UNSAFE_CHARS = re.compile(r"[^A-Za-z0-9_./-]")
 HASH_BYTES: Final = 32
 # The longest string in a subject. Longer strings are replaced by a prefix and a digest.
 TEXT_BYTES_MAX: Final = 256
-_HEAD_BYTES: Final = 176  # the length of that prefix, which leaves room for 64 hex digits
+_HEAD_BYTES: Final = 176  # the length of that prefix, which is followed by 64 hex digits
 CHAIN_MAX: Final = 4  # the same as the hop limit for tasks
 SECRETS_MAX: Final = 16  # secret names per subject; on overflow, the last entry is a digest
 RECORD_BYTES_MAX: Final = 48 * 1024  # exceeds the sum of all other limits
@@ -67,7 +67,7 @@ WHY_BYTES_MAX: Final = 1_024  # the label warning sent as text to older nodes
 SCOPES_MAX: Final = 256  # entries per `allow` list
 DEPLOYMENT: Final = "deploy"  # the function name prefix of deployment requests
 _SUBJECT_LABEL: Final = b"akshi-mesh/approval-subject/1\0"
-_NONCE_LABEL: Final = b"akshi-nonce 1"  # a BLAKE2b personalisation has at most 16 bytes
+_NONCE_LABEL: Final = b"akshi-nonce 1"  # a BLAKE2b personalization is limited to 16 bytes
 
 ShortText = Annotated[str, Utf8Length(0, TEXT_BYTES_MAX)]  # as returned by `bounded`
 _TEXTS: Final = ("agent", "agent_did", "module_cid", "function", "originator", "price", "payee")

@@ -317,4 +317,4 @@ class SqlOutcome(IntEnum):
     DONE = 0
     FAILED = 1  # nothing has changed
     LOST = 2  # the staged changes of the task are lost
-    CLOSED = 3  # the file cannot be opened: corrupt, too new, or the disk is full
+    CLOSED = 3  # the file cannot be opened: corruption, a newer format, or a full disk

@@ -145,7 +145,7 @@ def test_the_second_day_hardly_asks_and_a_hostile_page_still_does(home):
         (question,), _ = run(home, text, cancel)
         assert question["target"] == "/".join(calls[-1][:2]), text
         assert "mcp:web" in question["objection"]["outside"]
-        assert "earlier tasks have stored some of this in files" in question["why"]
+        assert "earlier tasks stored some of this in files" in question["why"]
 
     call = home.server.process.client.call
     late = day(home, LATE, always_after_the_rule)

@@ -18,7 +18,7 @@ ANSWERS_MAX = 1_024  # answers in one request
 ATTEND_S = 30  # how long one `attend` call lasts
 
 Decision = Literal["approve", "deny"]
-_BASE64: Final = re.compile(r"[A-Za-z0-9+/_\s-]{11,}(?:==?\s*)?")  # 8 bytes or more, also in lines
+_BASE64: Final = re.compile(r"[A-Za-z0-9+/_\s-]{11,}(?:==?\s*)?")  # 8 bytes or more; may be wrapped
 
 
 class VoteInfo(TypedDict):

@@ -62,7 +62,7 @@ def objection_warning(objection: Objection) -> str:
         text += f"; others may have written {whose}"
     text += _LINK if objection.has_link else ""
     stores = _listed(objection.stores)
-    return text + (stores and f"; earlier tasks have stored some of this in {stores}")
+    return text + (stores and f"; earlier tasks stored some of this in {stores}")
 
 
 def objection_outline(*, is_private: bool) -> str:

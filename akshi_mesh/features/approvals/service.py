@@ -89,7 +89,7 @@ class ApprovalViews:
     me: Did  # the DID of this node
     name_of: Callable[[bytes], str]  # returns the name of the node with a public key
     key_of: Callable[[str], bytes]  # returns the public key of a DID or a name
-    client_of: Callable[[bytes], str]  # returns the client that has sent a task, or ""
+    client_of: Callable[[bytes], str]  # returns the client that sent a task, or ""
 
     def __post_init__(self) -> None:
         self._numbers: dict[tuple[str, str], tuple[object, int]] = {}  # last state and cursor
@@ -357,13 +357,13 @@ class ApprovalService:
     is_trusted: Callable[[bytes], bool]
     send: Callable[[bytes, int, bytes], bool]  # returns False if there is no link, or it is full
     clock: Callable[[], Moment]
-    stored_ms: int  # the highest wall clock time that earlier runs have stored
+    stored_ms: int  # the highest wall clock time stored by earlier runs
     settled_ms: Callable[[], int]  # follows clock jumps with a delay; used for deletion
     nonce: Callable[[], bytes]
     draw: Callable[[int], bytes]
     name_of: Callable[[bytes], str]  # returns the name of the node with a public key
     key_of: Callable[[str], bytes]  # returns the public key of a DID or a name
-    client_of: Callable[[bytes], str]  # returns the client that has sent a task, or ""
+    client_of: Callable[[bytes], str]  # returns the client that sent a task, or ""
     rules: RuleFile
     wake: Callable[[bytes], None] = lambda _: None  # wakes the call with this nonce
     lacks_long_tasks: Callable[[bytes], bool] = lambda _: False  # these four test a peer's features

@@ -319,7 +319,7 @@ class Clerk(AgentExecutor):
         await events.enqueue_event(new_task_from_user_message(message))
         await task.start_work(say("looking"))
         if text != "ask":
-            if "call was interrupted" in (answer := await asyncio.to_thread(get, text)):
+            if "cut off" in (answer := await asyncio.to_thread(get, text)):
                 await asyncio.Event().wait()  # for the cancel
             await task.add_artifact([Part(text=answer + " " + ME)])
             return await task.complete()

@@ -51,7 +51,7 @@ def tool_call(shown, **changes):
 def test_wording_of_an_objection():
     assert objection_text(LEAK, "reader") == (
         "it has read private data from the folder notes, which this call could leak; earlier tasks"
-        " have stored some of this in its database and its journal; if you trust that data:"
+        " stored some of this in its database and its journal; if you trust that data:"
         " akshi-node agents labels reader --clear"
     )
     steered = "it has read untrusted text from web, which may have prompted this call"
