@@ -33,7 +33,7 @@ from bench.peers import contest
 from bench.promises import PROMISES
 
 
-def main(arguments: Sequence[str] | None = None) -> int:
+def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="python -m bench", description=__doc__)
     parser.add_argument("--json", action="store_true", help="print the results as one JSON object")
     parser.add_argument(
@@ -54,6 +54,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
         metavar="SCALE",
         help="run the long benchmarks instead",
     )
+    return parser
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    parser = _parser()
     options = parser.parse_args(arguments)
     if options.write and (options.only or options.peers or options.long):
         parser.error(

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, cast
 from akshi_mesh.features.agents.running.attempts import ParkingAdapter, TaskAdapter, task_run
 from sandbox.agents.answers import AnswerMemory, WaitMark
 from sandbox.capabilities import RISKS
-from sandbox.capabilities.a2a import SendTask, WaitForTasks
+from sandbox.capabilities.a2a import ReplyToTask, SendTask, WaitForTasks
 from sandbox.capabilities.base import CallContext, NodeState, WaitTerms
 from sandbox.capabilities.conversation import AskSender
 from sandbox.capabilities.http_fetch import Fetch
@@ -261,10 +261,8 @@ class SimulatedAttempt:
     def _may_be_late(self) -> bool:
         """Return whether the current call replies to a subtask, or sends one after expiry."""
         call = self._request.call
-        if not isinstance(call, SendTask):
-            return False
-        is_reply = "/" not in call.target  # A reply targets a task ID instead of NODE/AGENT.
-        return is_reply or self._process.now().wall_ms >= self.run.expires_ms
+        has_expired = self._process.now().wall_ms >= self.run.expires_ms
+        return isinstance(call, ReplyToTask) or (isinstance(call, SendTask) and has_expired)
 
     def _take(self, step: Step[Any]) -> object:
         memory = self._memory
