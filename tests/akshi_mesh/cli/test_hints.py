@@ -297,6 +297,7 @@ ELSEWHERE = {  # tests that type it, as it is printed
     "agents labels X --on --clear": "tests/akshi_mesh/features/agents/test_labels_command.py",
     "agents update X FILE": "tests/akshi_mesh/features/agents/test_packages.py",
     "agents update X FILE --settings": "tests/akshi_mesh/features/agents/test_packages.py",
+    "agents update X X": "tests/akshi_mesh/features/agents/test_packages.py",
     "mcp add X --agent X -- COMMAND": "tests/akshi_mesh/features/mcp/test_adding.py",
     "agents deploy FILE --to NODE": "tests/stories/test_deploy.py",
     "agents rollback X --everywhere": "tests/stories/test_deploy.py",

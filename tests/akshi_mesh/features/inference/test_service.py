@@ -307,7 +307,7 @@ async def test_a_provider_that_is_not_there(no_pauses: None) -> None:
         failure = await failure_of(router)
         assert failure.code is FaultCode.UNAVAILABLE
     assert (await failure_of(router)).why.endswith(
-        "after repeated failures:  its provider cannot be reached"
+        "after repeated failures: its provider cannot be reached"
     )
 
 
