@@ -1,4 +1,4 @@
-# `make help` lists the verbs. Needs python3 (3.11 to 3.14, with venv) and make; everything else is pinned in requirements.lock and tests/locks/.
+# `make help` lists the verbs. Needs python3 (3.11 to 3.15, with venv) and make; everything else is pinned in requirements.lock and tests/locks/.
 PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin

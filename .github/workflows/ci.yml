@@ -20,7 +20,7 @@ jobs:
         job: [checks, suite, stories, proofs]
         python: ["3.11"]
         include:
-          - { job: suite, python: "3.14" }
+          - { job: suite, python: "3.15" }
     # The tests install Debian's packages as root, and make jails and network namespaces.
     container:
       image: python:${{ matrix.python }}-bookworm

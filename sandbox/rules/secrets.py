@@ -16,7 +16,7 @@ compressed, encrypted, base32, double-encoded). Also not covered are line-wrappe
 six bits of the first and last byte where base64 shares a character with adjacent data. The caller
 must decompress data first.
 
-A single Aho-Corasick pass finds all encodings, so the cost depends on the length of the data and
+A single pass finds all encodings, so the cost depends on the length of the data and
 not on the number of secrets (measured: 2 to 15 ms per MiB).
 """
 
@@ -31,11 +31,10 @@ from itertools import takewhile
 from typing import Annotated, Final, Self
 from urllib.parse import quote
 
-from ahocorasick_rs import BytesAhoCorasick
-
 from identity.cbor import NULLABLE, Record
 from sandbox.errors import MalformedInput
 from sandbox.rules.endpoint import METHODS, EndpointRule, Url, segments
+from sandbox.rules.multi_search import Matcher, matcher
 from sandbox.rules.names import NAME_PATTERN
 
 MARK: Final = b"[redacted]"
@@ -129,8 +128,8 @@ class Search:
             for spelling in watch.spellings:
                 by_end.setdefault(spelling[-END_BYTES:], []).append((spelling, watch))
         self._spelled = list(by_end.values())
-        self._ends = BytesAhoCorasick(list(by_end)) if by_end else None
-        self._starts: BytesAhoCorasick | None = None  # created on first use
+        self._ends = matcher(list(by_end)) if by_end else None
+        self._starts: Matcher | None = None  # created on first use
         self._begun: list[list[tuple[bytes, Watch]]] = []
         # Find bytes that occur in no encoding, where a stream can safely be split. Only whole byte
         # classes are used, so that the split points reveal nothing more about the secrets.
@@ -143,7 +142,7 @@ class Search:
         if self._ends is None:
             return
         lowered = data.lower()
-        for number, _, end in self._ends.find_matches_as_indexes(lowered, overlapping=True):
+        for number, _, end in self._ends(lowered):
             for spelling, watch in self._spelled[number]:
                 start = end - len(spelling)
                 if start >= 0 and lowered.startswith(spelling, start):
@@ -164,9 +163,9 @@ class Search:
                     third = spelling[: max(START_BYTES, len(spelling) // 3)]
                     by_start.setdefault(third, []).append((spelling, watch))
             self._begun = list(by_start.values())
-            self._starts = BytesAhoCorasick(list(by_start))
+            self._starts = matcher(list(by_start))
         lowered = data.lower()
-        for number, start, end in self._starts.find_matches_as_indexes(lowered, overlapping=True):
+        for number, start, end in self._starts(lowered):
             for spelling, watch in self._begun[number]:
                 text = lowered[start : start + len(spelling)]
                 yield SecretHit(start, start + _common(spelling, text, end - start), watch)
