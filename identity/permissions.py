@@ -107,7 +107,7 @@ def matches(glob: str, text: str) -> bool:
         return False
     if not text.startswith(first) or not text.endswith(last):
         return False
-    # Matching each piece as far left as possible leaves the most room for the next pieces.
+    # Matching each piece as far left as possible leaves the most space for the next pieces.
     at = len(first)
     end = len(text) - len(last)
     for piece in middle:

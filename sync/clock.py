@@ -48,7 +48,7 @@ class StepWatch:
     """Detects steps of the wall clock by comparing it with a clock that never jumps."""
 
     def __init__(self, now: Moment, *, stored_ms: int) -> None:
-        """Start watching; `stored_ms` is the highest time that an earlier run has stored."""
+        """Start watching; `stored_ms` is the highest time that an earlier run stored."""
         self._last = now
         self._ahead_ms = stored_ms - now.wall_ms if is_correction(now.wall_ms, stored_ms) else 0
 
@@ -65,7 +65,7 @@ class SteadyClock:
     """A wall clock in milliseconds that always advances, and goes back only for a correction."""
 
     def __init__(self, clock: Callable[[], Moment], *, stored_ms: int) -> None:
-        """Create the clock; `stored_ms` is the highest time that an earlier run has stored."""
+        """Create the clock; `stored_ms` is the highest time that an earlier run stored."""
         self._clock = clock
         now = clock()
         self._since = Moment(now.mono_s, latest_ms(now.wall_ms, stored_ms))

@@ -533,7 +533,7 @@ class SyncEngine:
     # --- effects --------------------------------------------------------------------------------
 
     def release_held(self) -> None:
-        """Send the messages whose commits have reached the disk."""
+        """Send the messages whose commits have been fsynced."""
         if released := self._held.take(self._database.flushed):
             for effect in released:
                 self._perform(effect)

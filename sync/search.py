@@ -44,7 +44,7 @@ _SEQ_BITS: Final = 40  # a row id holds a log's row and a sequence number
 _SEQ_MAX: Final = (1 << _SEQ_BITS) - 1
 _WORD: Final = re.compile(r"\w+")
 RANK_OFFSET: Final = 60
-# Longer texts are cut before they are embedded; 2,000 characters cost 3 ms (measured).
+# Longer text is truncated before embedding; 2,000 characters cost 3 ms (measured).
 TEXT_CHARS_MAX: Final = 2_000
 DIMENSION: Final = 512
 _SCHEMA: Final = (
@@ -134,7 +134,7 @@ class SearchIndex:
         """Index new entries of `source` for at most `budget_s`, starting with the journal `first`.
 
         Returns:
-            True if all entries are indexed; False also if another thread is updating the index.
+            True if all entries are indexed. False if more remain or another thread is indexing.
 
         Raises:
             StoreError: `source` cannot be read.

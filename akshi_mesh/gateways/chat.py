@@ -127,7 +127,7 @@ class AgentChat:
         return task, ""
 
     async def _new_parts(self) -> list[Json]:
-        """Return the texts and the files of the user's new messages as A2A parts."""
+        """Return the text and files of the user's new messages as A2A parts."""
         text = self._transcript.text
         files = [file for message in self._transcript.new for file in message.files]
         if len(files) >= NAMED_MAX:
@@ -194,7 +194,7 @@ class AgentChat:
         return ModelReply({"text": text, "finish": "stop", "usage": usage, "cost": None})
 
     async def _text_of(self, task_id: str, parts: Sequence[Json]) -> str:
-        """Return `parts` as Markdown: the texts, then data, links and the names of files."""
+        """Return `parts` as Markdown: text first, then data, links and file names."""
         texts = list[str]()
         others = list[str]()
         room = ANSWER_BYTES_MAX if has("blob", "operations") else 0

@@ -82,7 +82,7 @@ class Transcript:
 
     @property
     def history(self) -> list[Json]:
-        """The texts of the earlier messages as A2A Messages."""
+        """The text of the earlier messages as A2A Messages."""
         return [
             {
                 "messageId": f"earlier-{number}",

@@ -683,7 +683,7 @@ class JournalEngine(JournalWriter):
             return []
         if want.log in link.announced:
             link.announced.remove(want.log)
-            self._sharing.set_eager(link, log, is_eager=True)  # GRAFT: no other peer has sent them
+            self._sharing.set_eager(link, log, is_eager=True)  # GRAFT: no other peer sent them
         link.note_size(want.log, want.start)
         stretch = self._store.stretch(log, start)
         if stretch is None or (stretch.base is not None and not link.reads_holes):

@@ -158,7 +158,7 @@ class Admission:
                 self.claims.setdefault(log.author, attested.node)
             return
         before = self._store.vouched_by(log.author)
-        # If an agent has signed for two nodes, the first one keeps it while it is admitted.
+        # If an agent signed for two nodes, the first one keeps it while it is admitted.
         is_free = (
             before in (None, attested.node)
             or not self._store.is_mutual(log.author)

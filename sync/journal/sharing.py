@@ -32,12 +32,12 @@ from sync.journal.store import JournalStore, Log, LogState
 
 ANNOUNCE_S: Final = 0.2  # announcement delay; a guess at how long pushes take to arrive
 KNOWN_MAX: Final = 8_192  # log sizes cached per peer; the cache is cleared when full
-REFUSED_MAX: Final = 4_096  # authors that a peer refuses; beyond this, the oldest is offered again
+REFUSED_MAX: Final = 4_096  # authors that a peer refuses; past this, the oldest is offered again
 BUDGET_S: Final = 5.0  # half a reconciliation period, so that each period has a full budget
 SERVED_MAX: Final = 4  # how often the same batch may be sent to a peer per BUDGET_S
 PROBES_MAX: Final = 128  # leaves sent to one peer in BUDGET_S
 # The rows that one peer can make us read or compare in BUDGET_S (12 µs each); always enough to read
-# all rows four times. Further messages are ignored, as if they were lost.
+# all rows four times. Later messages are ignored, as if they were lost.
 LOOKED_MAX: Final = 16_384
 LOOK_ROWS: Final = 64  # the fixed cost of one comparison, in rows
 CHANGED_MAX: Final = 256  # changed logs that may be left unread until the next comparison
@@ -324,7 +324,7 @@ class JournalLink:
     budget: LinkBudget
 
     # Which journals are shared.
-    theirs: frozenset[str] | None = None  # None until the peer has sent its names
+    theirs: frozenset[str] | None = None  # None until the peer sent its names
     names_owed: bool = False  # the peer's names arrived when its budget was used up
     rows: int = 0  # number of rows at the last full comparison
     # Journals for which this node or the peer is write-only. Only that side's logs are synced.

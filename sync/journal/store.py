@@ -100,7 +100,7 @@ JOURNALS_SCHEMA: Final = (
         sponsor BLOB PRIMARY KEY,
         logs INTEGER NOT NULL   -- of the nodes to which it has passed on a grant
     ) STRICT, WITHOUT ROWID""",
-    # Counted on arrival: a fork shortens a log, but its entries stay on the disk.
+    # Counted on arrival: a fork shortens a log, but its entries stay on disk.
     """CREATE TABLE IF NOT EXISTS journal_received (
         sponsor BLOB PRIMARY KEY, bytes INTEGER NOT NULL
     ) STRICT, WITHOUT ROWID""",
@@ -816,7 +816,7 @@ class JournalStore:
         return self.vouched_by(author) or author
 
     def is_mutual(self, author: bytes) -> bool:
-        """Return whether the author's own key has signed that it belongs to the node."""
+        """Return whether the author's own key signed that it belongs to the node."""
         sql = "SELECT mutual FROM journal_attestations WHERE author = ?"
         return bool(self._db.value(sql, (author,)))
 
@@ -954,7 +954,7 @@ class JournalStore:
 def complete_subtrees(edge: Frontier, leaves: Sequence[bytes]) -> Iterator[tuple[int, bytes]]:
     """Yield (number, root) for each subtree completed by appending `leaves` to `edge`."""
     begun = edge.size % SUBTREE
-    # The last peaks are those of the subtree that is not complete yet.
+    # The last peaks belong to the incomplete subtree.
     subtree = Frontier(begun, edge.peaks[len(edge.peaks) - begun.bit_count() :])
     for number in range(edge.size // SUBTREE, (edge.size + len(leaves)) // SUBTREE):
         lacking = SUBTREE - subtree.size

@@ -106,14 +106,14 @@ class JournalView:
         limit: int = 100,
         now_ms: int,
     ) -> list[ViewedEntry]:
-        """Return the newest entries (of `author`), the newest first.
+        """Return the newest entries (of `author`), newest first.
 
         Entries of the same time are in the order of the database, which is the same on every read.
 
         Args:
             journal: the name of the journal.
             before: the cursor of an entry: return only older ones.
-            author: return only entries that this key has signed.
+            author: return only entries that this key signed.
             limit: the maximum number of entries.
             now_ms: the current time.
 
@@ -265,7 +265,7 @@ class JournalView:
         return dict(zip(("logs", "entries", "frozen", "hidden"), row, strict=True))
 
     def written_by(self, journal: str, node: bytes) -> int:
-        """Return the number of entries that `node` and its agents have signed in a journal."""
+        """Return the number of entries that `node` and its agents signed in a journal."""
         sql = (
             "SELECT total(size) FROM journal_logs"
             " WHERE journal = (SELECT id FROM journal_names WHERE name = ?1) AND author IN"

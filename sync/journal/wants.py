@@ -23,7 +23,7 @@ from typing import Final
 WANTS_MAX: Final = 4_096
 # Wanted logs that one peer may hold, so that it cannot crowd out other peers.
 OF_A_PEER_MAX: Final = 1_024
-SKIPPED_MAX: Final = 65_536  # all logs of four nodes, about 6 MB; beyond this, the set is cleared
+SKIPPED_MAX: Final = 65_536  # all logs of four nodes, about 6 MB; past this, the set is cleared
 ASKED_MAX: Final = 8  # logs that one peer is asked for at a time
 WIDE_ASKED_MAX: Final = 32  # the limit for a fast peer that supports pipelining
 AHEAD_MAX: Final = 48  # pipelined requests per peer; their responses fill a link's window

@@ -347,7 +347,7 @@ class TaskObserver:
     def result_offered(
         self, task: ReceivedTask, offered: Outgoing, body: bytes, state: TaskState
     ) -> None:
-        """Handle a result that this node has signed for a peer."""
+        """Handle a result that this node signed for a peer."""
 
     def results_acknowledged(self, offered: Sequence[Outgoing], receipt: Envelope) -> None:
         """Handle the peer's signed receipt for these results."""
@@ -358,7 +358,7 @@ class TaskObserver:
     def receipt_sealed(
         self, peer: bytes, lines: Sequence[Receipt], receipt_id: bytes, data: bytes
     ) -> None:
-        """Handle a receipt that this node has signed for envelopes of a peer."""
+        """Handle a receipt that this node signed for envelopes of a peer."""
 
     def result_missed(self, task: SentTask) -> None:
         """Handle a task that the peer accepted but never answered."""

@@ -170,7 +170,7 @@ class OutgoingMail:
         return MailBatch(rows, has_more=has_more or bool(rows))
 
     def stored(self, rows: Sequence[Outgoing], now: Moment) -> list[Effect]:
-        """Note that a broker has stored these envelopes."""
+        """Note that a broker stored these envelopes."""
         for row in rows:
             sql = "SELECT posts FROM tasks_posted WHERE peer = ? AND id = ?"
             if (posts := self._db.value(sql, (row.peer, row.id))) is not None:

@@ -222,7 +222,7 @@ class _Link:
     in_flight: int = 0
     after: int = 0  # rows of the outbox up to this number have been read
     more: bool = True  # whether there may be more rows
-    full: bool = False  # the link's queue is full; reset when it has room, or after a second
+    full: bool = False  # the link's queue is full; reset when it drains, or after a second
     refused: set[bytes] = field(default_factory=set)
     reason: str = ""  # the last reason that the peer gave
 

@@ -25,7 +25,7 @@ class RecentProgress:
     """A bounded in-memory buffer of progress updates for all tasks."""
 
     def __init__(self) -> None:
-        self._updates: dict[tuple[bytes, int], ProgressUpdate] = {}  # the oldest first
+        self._updates: dict[tuple[bytes, int], ProgressUpdate] = {}  # oldest first
         self._characters = 0
 
     def add(self, task_id: bytes, update: ProgressUpdate) -> None:

@@ -50,7 +50,7 @@ from sync.tasks.rows import Outgoing, Queue, ReceivedTask, write_provenance
 from sync.tasks.states import TaskState
 from sync.tasks.store import TaskStore
 
-RESULT_BYTES_MAX = BODY_BYTES_MAX - 2_048  # leaves room for ids, state and time of the A2A Task
+RESULT_BYTES_MAX = BODY_BYTES_MAX - 2_048  # leaves space for ids, state and time of the A2A Task
 WHY_CHARACTERS_MAX = 2_000  # longer failure reasons are truncated
 NO_REPLY = "the task expired before its question got a reply"
 _PURGE_ROWS = 500  # rows deleted in one transaction
@@ -532,7 +532,7 @@ class TaskReceiver:
             reason = f"the same message is being worked on as task {same.id.hex()}"
             self._acknowledge(offer.envelope, Disposition.BUSY, reason, now)
             return []
-        # The work is done already: send its result for this envelope, too, instead of running it
+        # The work is done already: send its result for this envelope as well, instead of running it
         # twice.
         task = offer.row(now, copy=True)
         result = messages.readdressed(_repeatable(same, now), task.id.hex())

@@ -42,7 +42,7 @@ class TaskView(NamedTuple):
     result: str | None  # the final A2A Task, as JSON
     is_by_peer: bool = False  # the reason comes from the peer, not from this node
     title: str = ""  # the start of its text
-    context_id: str = ""  # of A2A; by default the id of the task
+    context_id: str = ""  # the A2A context ID; defaults to the task ID
     client: str | None = None  # the API client that sent it, if any
     updated_ms: int = 0
     delivery: DeliveryStatus | None = None  # of a sent task

@@ -95,7 +95,7 @@ def host_calls(lines: Iterable[AuditLine]) -> list[ShownCall]:
                 call,
                 at_ms=before.at_ms,
                 what=before.what if call.kind == "fine" else call.what or before.what,
-                by_person=before.by_person or before.verdict == "allowed by a person",
+                by_person=before.by_person or before.verdict == _VERDICTS["approved"][1],
             )
         found[key] = call
     return list(found.values())

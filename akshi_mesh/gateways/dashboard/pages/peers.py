@@ -29,7 +29,7 @@ if has("peers", "operations"):
 
 KNOCKS_MAX: Final = 5  # unknown nodes listed; anyone can try to connect
 LISTED_MAX: Final = 100  # the Machines page lists all of them
-DRAWN_MAX: Final = 6  # with more peers, the table is clearer than a picture
+DRAWN_MAX: Final = 6  # with more peers, the table is clearer than a diagram
 SOON_S: Final = 10.0  # no countdown is shown for a retry this soon
 NAME_CHARS: Final = 11  # the longest name that fits in a diagram node
 HOURS: Final = {"1": "for 1 hour", "24": "for 1 day", "168": "for 7 days"}
