@@ -218,7 +218,7 @@ def test_an_assistant_gets_tools(directory, visit):
         page.get_by_label("Command").fill(f"no-such-program --api-key {KEY}")
         page.get_by_label("Keys and variables").fill(f"A_TOKEN={KEY}")
         press(page, "Install and try")
-        expect(page.get_by_role("alert")).to_contain_text("no program no-such-program")
+        expect(page.get_by_role("alert")).to_contain_text("not found: no-such-program")
         look(page, "new-server")
         page.get_by_label("Command").fill(f"{sys.executable} {SERVER}")
         press(page, "Install and try")
