@@ -39,7 +39,7 @@ def main(plan: MachinePlan) -> int:
 
     relay = StreamRelay(_CHANNEL, is_guest=True, ports=(plan.a2a_port,), on_frame=answer)
     launcher_pid, sockets = _start(relay, sockets_max=2 + len(plan.ports))
-    ended = libc.pidfd_open(launcher)
+    ended = libc.pidfd_open(launcher_pid)
     relay.readers[ended] = report_exit
     if sockets:  # otherwise the launcher failed, and reports why
         names, connector, *relay.listeners = sockets
