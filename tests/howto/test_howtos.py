@@ -20,8 +20,10 @@ from tests.howto.workbench import ROOT, Workbench, ports_for
 pytestmark = pytest.mark.slow(first=True)
 
 HOWTOS = ROOT / "docs" / "howto"
+CAPABILITIES = ROOT / "docs" / "reference" / "capabilities"
 PAGES = {
-    capability.value: Page.read(HOWTOS / f"{capability.value}.md") for capability in Capability
+    capability.value: Page.read(CAPABILITIES / f"{capability.value}.md")
+    for capability in Capability
 }
 NATIVE = "native-agents"
 DONE = PAGES | {

@@ -468,7 +468,7 @@ def test_schema_problem_or_value_of_any_type(akshi: Any) -> None:
 
 
 def test_assistant_of_the_howto(akshi: Any, play: Any) -> None:
-    text = (ROOT / "docs/howto/inference.md").read_text(encoding="utf-8")
+    text = (ROOT / "docs/reference/capabilities/inference.md").read_text(encoding="utf-8")
     (code,) = [code for code in re.findall(r"```python\n(.*?)```", text, re.S) if "tools=" in code]
     agent: dict[str, Any] = {}
     exec(code, agent)
