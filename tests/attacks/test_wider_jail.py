@@ -104,7 +104,7 @@ async def test_it_takes_no_space_without_writing_it(work: Workplace) -> None:
 async def test_a_workspace_over_its_limit_does_not_start(work: Workplace) -> None:
     (work.place / "home" / "large").write_bytes(os.urandom(2 << 20))
     assert workspace_jail.size_of(work.place) == (2 << 20, 1)
-    with pytest.raises(ProgramNotStarted, match="more than 1 MiB; raise its limit"):
+    with pytest.raises(ProgramNotStarted, match="more than 1 MiB; raise the limit"):
         await work.shell("true", disk_bytes=1 << 20)
 
 

@@ -79,7 +79,7 @@ def test_time_zones_come_with_those_who_ask_for_them(tmp_path: Path) -> None:
     [
         ("akshi.py", b"", "the module name akshi is reserved by the SDK"),
         ("clerk.py", b"\xff", "not UTF-8 at byte 0"),
-        ("folder/clerk.py", b"", "no file agent.py or main.py in it"),
+        ("folder/clerk.py", b"", "the directory has no file agent.py or main.py"),
     ],
 )
 def test_source_that_cannot_run_is_refused_with_the_reason(

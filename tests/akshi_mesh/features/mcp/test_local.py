@@ -72,7 +72,10 @@ def test_env_takes_values_names_and_secrets(tmp_path):
     (spec,) = config.agents[0].mcp_servers
     assert (spec.env_values, spec.env) == ((("A", "x"), ("B", "8")), ("C",))
     assert [source.binding.place for source in config.secrets] == [spec.secret_place("D")]
-    for line, why in (('A_KEY = "a8Kd93jfLq0zXw81nVb5"', "secrets set"), ('LD_X = ""', "never")):
+    for line, why in (
+        ('A_KEY = "a8Kd93jfLq0zXw81nVb5"', "secrets set"),
+        ('LD_X = ""', "cannot be passed"),
+    ):
         with pytest.raises(ConfigError, match=why) as wrong:
             server_with(f"env = {{ {line} }}", tmp_path)
         assert "a8Kd" not in str(wrong.value)
