@@ -301,24 +301,7 @@ class ClientService:
             BadRequest: the name or a permission is malformed, or `until_ms` is in the past.
             Denied: there are too many clients, or client access is disabled.
         """
-        if not is_petname(name) or len(name) > NAME_CHARACTERS_MAX:
-            why = f"expected up to {NAME_CHARACTERS_MAX} letters, digits and ._-"
-            raise BadRequest(f"name {name[:80]!r}: {why}")
-        if not self._config.enabled:
-            raise Denied(
-                "client access is disabled",
-                hint="remove `enabled = false` from [clients] in runtime.toml",
-            )
-        if name not in self._clients and len(self._clients) >= CLIENTS_MAX:
-            raise Denied(
-                f"the limit of {CLIENTS_MAX} clients has been reached",
-                hint="akshi-node client list",
-            )
-        if until_ms is not None and until_ms <= self._trust.now_ms():
-            raise BadRequest(
-                "the token's expiry time is in the past",
-                hint="pass a future time, such as --until 7d",
-            )
+        self._check_can_add(name, until_ms)
         rights = self._rights(allow)
         scope = read_scope(caps, spend, self._trust.store)
         token = TOKEN_PREFIX + secrets.token_urlsafe(TOKEN_BYTES)
@@ -355,6 +338,26 @@ class ClientService:
         if self._error:
             raise Unavailable(self._error, hint="change `port` in [clients]")
         return NewClient(self._info(client), token, f"{self._url}/mcp")
+
+    def _check_can_add(self, name: str, until_ms: int | None) -> None:
+        if not is_petname(name) or len(name) > NAME_CHARACTERS_MAX:
+            why = f"expected up to {NAME_CHARACTERS_MAX} letters, digits and ._-"
+            raise BadRequest(f"name {name[:80]!r}: {why}")
+        if not self._config.enabled:
+            raise Denied(
+                "client access is disabled",
+                hint="remove `enabled = false` from [clients] in runtime.toml",
+            )
+        if name not in self._clients and len(self._clients) >= CLIENTS_MAX:
+            raise Denied(
+                f"the limit of {CLIENTS_MAX} clients has been reached",
+                hint="akshi-node client list",
+            )
+        if until_ms is not None and until_ms <= self._trust.now_ms():
+            raise BadRequest(
+                "the token's expiry time is in the past",
+                hint="pass a future time, such as --until 7d",
+            )
 
     def _store_images(self, name: str, *, gets_them: bool) -> None:
         self._database.execute("DELETE FROM clients_without_images WHERE name = ?", (name,))

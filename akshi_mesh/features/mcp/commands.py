@@ -26,6 +26,15 @@ from sandbox.formats.guest_json import check_depth
 
 GROWTH_MAX = 4  # how much indentation may enlarge a definition; a typical schema doubles
 Many = list[str] | None
+SkipPrompts = Annotated[
+    bool,
+    Option(
+        help=(
+            "Skip prompts. Let the server read the paths in its arguments and environment, "
+            "and trust its read-only tool hints."
+        )
+    ),
+]
 ServerName = Annotated[
     str, Argument("AGENT/SERVER", help="Agent and server, as `mcp list` prints them.")
 ]
@@ -103,15 +112,7 @@ def add(
         int | None, Option(help="Memory limit per server process, in MiB.")
     ] = None,
     replace: Annotated[bool, Option(help="Replace or update the server with this name.")] = False,
-    yes: Annotated[
-        bool,
-        Option(
-            help=(
-                "Skip prompts. Let the server read the paths in its arguments and environment, "
-                "and trust its read-only tool hints."
-            )
-        ),
-    ] = False,
+    yes: SkipPrompts = False,
 ) -> None:
     """Install a server, test it in its jail, and add it to an agent.
 
