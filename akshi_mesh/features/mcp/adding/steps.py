@@ -32,6 +32,7 @@ from akshi_mesh.features.mcp.operations import AddedServer, TrialHeader
 from akshi_mesh.features.mcp.setup import Dialog, ServerSetup
 from akshi_mesh.features.secrets import operations as secret_operations
 from akshi_mesh.process.config_change import changing, undone_on_failure
+from akshi_mesh.process.home import Home
 from akshi_mesh.process.installer import data_folder, find_program
 from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec, Ask, McpServerSpec, World, why_no_variable
@@ -119,7 +120,7 @@ def give(setup: ServerSetup, agent: str, name: str, other: str) -> None:
         raise UsageError(
             f"{name} has a secret that only {agent} may use; add the server separately for {other}"
         )
-    theirs, data = (str(_data_folder(setup, owner, name)) for owner in (agent, other))
+    theirs, data = (str(server_data_folder(setup.home, owner, name)) for owner in (agent, other))
     # Replace the data directory wherever a string starts with it. `[:-1]` drops the closing quote.
     table = json.loads(json.dumps(table).replace(json.dumps(theirs)[:-1], json.dumps(data)[:-1]))
     infos = [info for info in setup.call(operations.tools, agent, name) if info.approved]
@@ -146,7 +147,7 @@ def remove(setup: ServerSetup, agent: str, name: str) -> Path | None:
     setup.reload()
     setup.call(operations.pin, agent, name, [], reads=[])
     _clean_up(setup, agent, old, kept=())
-    return data if (data := _data_folder(setup, agent, name)).exists() else None
+    return data if (data := server_data_folder(setup.home, agent, name)).exists() else None
 
 
 class _Entry:
@@ -214,7 +215,9 @@ class _Entry:
             raise UsageError(
                 f"the world setting only applies to a server with network access; {remedy}"
             )
-        data = _make_directory(_data_folder(self._setup, self._agent, new.name), self._undo)
+        data = _make_directory(
+            server_data_folder(self._setup.home, self._agent, new.name), self._undo
+        )
         if package is not None:
             program = self._install(package)
         self._env = _usual_variables(package, data) | env | self._env
@@ -332,7 +335,7 @@ class _Entry:
         return name
 
     def _install(self, package: Package) -> tuple[str, ...]:
-        above = _make_directory(_servers_folder() / "packages", self._undo)
+        above = _make_directory(servers_folder() / "packages", self._undo)
         folder = Path(tempfile.mkdtemp(prefix=f"{self._new.name}-", dir=above))
         self._undo.callback(shutil.rmtree, folder, ignore_errors=True)
         with self._dialog.progress(f"installing {', '.join(package.wanted)}"):
@@ -500,7 +503,7 @@ def _clean_up(
     """Delete the package and secrets of a server that was removed or replaced."""
     if not old:
         return
-    installed = _servers_folder() / "packages"
+    installed = servers_folder() / "packages"
     text = setup.config_path.read_text("utf-8")
     for word in map(Path, old.get("argv", ())[:2]):
         if word.parent.is_relative_to(installed) and word.parent != installed:
@@ -521,14 +524,14 @@ def _secret_prefix(agent: str, server: str) -> str:
     return plain if is_clear else f"mcp-{_short_hash(f'{agent}/{server}')}."
 
 
-def _servers_folder() -> Path:
+def servers_folder() -> Path:
     """Return the directory for servers. It is outside the home, which servers must not see."""
     return data_folder("akshi-mcp")
 
 
-def _data_folder(setup: ServerSetup, agent: str, name: str) -> Path:
-    digest = _short_hash(f"{setup.home.path}/{agent}/{name}")
-    return _servers_folder() / "data" / f"{name}-{digest}"
+def server_data_folder(home: Home, agent: str, name: str) -> Path:
+    digest = _short_hash(f"{home.path}/{agent}/{name}")
+    return servers_folder() / "data" / f"{name}-{digest}"
 
 
 def _short_hash(text: str) -> str:

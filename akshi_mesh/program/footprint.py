@@ -1,0 +1,103 @@
+"""List the files that a node has put on this machine, and decide which ones `uninstall` removes.
+
+A home may also hold the owner's own files, and all of a user's nodes install programs into the same
+directories. So a file is removed only if it is recognized as belonging to this node.
+"""
+
+import os
+import tomllib
+from dataclasses import dataclass
+from fnmatch import fnmatchcase
+from pathlib import Path
+from typing import Final, Literal
+
+from akshi_mesh.features.agents.recipes import folder_of
+from akshi_mesh.features.mcp.adding.steps import server_data_folder, servers_folder
+from akshi_mesh.features.service.commands import unit_path
+from akshi_mesh.process.home import Home, shared_cache
+from identity.files import NODE_KEY
+
+# What a node creates in its home, besides `security` and the databases in `agents`.
+_HOME_PATTERNS: Final = (
+    *("cache", "encoders", "fleet", "kept-code", "packages", "restoring", "run", "workspaces"),
+    *("node.db*", "node.kept", "node.lost", "node.log*"),
+    *("advisories.json", "format", "reserve", "runtime.toml"),
+)
+_DATABASE_PATTERNS: Final = ("*.db", "*.db-*")
+_FOREIGN: Final = "other"
+
+
+@dataclass(frozen=True, slots=True)
+class FootprintItem:
+    action: Literal["remove", "keep"]
+    kind: str
+    path: str
+
+
+def footprint(home: Home, config: Path | None, *, delete_data: bool) -> list[FootprintItem]:
+    """Return the node's files in the order of removal, followed by the files that are kept."""
+    config_text, agents = _read_config(config or home.last_config() or home.config_path)
+    kinds = {unit_path(home): "service", shared_cache(os.environ): "cache"}
+    for path in _children(servers_folder() / "packages"):
+        kinds[path] = "MCP environment" if f"/{path.name}/" in config_text else _FOREIGN
+    for path in _children(folder_of(home, "").parent):
+        agent = path.name.rpartition("-")[0]
+        kinds[path] = "coding agent" if path == folder_of(home, agent) else _FOREIGN
+    for path in _children(servers_folder() / "data"):
+        server = path.name.rpartition("-")[0]
+        is_ours = any(path == server_data_folder(home, agent, server) for agent in agents)
+        kinds[path] = "data" if is_ours else _FOREIGN
+    if _is_node(home):
+        kinds |= _home_contents(home) if delete_data else {home.path: "data"}
+        # The keys go last, so that an interrupted run still finds a node when it is repeated.
+        kinds[home.security] = "keys"
+
+    kept_kinds = {_FOREIGN} if delete_data else {_FOREIGN, "data", "keys"}
+    items = []
+    for path, kind in kinds.items():
+        if os.path.lexists(path):
+            # The cache contains the home if XDG_CACHE_HOME and XDG_DATA_HOME are the same.
+            is_kept = kind in kept_kinds or home.path.is_relative_to(os.path.realpath(path))
+            items.append(FootprintItem("keep" if is_kept else "remove", kind, str(path)))
+    return sorted(items, key=lambda item: item.action == "keep")
+
+
+def containers(home: Home) -> list[Path]:
+    """Return the directories to remove once they are empty, innermost first."""
+    servers = servers_folder()
+    shared = [servers / "packages", servers / "data", servers, folder_of(home, "").parent]
+    return [*shared, home.databases_path, home.path] if _is_node(home) else shared
+
+
+def _is_node(home: Home) -> bool:
+    # A directory named `security` is too little evidence for deleting anything.
+    return (home.security / NODE_KEY).exists() or home.revocation_path.exists()
+
+
+def _home_contents(home: Home) -> dict[Path, str]:
+    kinds = {}
+    for path in _children(home.path):
+        if path == home.databases_path and not path.is_symlink():
+            kinds |= {file: _kind(file, _DATABASE_PATTERNS) for file in _children(path)}
+        elif path.name == ".gitignore" and path.read_bytes() == b"*\n":
+            kinds[path] = "data"
+        elif path != home.security:
+            kinds[path] = _kind(path, _HOME_PATTERNS)
+    return kinds
+
+
+def _kind(path: Path, patterns: tuple[str, ...]) -> str:
+    return "data" if any(fnmatchcase(path.name, pattern) for pattern in patterns) else _FOREIGN
+
+
+def _children(folder: Path) -> list[Path]:
+    return sorted(folder.iterdir()) if folder.is_dir() else []
+
+
+def _read_config(path: Path) -> tuple[str, list[str]]:
+    """Return a configuration's text and agent names. A broken one must not prevent uninstalling."""
+    text = path.read_text("utf-8-sig", errors="replace") if path.is_file() else ""
+    try:
+        return text, [agent["name"] for agent in tomllib.loads(text)["agents"]]
+    except (tomllib.TOMLDecodeError, KeyError, TypeError):
+        return text, []
