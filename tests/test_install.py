@@ -4,6 +4,7 @@ import os
 import subprocess
 import sys
 import tempfile
+import zipfile
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -49,6 +50,27 @@ class Home:
         return done.stdout
 
 
+def test_the_wheel_has_license_notices_and_claims_no_common_name(wheel):
+    with zipfile.ZipFile(wheel) as archive:
+        names = archive.namelist()
+    assert [name for name in names if "akshi_mesh" not in name.partition("/")[0]] == []
+    assert any(name.endswith("/licenses/cpython.txt") for name in names)
+
+
+def check_coexistence(home, environment):
+    """Add other packages with our four names, and leave them there for the node to cope with."""
+    python = environment / "bin/python"
+    home.type(python, "-c", "import identity.keys, sync.clock, sandbox.errors, testnet.processes")
+    (site,) = environment.glob("lib/*/site-packages")
+    (site / "zoo.pth").write_text("editable")
+    for name in ("identity/__init__.py", "editable/sandbox/__init__.py", "sync/a.py", "testnet.py"):
+        (site / name).parent.mkdir(parents=True, exist_ok=True)
+        (site / name).write_text("MINE = 1")
+    theirs = "identity, sandbox, sync.a, testnet"
+    for order in (f"{theirs}, akshi_mesh.client", f"akshi_mesh.client, {theirs}"):
+        home.type(python, "-c", f"import {order}; [module.MINE for module in ({theirs})]")
+
+
 @pytest.mark.parametrize(
     "tool", [pytest.param("pipx", marks=pytest.mark.job("machines")), "uv tool install", "uvx"]
 )
@@ -62,7 +84,9 @@ def test_an_installed_node_runs_and_answers(wheel: Path, tool: str) -> None:
             node = [TOOLS / "uvx", "--python", sys.executable, "--from", wheel, "akshi-node"]
         else:
             home.type(TOOLS / "uv", "tool", "install", "--python", sys.executable, wheel)
+            check_coexistence(home, home.path / ".local/share/uv/tools/akshi-mesh")
         home.type(*node, "init")
+        assert "up" in home.type(*node, "testnet", "--help")
         config = home.path / ".local/share/akshi/runtime.toml"
         config.write_text(config.read_text() + agent("echo"))
         (home.path / "papers").mkdir()

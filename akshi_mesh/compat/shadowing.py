@@ -1,8 +1,10 @@
-"""Let a program use this package beside its own `sync.py`, `identity.py` or `sandbox/`.
+"""Let our top-level packages coexist with other modules of the same name.
 
-Three packages of ours have such common names. If a module of the program hides one of them, the
-program keeps the name. Ours is then loaded as `_akshi_sync`, and only the `import` statements of
-our own modules are led there. If nothing is hidden, nothing is changed.
+`identity`, `sandbox`, `sync` and `testnet` are common names. The wheel installs them in a private
+directory, so that they never overwrite another distribution's files (see also `site_hook.py`).
+
+If another module shadows one of them, that module keeps the name. Ours is then loaded under an
+alias such as `_akshi_sync`, and only the `import` statements in our own modules are redirected.
 """
 
 import builtins
@@ -14,16 +16,28 @@ from importlib.util import find_spec, spec_from_file_location
 from types import ModuleType
 from typing import Any, Final
 
-_COMMON_NAMES: Final = ("identity", "sandbox", "sync")
+_COMMON_NAMES: Final = ("identity", "sandbox", "sync", "testnet")
 _PREFIX: Final = "_akshi_"
-_ROOT: Final = os.path.dirname(os.path.dirname(os.path.dirname(__file__)))
+_PACKAGE: Final = os.path.dirname(os.path.dirname(__file__))
+_PRIVATE: Final = os.path.join(_PACKAGE, "_packages")
+_IS_WHEEL: Final = os.path.isdir(_PRIVATE)
+_ROOT: Final = _PRIVATE if _IS_WHEEL else os.path.dirname(_PACKAGE)
+_hidden: Final[set[str]] = set()
 
 
 def avoid_shadows() -> None:
-    """Make our further modules import our packages, whatever else has their names."""
-    hidden = frozenset(filter(_is_hidden, _COMMON_NAMES))
-    if hidden:
-        sys.meta_path.insert(0, _OwnPackageFinder(hidden))
+    """Make our modules import our own packages, even if other modules have the same names."""
+    # Python does not read our .pth file after `pip install --target`, or if it is already running.
+    if _IS_WHEEL and _PRIVATE not in sys.path:
+        sys.path.append(_PRIVATE)
+    _hidden.update(filter(_is_hidden, _COMMON_NAMES))
+    if _hidden:
+        sys.meta_path.insert(0, _OwnPackageFinder())
+
+
+def own_name(module: str) -> str:
+    """Return the name under which our `module` can be imported."""
+    return _PREFIX + module if module.partition(".")[0] in _hidden else module
 
 
 def _is_hidden(name: str) -> bool:
@@ -39,21 +53,18 @@ def _is_hidden(name: str) -> bool:
 
 
 class _OwnPackageFinder:
-    """Finds our modules, and gives them an `__import__` that avoids the `hidden` names."""
+    """Finds our modules, and gives them an `__import__` that avoids the shadowed names."""
 
-    def __init__(self, hidden: frozenset[str]) -> None:
-        self._hidden = hidden
+    def __init__(self) -> None:
         self._builtins = {**vars(builtins), "__import__": self._import}
-        self._folders = {
-            _PREFIX + name if name in hidden else name: os.path.join(_ROOT, name)
-            for name in (*_COMMON_NAMES, "akshi_mesh", "testnet")
-        }
+        self._folders = {own_name(name): os.path.join(_ROOT, name) for name in _COMMON_NAMES}
+        self._folders["akshi_mesh"] = _PACKAGE
 
     def find_spec(
         self, name: str, path: Sequence[str] | None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
         folder = self._folders.get(name.partition(".")[0])
-        if folder is None or name == "testnet":  # a program may have its own of that, too
+        if folder is None:
             return None
         if path is None:
             spec = spec_from_file_location(name, os.path.join(folder, "__init__.py"))
@@ -64,8 +75,7 @@ class _OwnPackageFinder:
         return spec
 
     def _import(self, name: str, *more: Any, **named: Any) -> ModuleType:
-        is_hidden = name.partition(".")[0] in self._hidden  # we have no relative imports
-        return builtins.__import__(_PREFIX + name if is_hidden else name, *more, **named)
+        return builtins.__import__(own_name(name), *more, **named)  # we have no relative imports
 
 
 class _OwnModuleLoader(SourceFileLoader):

@@ -312,7 +312,7 @@ def _stack(thread: int) -> tuple[str, ...]:
 
 def _short(path: str) -> str:
     """Strip the site-packages or repository prefix from `path`."""
-    return path.rpartition("site-packages/")[2].removeprefix(_ROOT)
+    return path.rpartition("site-packages/")[2].removeprefix(_ROOT).rpartition("/_packages/")[2]
 
 
 def _place(stack: tuple[str, ...]) -> str:

@@ -6,6 +6,7 @@ To keep startup fast, command modules defer slow imports until a command runs.
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import cache
+from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Literal
 
@@ -25,12 +26,13 @@ from akshi_mesh.cli.session import (
     help_texts,
     open_session,
 )
+from akshi_mesh.compat.shadowing import own_name
 from akshi_mesh.errors import UsageError
 from akshi_mesh.feature import FEATURES, has, load, summary
-from akshi_mesh.program import config_check, run
+from akshi_mesh.program import config_check, run, uninstall
 
 if TYPE_CHECKING:
-    from importlib.metadata import EntryPoints
+    from importlib.metadata import EntryPoint, EntryPoints
 
 ENTRY_POINTS = "akshi_mesh.commands"
 COMPLETION_VARIABLE = "_AKSHI_NODE_COMPLETE"  # set by the script that `completion` prints
@@ -62,7 +64,7 @@ HEADINGS = {
     "Agents": "agents task why models mcp acp schedule workspace client",
     "Rules": "approvals notify secrets spend audit",
     "Other nodes": "whoami invite join peers trust grant journal fleet deploy mail",
-    "Maintenance": "doctor logs reload config service backup restore fsck advisories",
+    "Maintenance": "doctor logs reload config service backup restore fsck advisories uninstall",
 }
 # Commands that users often guess, and the real commands to suggest instead.
 TRIED = {
@@ -103,7 +105,7 @@ class RootGroup(CommandGroup):
             return _root_commands_of(feature).commands[cmd_name]
         if cmd_name in GROUPS and has(GROUPS[cmd_name], "commands"):
             return _commands_of(GROUPS[cmd_name])
-        return next((entry.load() for entry in _plugin_commands() if entry.name == cmd_name), None)
+        return next((_load(entry) for entry in _plugin_commands() if entry.name == cmd_name), None)
 
     def meant(self, context: click.Context, word: str) -> list[str]:
         if word in TRIED:
@@ -155,6 +157,12 @@ def _plugin_commands() -> "EntryPoints":
     return metadata.entry_points(group=ENTRY_POINTS)
 
 
+def _load(entry: "EntryPoint") -> Any:
+    if entry.module == "testnet.commands":  # another package may hide our `testnet`
+        return getattr(import_module(own_name(entry.module)), entry.attr)
+    return entry.load()
+
+
 def root(
     *,
     peer: run.PeerOption = None,
@@ -201,6 +209,7 @@ def _add_group(name: str, help_text: str, module: Any) -> None:
 init.register(app)
 run.register(app)
 load("node", "commands").register(app)
+uninstall.register(app)
 _add_group("config", "Check and explain the configuration.", config_check)
 
 

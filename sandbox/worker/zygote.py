@@ -1,6 +1,6 @@
 """The zygote: a process with wasmtime loaded, from which all workers are forked.
 
-The node starts it before it reads its key (`python -I -m sandbox.worker.zygote`, with an empty
+The node starts it before it reads its key (`python -I`, with an empty
 environment), so the zygote never has secrets. It has one thread, and a control socket as standard
 input. If either side ends, the other notices it at the socket, and the workers die with the
 zygote (`kernel/processes.py`).

@@ -13,6 +13,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import Sequence
+from pathlib import Path
 from types import TracebackType
 from typing import Final, NoReturn, Self
 
@@ -37,8 +38,13 @@ from sandbox.worker.settings import bits_of
 
 log = structlog.get_logger()
 
+# Our packages go first on the path, because another installed package may be named `sandbox`.
+_START: Final = (
+    "import sys; sys.path.insert(0, sys.argv.pop(1)); "
+    "from sandbox.worker.zygote import main; sys.exit(main())"
+)
 # -I: ignore the environment, the current directory and the user's packages.
-COMMAND: Final = (sys.executable, "-I", "-m", "sandbox.worker.zygote")
+COMMAND: Final = (sys.executable, "-I", "-c", _START, str(Path(__file__).parents[3]))
 # An estimate: prevents a zygote that fails immediately from using a whole core.
 RESTART_PAUSE_S: Final = 0.2
 _READ_BYTES: Final = 64 << 10

@@ -19,6 +19,7 @@ from importlib.resources.abc import Traversable
 from pathlib import Path
 from typing import Final
 
+import sandbox
 from akshi_mesh.config.toml_text import decode_text, toml_values
 from akshi_mesh.errors import CommandFailed, UsageError
 from sandbox.rules.names import NAME_PATTERN
@@ -162,7 +163,7 @@ def _language(name: str) -> Language:
 
 def _contents(name: str, language: Language) -> dict[str, bytes]:
     """Return the contents of every file of a new project, by path."""
-    package = resources.files("sandbox")
+    package = resources.files(sandbox)
     sdk = package / "sdk"
     contents = {f"sdk/{file}": (sdk / file).read_bytes() for file in language.sdk}
     contents["wit/akshi.wit"] = (package / "wit" / "akshi.wit").read_bytes()

@@ -1,0 +1,53 @@
+"""Let other installed packages win over our `identity`, `sandbox`, `sync` and `testnet`.
+
+The wheel installs this file as `_akshi_mesh_site`. At startup, `packages.pth` puts our private
+directory on `sys.path` and imports this file, so it must stay cheap to import.
+
+Coming late on the path is not enough. We would still hide namespace packages, and the editable
+installs of setuptools, whose import hook runs after the path search.
+"""
+
+import os
+import sys
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+    from importlib.machinery import ModuleSpec
+    from types import ModuleType
+
+_NAMES = ("identity", "sandbox", "sync", "testnet")
+_PRIVATE = os.path.join(os.path.dirname(__file__), "akshi_mesh", "_packages")
+
+
+class _OthersFirstFinder:
+    def find_spec(
+        self, name: str, path: "Sequence[str] | None" = None, target: "ModuleType | None" = None
+    ) -> "ModuleSpec | None":
+        # A process that needs our packages puts the private directory first.
+        if path or name not in _NAMES or _PRIVATE not in sys.path or sys.path[0] == _PRIVATE:
+            return None
+        from importlib.machinery import PathFinder
+
+        others = [entry for entry in sys.path if entry != _PRIVATE]
+        for finder in sys.meta_path[sys.meta_path.index(self) + 1 :]:
+            spec = finder.find_spec(name, others if finder is PathFinder else None, target)
+            if spec and (spec.origin or _is_installed_namespace(spec)):
+                return spec
+        return None
+
+
+def _is_installed_namespace(spec: "ModuleSpec") -> bool:
+    """Tell a namespace package from a data directory, or from one next to the running script."""
+    script_folder = None if sys.flags.safe_path else os.path.abspath(sys.path[0])
+    return any(
+        file.endswith(".py")
+        for folder in spec.submodule_search_locations or ()
+        if os.path.dirname(folder) != script_folder
+        for _, _, files in os.walk(folder)
+        for file in files
+    )
+
+
+if os.path.isdir(_PRIVATE):
+    sys.meta_path.insert(0, _OthersFirstFinder())
