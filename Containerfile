@@ -1,4 +1,4 @@
-# An image of a node. docs/howto/install.md says how to run it.
+# An image of a node. docs/howto/service.md says how to run it.
 # It has neither git nor Node.js, so it runs no coding agent.
 FROM debian:12-slim AS build
 RUN apt-get update && apt-get install -y --no-install-recommends python3-venv
