@@ -573,7 +573,15 @@ def mount_name(path: str) -> str:
 
 def fingerprint(spec: AgentSpec) -> bytes:
     """Serialize the configuration deterministically, so that it can be hashed."""
-    return _plain(spec).encode()
+    return with_stable_paths(_plain(spec)).encode()
+
+
+def with_stable_paths(text: str) -> str:
+    """Rewrite the paths of built-in agents to where wheels before 0.5 installed them.
+
+    Stored paths and fingerprints then still match after an upgrade.
+    """
+    return text.replace("/akshi_mesh/_packages/sandbox/", "/sandbox/")
 
 
 def _plain(value: object) -> str:

@@ -303,9 +303,10 @@ def mesh_journal(name: str) -> str:
 
 
 def agents_directory() -> Path:
-    """Return the directory of the example agents: in this package if installed, else examples/."""
-    installed = _HERE / "components"
-    return installed if installed.is_dir() else _HERE.parent / "examples" / "agents"
+    """Return the directory of the example agents: the wheel's copy, or else examples/."""
+    if _HERE.parent.name == "_packages":
+        return _HERE.parents[2] / "testnet" / "components"
+    return _HERE.parent / "examples" / "agents"
 
 
 def _quoted(text: str) -> str:

@@ -53,7 +53,9 @@ class Home:
 def test_the_wheel_has_license_notices_and_claims_no_common_name(wheel):
     with zipfile.ZipFile(wheel) as archive:
         names = archive.namelist()
-    assert [name for name in names if "akshi_mesh" not in name.partition("/")[0]] == []
+    outside = {name for name in names if "akshi_mesh" not in name.partition("/")[0]}
+    assert "testnet/components/echo.wasm" in outside
+    assert all(name.endswith(".wasm") for name in outside)
     assert any(name.endswith("/licenses/cpython.txt") for name in names)
 
 
@@ -61,6 +63,8 @@ def check_coexistence(home, environment):
     """Add other packages with our four names, and leave them there for the node to cope with."""
     python = environment / "bin/python"
     home.type(python, "-c", "import identity.keys, sync.clock, sandbox.errors, testnet.processes")
+    find = "import testnet.processes; print(testnet.processes.agents_directory(), end='')"
+    assert Path(home.type(python, "-c", find), "echo.wasm").exists()
     (site,) = environment.glob("lib/*/site-packages")
     (site / "zoo.pth").write_text("editable")
     for name in ("identity/__init__.py", "editable/sandbox/__init__.py", "sync/a.py", "testnet.py"):
@@ -69,6 +73,7 @@ def check_coexistence(home, environment):
     theirs = "identity, sandbox, sync.a, testnet"
     for order in (f"{theirs}, akshi_mesh.client", f"akshi_mesh.client, {theirs}"):
         home.type(python, "-c", f"import {order}; [module.MINE for module in ({theirs})]")
+    assert "heal" in home.type("akshi-node", "testnet", "--help")
 
 
 @pytest.mark.parametrize(
@@ -86,7 +91,6 @@ def test_an_installed_node_runs_and_answers(wheel: Path, tool: str) -> None:
             home.type(TOOLS / "uv", "tool", "install", "--python", sys.executable, wheel)
             check_coexistence(home, home.path / ".local/share/uv/tools/akshi-mesh")
         home.type(*node, "init")
-        assert "up" in home.type(*node, "testnet", "--help")
         config = home.path / ".local/share/akshi/runtime.toml"
         config.write_text(config.read_text() + agent("echo"))
         (home.path / "papers").mkdir()

@@ -31,7 +31,7 @@ from akshi_mesh.process.machine_clock import wall_ms
 from akshi_mesh.storage.audit_log import AuditLog
 from identity.keys import Did
 from identity.trust import Capability
-from sandbox.agent_spec import AgentSpec
+from sandbox.agent_spec import AgentSpec, with_stable_paths
 from sandbox.audit import AuditEvent
 from sandbox.capabilities import DECLARATIONS
 from sandbox.capabilities.spend import budget
@@ -196,7 +196,9 @@ class ApprovedComponents:
     def was_another(self, agent: str, path: str) -> bool:
         """Return whether the last agent with this name ran from a path other than `path`."""
         last = self._path(agent)
-        return self.approved(agent) is not None if last is None else last != path
+        if last is None:
+            return self.approved(agent) is not None
+        return with_stable_paths(last) != with_stable_paths(path)
 
     def _path(self, agent: str) -> str | None:
         found = self.database.value("SELECT path FROM agent_paths WHERE agent = ?", (agent,))
