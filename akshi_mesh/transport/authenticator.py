@@ -164,7 +164,7 @@ class Authenticator:
         `address` describes the other end of the stream in messages.
 
         Raises:
-            NoAddressAnswers: no answer in time; `connect` raises it, too.
+            NoAddressAnswers: no answer in time; also raised by `connect`.
             DialFailed: the peer refuses, or another node answers.
         """
         try:
@@ -253,7 +253,7 @@ class Authenticator:
 
     def _check_listener(self, peer: bytes, chain: bytes) -> None:
         """Store the listener's membership, and raise DialFailed if it is still not trusted."""
-        why = self.members().take(peer, chain) if chain else "it has shown no membership"
+        why = self.members().take(peer, chain) if chain else "it presented no membership"
         if not self._is_trusted(peer):
             did = Did(peer)
             raise DialFailed(f"not trusted: {did}: {why}", hint=f"akshi-node trust add {did}")

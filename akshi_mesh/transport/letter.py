@@ -25,7 +25,7 @@ from sync.tasks.mail import ENVELOPES_MAX
 X: Final = Pattern("X", False, True, (("e", "es", "s", "ss"),))
 LETTER_BYTES_MAX: Final = FRAME_BYTES_MAX
 _NOISE_BYTES: Final = 32 + 48 + 16
-_VALUES_MAX: Final = 2 * ENVELOPES_MAX  # the rest is room for later fields
+_VALUES_MAX: Final = 2 * ENVELOPES_MAX  # the rest is reserved for future fields
 _HELLO = 1
 _ENVELOPES = 2
 _CHAIN = 3

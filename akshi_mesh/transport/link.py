@@ -251,7 +251,7 @@ class Link:
                 await self._stream.send_all(record)
                 self._write_began = None
             if self._outbox.has_room_again():
-                self._on_room()  # may queue further messages
+                self._on_room()  # may queue more messages
             elif not record:
                 await self._queued.wait()
 

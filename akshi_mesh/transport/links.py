@@ -153,7 +153,7 @@ class Links:
 
     Attributes:
         may_dial: returns True if a key is trusted, or may prove in the handshake that it is.
-        hint_if_moved: returns the remedy if nobody answers at the address of a former peer.
+        hint_if_moved: returns the hint for a previously connected peer that is now unreachable.
     """
 
     def __init__(
@@ -248,7 +248,7 @@ class Links:
         """Keep links until cancelled; `task_status.started` gets the address that it listens on.
 
         Raises:
-            AkshiError: the address is in use; or this machine lacks it, without `may_come_late`.
+            AkshiError: the address is in use; or it is missing, without `may_come_late`.
         """
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
@@ -370,7 +370,7 @@ class Links:
         dial = self._dials.get(peer)
         if dial and dial.known != self._addresses.addresses(peer, trio.current_time()):
             is_kept = self._policy.is_wanted(peer)
-            self._inform_policy(PeerForgotten(peer, "to dial it anew"))
+            self._inform_policy(PeerForgotten(peer, "to dial its new address"))
             if is_kept:
                 self.keep(peer)
 
@@ -654,7 +654,7 @@ class Links:
                     live.link.tick(now)
                     self._upgrade_if_due(live, now)
                 else:
-                    self._close(live, "it is not trusted any more")
+                    self._close(live, "it is no longer trusted")
             self._end_stranded()
             self._end_unused(now)
 

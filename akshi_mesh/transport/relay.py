@@ -209,7 +209,7 @@ class Relay:
         self._opened: dict[tuple[bytes, bytes], bytes] = {}
         self._openings: dict[tuple[bytes, bytes], TokenBucket] = {}  # by sponsor and target
         self._waiting: dict[bytes, dict[bytes, _Waiting]] = {}  # by neighbour and circuit
-        self._wide: dict[tuple[bytes, bytes], _Waiting] = {}  # those of them that use the pool
+        self._wide: dict[tuple[bytes, bytes], _Waiting] = {}  # backlogs that use the pool
         self._room = Signal()
 
     def open(self, via: bytes, to: bytes) -> RelayStream:
@@ -299,7 +299,7 @@ class Relay:
             self.send_frame(stream.via, Frame(RelayKind.CLOSE, circuit))
 
     def send_frame(self, peer: bytes, frame: Frame) -> None:
-        """Send a message, or queue it until its link has room; drop it if there is no link."""
+        """Send a message, or queue it while its link is full; drop it if there is no link."""
         if peer not in self._waiting:
             if self._send(peer, RELAY, frame.dumps()) or not self._is_neighbour(peer):
                 return
@@ -314,7 +314,7 @@ class Relay:
         await self._room.watch().wait()
 
     def has_room(self, peer: bytes) -> None:
-        """Send queued messages, since the link to `peer` has room again."""
+        """Send queued messages, since the link to `peer` has capacity again."""
         waiting = self._waiting.get(peer)
         if waiting is None:
             return

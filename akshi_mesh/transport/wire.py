@@ -16,7 +16,7 @@ the key at the same byte.
 
 Each lane has a window of 64 KiB. Sending uses up the window, and the receiver returns credit after
 it has handled the messages. So slow handling of sync never delays tasks. A full send queue refuses
-messages, and reports when it has room again.
+messages, and reports when it has space again.
 
 A receiver may widen the window of sync to 2 MiB. The sender uses only as much of that as the
 network path can hold (`pace.py`).
@@ -90,7 +90,7 @@ TURN_MESSAGES_MAX: Final = 256  # messages in one delivery, even if they are sma
 _HEADER = struct.Struct(">BH")
 _CREDIT = struct.Struct(">BI")
 _TRANSPORT_SIZES: Final = {READY: 0, PING: 0, PONG: 0, CREDIT: CREDIT_BYTES, REKEY: 0, WIDEN: 0}
-_PONGS_MAX: Final = 64  # queued PONGs; further pings get no answer
+_PONGS_MAX: Final = 64  # queued PONGs; more pings get no answer
 LAST_TRANSPORT_TYPE: Final = 0x0F
 _LAST_TYPE: Final = 0x3F
 _CREDIT_MESSAGE_BYTES: Final = HEADER_BYTES + CREDIT_BYTES
@@ -253,7 +253,7 @@ class RecordReader:
     ) -> list[tuple[int, bytes]]:
         """Return the messages of all records that `data` completes, and keep the rest of `data`.
 
-        Once `is_late` returns True after a record, the further records are kept, too.
+        Once `is_late` returns True after a record, the remaining records stay buffered.
 
         Raises:
             MalformedRecord: the link must end. Do not call `feed` again.

@@ -33,7 +33,7 @@ CheckpointFile = Annotated[
 Bundle = Annotated[Path, Argument("FILE", help="A bundle, or an exported directory.")]
 ExpectedDid = Annotated[
     str | None,
-    Option("--did", metavar="DID", help="DID of the node that must have signed the log."),
+    Option("--did", metavar="DID", help="DID of the log's expected signer."),
 ]
 Program = Annotated[
     str,
@@ -71,7 +71,7 @@ def verify(
     session: Session,
     path: Annotated[
         Path | None,
-        Argument("PATH", help="Export or bundle to check; by default the log of this node."),
+        Argument("PATH", help="Export or bundle to check. Defaults to this node's log."),
     ] = None,
     *,
     did: ExpectedDid = None,

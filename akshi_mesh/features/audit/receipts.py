@@ -228,7 +228,7 @@ class ReceiptStore(TaskObserver):
         return one(self.database, peer, task_id, asked=False) is not None
 
     def contradicted(self, held: HeldReceipts, other: bytes, why: str) -> None:
-        """Record, once per task, that the peer has signed the contradicting envelope `other`."""
+        """Record, once per task, that the peer signed the contradicting envelope `other`."""
         if held.status == CONTRADICTED:
             return
         with self.database.transaction():

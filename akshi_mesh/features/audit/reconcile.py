@@ -200,7 +200,7 @@ def compare(ours: HeldReceipts | None, theirs: ReceiptRow | None) -> ReceiptFind
         return ReceiptFinding(ours.task_id, ONE_SIDED, _lacks(ours), ours.at_ms)
     if theirs.status in {OPEN, LATE}:
         return ReceiptFinding(
-            ours.task_id, ONE_SIDED, "the other node lacks a signature", ours.at_ms
+            ours.task_id, ONE_SIDED, "the other node is missing a signature", ours.at_ms
         )
     if ours.status != AGREED:
         return ReceiptFinding(

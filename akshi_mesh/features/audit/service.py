@@ -244,7 +244,7 @@ class CheckpointSigner:
     wall_ms: Callable[[], int]
 
     def checkpoint(self) -> bytes:
-        """Return a signed checkpoint of the whole log. Both are safe on the disk at the return.
+        """Return a signed checkpoint of the whole log. Both are durable when this returns.
 
         Raises:
             LogChanged: the log contradicts the last checkpoint, so no new one is signed.

@@ -1,4 +1,4 @@
-"""Upload a task's large parts, and download those of its result, in chunks."""
+"""Upload a task's large parts, and download its result's, in chunks."""
 
 from typing import TYPE_CHECKING
 

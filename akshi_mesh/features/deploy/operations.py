@@ -127,13 +127,13 @@ async def start(deploy: "DeployService", upload: str, *, to: Sequence[str]) -> D
 
 @operations.changes(timeout_s=COMMAND_S)
 async def rollback(deploy: "DeployService", agent: str, *, to: Sequence[str] = ()) -> Deployment:
-    """Undo the last deployment of an agent on these nodes; by default on all of them."""
+    """Undo the last deployment of an agent on these nodes, or on all if none are given."""
     return await deploy.rollback(agent, to)
 
 
 @operations.changes(timeout_s=COMMAND_S, urgent=True)
 async def remove(deploy: "DeployService", agent: str, *, to: Sequence[str] = ()) -> Deployment:
-    """Remove a deployed agent from these nodes; by default from all. Its data stays there."""
+    """Remove a deployed agent from these nodes, or from all. Its data stays there."""
     return await deploy.remove(agent, to)
 
 

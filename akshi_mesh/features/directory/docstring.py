@@ -35,7 +35,7 @@ def docstring_of(agent: AgentSpec) -> str:
 
 
 def docstring_in(code: str) -> str:
-    r'''Return the first paragraph of the docstring of a module, else of its function `answer`.
+    r'''Return the first paragraph of the module docstring, or else of `answer`'s docstring.
 
     >>> docstring_in('import akshi\n\ndef answer(task):\n    """Says it.\n\n    Twice."""')
     'Says it.'

@@ -233,7 +233,7 @@ def _name(did: Did) -> str:
 
 
 def build(node: NodeContext) -> DiscoveryService:
-    """Construct the service, and that of the address records of peers."""
+    """Build the LAN discovery service and the address record exchange."""
     config = node.config.section(DiscoveryConfig)
     network = node.config.mesh.network
 

@@ -66,9 +66,9 @@ def _print_drain(state: "pool_operations.DrainState") -> None:
 def init(
     session: Session,
     *,
-    name: Annotated[str | None, Option(help="Name of the fleet; by default `fleet`.")] = None,
+    name: Annotated[str | None, Option(help="Name of the fleet. Defaults to `fleet`.")] = None,
     node_name: Annotated[
-        str | None, Option(metavar="NAME", help="Name of this node; by default the hostname.")
+        str | None, Option(metavar="NAME", help="Name of this node. Defaults to the hostname.")
     ] = None,
     tag: Annotated[list[str] | None, Option(help="Tag for this node. Repeatable.")] = None,
     broker: Annotated[
@@ -81,7 +81,7 @@ def init(
     ] = False,
     route_port: Annotated[
         list[int] | None,
-        Option(metavar="PORT", help="Cluster route port; by default the client port + 2000."),
+        Option(metavar="PORT", help="Cluster route port. Defaults to the client port + 2000."),
     ] = None,
     cert: Annotated[
         Path | None, Option(metavar="FILE", help="The servers' certificate, for tls:// and wss://.")
@@ -146,7 +146,9 @@ def site(
     ] = None,
     hub_port: Annotated[
         list[int] | None,
-        Option(metavar="PORT", help="The hub's leaf node port; by default its client port + 3200."),
+        Option(
+            metavar="PORT", help="The hub's leaf node port. Defaults to its client port + 3200."
+        ),
     ] = None,
     remove: Annotated[bool, Option(help="Remove the site and revoke its credentials.")] = False,
 ) -> None:

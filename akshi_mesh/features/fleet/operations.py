@@ -21,7 +21,7 @@ Tags = Annotated[
 ]
 Texts = Sequence[str]
 _ADDRESS = "Address where joining nodes reach this one, if it differs from --listen."
-_WHO = "Tag that gets the proposed permission, or '*'; by default this node."
+_WHO = "Tag that gets the proposed permission, or '*'. Defaults to this node."
 
 
 @dataclass(frozen=True, slots=True)

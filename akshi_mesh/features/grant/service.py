@@ -229,7 +229,7 @@ class GrantStore:
     def withdraw(self, ids: Iterable[bytes], until_ms: int) -> None:
         """Durably revoke these delegation links, and with them every grant that contains one."""
         ids = list(ids)
-        self._withdrawn.update(dict.fromkeys(ids, until_ms))  # takes effect even if the disk fails
+        self._withdrawn.update(dict.fromkeys(ids, until_ms))  # takes effect even if writing fails
         try:
             self._write_withdrawn(ids, until_ms)
         except StoreFull:
@@ -264,7 +264,7 @@ class GrantStore:
         """Delete the local copy of a grant. This does not revoke it."""
         for name, kept in list(self._sides[side].items()):
             if kept.id == grant.id:
-                del self._sides[side][name]  # first, so that it takes effect even if the disk fails
+                del self._sides[side][name]  # first, so that it takes effect even if writing fails
                 with self.database.transaction(fsync=True):
                     self.database.execute(
                         "DELETE FROM grants WHERE side = ? AND name = ?", (side, name)

@@ -25,7 +25,7 @@ def embedder_of(model_path: str | None) -> Embedder:
     """Return the embedder at `model_path`, or the built-in one.
 
     Raises:
-        UsageError: a file or a library is missing; the hint has the remedy.
+        UsageError: a file or a library is missing; the hint says how to fix it.
     """
     if model_path is None:
         return HashingEmbedder()

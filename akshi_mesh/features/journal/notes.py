@@ -88,7 +88,7 @@ def shared_notes(
         is_empty: True if the journal shows no entries.
         refused: the refused authors, each with the node that must be trusted to admit it.
         offering: the connected peers; True for those that share the journal.
-        me: the words by which `trust add` on a peer names this node.
+        me: the arguments that identify this node in `trust add` on a peer.
         name_of: returns the name of a node.
     """
     sharing = [name_of(peer) for peer, shares in offering.items() if shares]

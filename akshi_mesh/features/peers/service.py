@@ -101,7 +101,7 @@ class PeersService:
                     self._forget(peer)
 
     def pending(self) -> list[PendingPeer]:
-        """Return the pending peers, the latest first, and then the ignored ones."""
+        """Return the pending peers, newest first, and then the ignored ones."""
         return [
             PendingPeer(
                 str(Did(peer)),

@@ -88,7 +88,7 @@ def remedy(queue: OrderQueue, obstacle: Obstacle | None, *, grant: str, fill: st
     Args:
         queue: the task's queue.
         obstacle: None if it is unknown.
-        grant: the command with which a member gives this node permission.
+        grant: the command that a member runs to give this node permission.
         fill: the command that gives a node the tag.
     """
     if obstacle is None:

@@ -275,7 +275,7 @@ class TrustEffects:
 
     def _lose(self, key: bytes) -> None:
         self.addresses.suggest(key, None, source="trust")
-        self.links.forget(key, "it is not trusted any more")
+        self.links.forget(key, "it is no longer trusted")
         self._do(partial(self.mesh.handle_task_event, TrustLost(key)))
 
     def _accept_forks(self, before: TrustStore, after: TrustStore) -> None:

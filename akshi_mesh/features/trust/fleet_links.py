@@ -86,7 +86,7 @@ class _Peer:
 
     is_greeted: bool = False
     is_asked: bool = True
-    ranks: dict[bytes, tuple[int, int]] = field(default_factory=dict)  # only of fleets known here
+    ranks: dict[bytes, tuple[int, int]] = field(default_factory=dict)  # only for trusted fleets
 
 
 class FleetLinks:

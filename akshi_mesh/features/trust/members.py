@@ -309,7 +309,7 @@ class MemberBook:
                 self._delete(ended)
             self._counts[fleet] -= len(ended)
         if self._counts[fleet] >= MEMBERS_MAX:
-            raise TrustRefused(f"{MEMBERS_MAX:,} members of its fleet are known here already")
+            raise TrustRefused(f"{MEMBERS_MAX:,} members of its fleet are already stored")
         return self._counts[fleet]
 
     def _delete(self, members: Iterable[KnownMember]) -> None:
@@ -387,7 +387,7 @@ class MemberBook:
         return _voids(self.revocations(member.fleet), member)
 
     def _newly_out(self, before: RevocationList | None, after: RevocationList) -> list[bytes]:
-        """Return the keys known here that `after` revokes, and `before` did not."""
+        """Return the stored keys that `after` revokes, and `before` did not."""
         found = set(after.keys - before.keys if before else after.keys)
         for invitation in after.invitations - before.invitations if before else after.invitations:
             found.update(self._keys("invitation = ?", invitation))

@@ -212,7 +212,7 @@ async def _send(local: socket.socket, stream: iroh.SendStream) -> None:
 async def _receive(local: socket.socket, stream: iroh.RecvStream) -> None:
     loop = asyncio.get_running_loop()
     while data := await stream.read(CHUNK_BYTES):
-        with suppress(ConnectionError):  # `_send` sees that, too, and has bytes left to send
+        with suppress(ConnectionError):  # `_send` also sees this, and has bytes left to send
             await loop.sock_sendall(local, data)
         await _gather_after(data)
 

@@ -74,6 +74,6 @@ async def test_a_session_keeps_to_the_payload_of_its_account(tmp_path):
 async def test_a_site_without_its_hub_is_not_told_to_start_jetstream(tmp_path):
     with running_broker(tmp_path) as nats:
         async with session_at(nats.url, KEYS[0]) as session:
-            with pytest.raises(MailRefused, match="out of its reach") as refusal:
+            with pytest.raises(MailRefused, match="cannot reach the fleet's mail") as refusal:
                 await jetstream.has_stream(session, STREAM, api=FLEET_API)
-            assert "reaches the fleet's broker" in refusal.value.hint
+            assert "can reach the fleet's broker" in refusal.value.hint

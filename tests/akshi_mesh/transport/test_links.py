@@ -219,7 +219,10 @@ async def test_reach_says_that_no_neighbour_reaches_the_peer(autojump_clock: Moc
         await start_virtual(nursery, [alice, bob])
         alice.dial(bob)
         await alice.sink.wait_up()
-        with trio.fail_after(10), pytest.raises(NoAddressAnswers, match="no address of it"):
+        with (
+            trio.fail_after(10),
+            pytest.raises(NoAddressAnswers, match="the peer has no known address"),
+        ):
             await alice.links.reach(carol.pk)
         nursery.cancel_scope.cancel()
 
@@ -257,7 +260,7 @@ async def test_a_peer_that_is_trusted_again_is_linked_within_two_seconds(
             await alice.sink.wait_up(count)
             bob.links.ban(alice.pk, for_s=3_600, why="a bad signature")
             bob.trusted.clear()
-            bob.links.forget(alice.pk, "it is not trusted any more")
+            bob.links.forget(alice.pk, "it is no longer trusted")
             await trio.sleep(300)
             bob.trusted.add(alice.pk)
             began = trio.current_time()
@@ -395,7 +398,7 @@ async def test_trust_that_expires_closes_the_link_within_a_second(
         expired_at = trio.current_time()
         await bob.sink.wait_down()
         assert trio.current_time() - expired_at <= 1.0
-        assert bob.sink.downs == ["it is not trusted any more"]
+        assert bob.sink.downs == ["it is no longer trusted"]
         nursery.cancel_scope.cancel()
 
 
@@ -488,7 +491,7 @@ async def test_dial_takes_any_answer(autojump_clock: MockClock, answer: bytes) -
         bob.transport.serve = speak_nonsense  # type: ignore[method-assign]
         alice.dial(bob)
         why = (await alice.sink.wait_note("link.unreached"))["why"]
-        assert why == f"not {bob.did} answers at {at(bob)}"
+        assert why == f"something other than {bob.did} answered at {at(bob)}"
         nursery.cancel_scope.cancel()
 
 

@@ -369,7 +369,7 @@ async def test_one_lost_receipt_is_one_sided_and_named(
     ann.node.wake()
     ann.node.wire.clear()
     for one, other, why in (
-        (ann, bob, "the other node lacks a signature"),
+        (ann, bob, "the other node is missing a signature"),
         (bob, ann, "no receipt came"),
     ):
         report = await one.reconciler.reconcile(other.node.me)

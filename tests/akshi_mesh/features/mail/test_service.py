@@ -362,7 +362,7 @@ async def test_a_member_whose_membership_has_ended_posts_after_its_renewal(autoj
     async with me.at(broker.session):
         task_id = me.submit(ANN)
         await trio.sleep(5)
-        assert "membership of this node has ended" in me.service.error(ANN)[0]
+        assert "this node's fleet membership has expired" in me.service.error(ANN)[0]
         assert not me.is_posted(task_id)
         me.own.is_over = lambda _: False
         await until(lambda: me.is_posted(task_id))
