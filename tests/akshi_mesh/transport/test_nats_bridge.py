@@ -46,7 +46,7 @@ async def test_tls_and_websocket_check_the_certificate_and_the_password(tmp_path
         assert (nats.url[:4], nats.websocket_url[:4]) == ("tls:", "wss:")
         for url in map(BrokerUrl.parse, (nats.url, nats.websocket_url)):
             await there_and_back(BrokerAccess(url, trusting, "ada:a:b"))
-            with pytest.raises(BrokerLost, match="refuses the login"):
+            with pytest.raises(BrokerLost, match="rejected the credentials"):
                 await there_and_back(BrokerAccess(url, trusting, "ada:wrong"))
             with pytest.raises(BrokerLost, match="certificate is not valid"):
                 await there_and_back(BrokerAccess(url, untrusting))

@@ -34,7 +34,7 @@ async def test_tail_refuses_an_unknown_agent() -> None:
     service = service_with_history()
     (line,) = await operations.tail.run(service, OWNER, {"limit": 9, "agent": "reader"})
     assert (line["seq"], line["count"]) == (1, 2)
-    with pytest.raises(NotFound, match="no agent 'raeder' here"):
+    with pytest.raises(NotFound, match="agent 'raeder' not found"):
         await service.tail(limit=9, agent="raeder")
 
 

@@ -317,7 +317,7 @@ def test_a_registrar_cannot_fill_the_disk_with_members(node, monkeypatch):
     monkeypatch.setattr(members, "MEMBERS_MAX", 3)
     node.member(until_ms=NOW_MS + 1), node.member(), node.member()
     late = fresh_key().public_key
-    assert "known here already" in node.book.take(late, node.acme.chain(late))
+    assert "are already stored" in node.book.take(late, node.acme.chain(late))
     node.now_ms += 1
     assert node.book.take(late, node.acme.chain(late)) is None
     assert node.database.value("SELECT count(*) FROM members") == 3
