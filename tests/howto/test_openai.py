@@ -1,4 +1,4 @@
-"""A program with the official OpenAI client does what docs/howto/openai.md says."""
+"""A program with the official OpenAI client does what docs/howto/clients.md says."""
 
 import os
 import tempfile
@@ -14,7 +14,7 @@ from tests.howto.workbench import ROOT, Workbench, ports_for
 
 pytestmark = pytest.mark.slow
 
-PAGE = Page.read(ROOT / "docs" / "howto" / "openai.md")
+PAGE = Page.read(ROOT / "docs" / "howto" / "clients.md")
 MODEL_PORT = "11434"
 
 

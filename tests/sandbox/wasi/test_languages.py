@@ -19,7 +19,7 @@ from tests.sandbox.worker.test_compose import Node, answer
 pytestmark = pytest.mark.slow("processes")
 
 ROOT = Path(__file__).parents[3]
-HOWTO = ROOT / "docs" / "howto" / "write-an-agent.md"
+HOWTO = ROOT / "docs" / "howto" / "other-languages.md"
 TOOLS = (ROOT / ".venv-agents" / "bin", ROOT / ".venv-agents" / "js" / "node_modules" / ".bin")
 
 JAVASCRIPT = """
