@@ -27,7 +27,7 @@ PAGES = {
 }
 NATIVE = "native-agents"
 DONE = PAGES | {
-    name: Page.read(HOWTOS / f"{name}.md") for name in (NATIVE, "python", "conversations", "labels")
+    name: Page.read(HOWTOS / f"{name}.md") for name in (NATIVE, "python-agents", "labels")
 }
 MODEL_PORT = "11434"
 
@@ -77,7 +77,6 @@ def test_pages_have_one_form(name: str) -> None:
     assert granted == {name}
     assert len(page.agent.splitlines()) <= 40
     parts = [
-        "Begin",
         "Configure",
         "Write the agent",
         "Try it",
@@ -86,14 +85,13 @@ def test_pages_have_one_form(name: str) -> None:
     ]
     at = [page.text.index(f"\n## {part}\n") for part in parts]
     assert at == sorted(at)
-    refusal = page.text[at[4] : at[5]]
+    refusal = page.text[at[-2] : at[-1]]
     assert "akshi-node audit tail" in refusal
 
 
-def test_the_index_names_every_page() -> None:
-    index = (HOWTOS / "README.md").read_text(encoding="utf-8")
-    pages = {path.name for path in HOWTOS.glob("*.md")} - {"README.md"}
-    assert [page for page in sorted(pages) if f"]({page})" not in index] == []
+def test_the_overview_links_to_every_capability() -> None:
+    overview = (HOWTOS / "capabilities.md").read_text(encoding="utf-8")
+    assert [name for name in PAGES if f"/capabilities/{name}.md)" not in overview] == []
 
 
 def test_output_that_differs_from_the_page_is_noticed() -> None:
