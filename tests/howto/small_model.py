@@ -1,4 +1,4 @@
-"""A small real model and its server, for the test of docs/howto/local-model.md.
+"""A small real model and its server, for the test of docs/howto/models.md.
 
     make model
 

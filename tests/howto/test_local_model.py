@@ -1,4 +1,4 @@
-"""A real language model on this machine does what docs/howto/local-model.md says."""
+"""A real language model on this machine does what docs/howto/models.md says."""
 
 import os
 import tempfile
@@ -22,8 +22,8 @@ from tests.testnet.pair import reserved_port
 
 pytestmark = pytest.mark.slow
 
-PAGE = Page.read(ROOT / "docs" / "howto" / "local-model.md")
-PAGE_OF_CHAT = ROOT / "docs" / "howto" / "chat.md"
+PAGE = Page.read(ROOT / "docs" / "howto" / "models.md")
+PAGE_OF_CHAT = ROOT / "docs" / "reference" / "chat.md"
 MODEL_MS = 240_000  # for one answer on a busy machine
 
 
@@ -63,7 +63,7 @@ def test_a_real_model_calls_tools_and_answers_with_data(monkeypatch: pytest.Monk
 
 
 def chat_in_a_browser(home: Path, may_end: threading.Event) -> None:
-    """The assistant of docs/howto/chat.md streams its answer, and remembers the conversation."""
+    """The assistant of docs/reference/chat.md streams its answer, and remembers the conversation."""
     Path("helper.py").write_text(Page.read(PAGE_OF_CHAT).files["helper.py"])
     assert os.system("akshi-node agents add helper.py --allow inference < /dev/null") == 0
     with connect(home=home) as node, sync_playwright() as playwright:

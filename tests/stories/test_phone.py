@@ -25,7 +25,7 @@ from tests.testnet.pair import reserved_port
 
 pytestmark = pytest.mark.slow
 
-HOW_TO = world.ROOT / "docs" / "howto" / "phone.md"
+HOW_TO = world.ROOT / "docs" / "howto" / "dashboard.md"
 HOST, TOPIC = "node.localhost", "akshi-7f3a9c1e"
 SCRIBE = world.agent("scribe", "scribe", capabilities=["journal"])
 # Caddy signs for itself, keeps to loopback, and asks nobody on the internet.

@@ -207,7 +207,7 @@ def _note_differences(session: Session, config: "Config") -> None:
     if names := ", ".join(sorted(needed - _variables(config).keys())):
         output.note(f"the service does not inherit {names} from this shell")
         output.hint(
-            "store each value in the vault (docs/howto/secrets.md), or in a systemd drop-in file"
+            "store each value in the vault (docs/reference/secrets.md), or in a systemd drop-in"
         )
 
 
