@@ -27,8 +27,9 @@ PAGES = {
 }
 NATIVE = "native-agents"
 DONE = PAGES | {
-    name: Page.read(HOWTOS / f"{name}.md") for name in (NATIVE, "python-agents", "labels")
+    name: Page.read(HOWTOS / f"{name}.md") for name in (NATIVE, "python-agents")
 }
+DONE["labels"] = Page.read(ROOT / "docs" / "reference" / "approvals.md")
 MODEL_PORT = "11434"
 
 
