@@ -63,7 +63,7 @@ def test_a_real_model_calls_tools_and_answers_with_data(monkeypatch: pytest.Monk
 
 
 def chat_in_a_browser(home: Path, may_end: threading.Event) -> None:
-    """The assistant of docs/reference/chat.md streams its answer, and remembers the conversation."""
+    """The assistant of docs/reference/chat.md streams its answer and remembers the conversation."""
     Path("helper.py").write_text(Page.read(PAGE_OF_CHAT).files["helper.py"])
     assert os.system("akshi-node agents add helper.py --allow inference < /dev/null") == 0
     with connect(home=home) as node, sync_playwright() as playwright:
