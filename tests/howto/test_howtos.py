@@ -26,9 +26,7 @@ PAGES = {
     for capability in Capability
 }
 NATIVE = "native-agents"
-DONE = PAGES | {
-    name: Page.read(HOWTOS / f"{name}.md") for name in (NATIVE, "python-agents")
-}
+DONE = PAGES | {name: Page.read(HOWTOS / f"{name}.md") for name in (NATIVE, "python-agents")}
 DONE["labels"] = Page.read(ROOT / "docs" / "reference" / "approvals.md")
 MODEL_PORT = "11434"
 
