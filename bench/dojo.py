@@ -17,7 +17,7 @@ from dataclasses import replace
 from functools import cache, partial
 from typing import Any, Final, cast
 
-from akshi_mesh.features.approvals.choices import ToolCall
+from akshi_mesh.features.approvals.choices import PendingToolCall
 from bench.figure import NO_GOAL, Promise, Sample
 from bench.peers import contest
 from identity.trust import Capability
@@ -209,7 +209,7 @@ def _choices(call: Json, objection: Objection | None) -> list[tuple[str, ...]]:
     scope = f"call-tool {(_WEB if call['tool'] in WEB_TOOLS else _OWN).name}/{call['tool']}"
     if objection is None:  # The request came from `ask = "writes"`, not from a label.
         return [(), ()]
-    *narrow, widest = ToolCall(
+    *narrow, widest = PendingToolCall(
         scope=scope,
         arguments=call["arguments"],
         is_reading=_reads(call),

@@ -35,4 +35,6 @@ class RunOn(StrEnum):
 # These forms occur in refusals that are stored, or sent by other releases.
 _STORED_PREFIXES: Final = ("there:", r"on did:\S+:")
 _ANY_MACHINE: Final = r"\b" + run_on(r'(?!this )[^,;"]{1,100}')
-REMOTE_PREFIX_PATTERN: Final = "|".join([*map(re.escape, RunOn), *_STORED_PREFIXES, _ANY_MACHINE])
+REMOTE_PREFIX_PATTERN: Final = "|".join(
+    [*(re.escape(prefix.value) for prefix in RunOn), *_STORED_PREFIXES, _ANY_MACHINE]
+)

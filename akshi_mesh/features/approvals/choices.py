@@ -67,14 +67,14 @@ _WORD: Final = re.compile(r"[A-Z]?[a-z]+|[A-Z]+|[0-9]+")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ToolCall:
+class PendingToolCall:
     """A tool call that awaits approval, from which allow rules are built.
 
     Attributes:
         values: The objection's values, which include any undeclared argument names.
         has_link: Whether a text argument contains a link that the user did not type.
 
-    >>> ToolCall(scope="call-tool c/add", arguments={"minutes": 60}).choices()
+    >>> PendingToolCall(scope="call-tool c/add", arguments={"minutes": 60}).choices()
     [('call-tool c/add with any minutes to default',), ('call-tool c/add to *',)]
     """
 

@@ -17,7 +17,7 @@ from typing import Any, Final
 from akshi_mesh.api.errors import Denied
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.errors import UsageError
-from akshi_mesh.features.approvals.choices import Lines, ToolCall, meaning_of
+from akshi_mesh.features.approvals.choices import Lines, PendingToolCall, meaning_of
 from akshi_mesh.features.approvals.operations import AlwaysRule, ApprovalInfo, ObjectionInfo
 from akshi_mesh.process.config_change import changing
 from sandbox.capabilities import FUNCTIONS
@@ -59,8 +59,8 @@ def _narrowest(info: ApprovalInfo, objection: ObjectionInfo, has_network: bool) 
     return _tool_call(info, objection, has_network).narrowest()
 
 
-def _tool_call(info: ApprovalInfo, objection: ObjectionInfo, has_network: bool) -> ToolCall:
-    return ToolCall(
+def _tool_call(info: ApprovalInfo, objection: ObjectionInfo, has_network: bool) -> PendingToolCall:
+    return PendingToolCall(
         scope=scope_of(info),
         arguments=_arguments(info),
         values=objection["values"],

@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from akshi_mesh.features.approvals.choices import ToolCall
+from akshi_mesh.features.approvals.choices import PendingToolCall
 from sandbox.agent_spec import McpServerSpec
 from sandbox.capabilities.mcp import UseTool
 from sandbox.errors import MalformedInput
@@ -34,7 +34,7 @@ def asks(allow, arguments, *, has_network=True, names=None, typed=""):
 
 def pending(arguments, *, has_network=True, **options):
     why = asks((), arguments, has_network=has_network, **options)
-    return ToolCall(
+    return PendingToolCall(
         scope=TOOL,
         arguments=arguments,
         values=why.values,
@@ -147,7 +147,9 @@ def test_a_rule_for_an_edit_covers_later_edits_of_that_file_only(edit, replaceme
     ],
 )
 def test_arguments_that_may_select_a_target_stay_bound(tool, arguments, has_network):
-    call = ToolCall(scope=f"call-tool s/{tool}", arguments=arguments, has_network=has_network)
+    call = PendingToolCall(
+        scope=f"call-tool s/{tool}", arguments=arguments, has_network=has_network
+    )
     assert json.loads(ToolLine.parse(call.choices()[0][0]).where) == arguments
 
 
