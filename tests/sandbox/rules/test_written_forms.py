@@ -30,7 +30,7 @@ def test_an_amount_that_could_mean_another_is_refused(text):
 
 
 def test_a_row_with_invalid_unicode_fails_the_call():
-    with pytest.raises(ActFailed, match="not unicode"):
+    with pytest.raises(ActFailed, match="invalid Unicode"):
         json_row(["\udcff"])
 
 

@@ -108,7 +108,7 @@ async def test_a_history_with_calls_and_no_tools_gets_its_summary(api, kind):
 async def test_a_request_without_a_translation_names_that_at_a_server_without_its_path():
     async with provider(lambda _: (404, "Not Found")) as local:
         with pytest.raises(
-            ActFailed, match="no local_shell, and model it does not support this API"
+            ActFailed, match="does not support local_shell, and model it does not support this API"
         ):
             await local.ask("responses", {"input": [HI], "tools": [{"type": "local_shell"}]})
 
