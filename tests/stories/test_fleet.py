@@ -239,7 +239,7 @@ def test_a_cluster_with_tls_and_websocket_runs_as_written(directory, typed, monk
         kill(servers[1])
         hq.client.call(operations.revoke, "office")  # perhaps while the others elect a leader
         eventually(
-            lambda: sum("login" in one.why for one in office.client.call(peers.brokers)) == 3
+            lambda: sum("credentials" in one.why for one in office.client.call(peers.brokers)) == 3
         )
 
 
