@@ -236,4 +236,4 @@ def test_no_directory_is_allowed_that_an_mcp_server_could_replace(
     (home / "runtime.toml").write_text(other + server)
     allow = ("--allow", f"filesystem:{work}/out/notes")
     assert main(["agents", *command, str(source), *allow, "--home", str(home)]) == 2
-    assert "could replace it by a link" in capsys.readouterr().err
+    assert "could replace it with a symlink" in capsys.readouterr().err

@@ -60,10 +60,10 @@ def test_each_lack_is_named_with_its_remedy_and_ends_with_it(tmp_path):
             wanted |= {"old": [], "modest": ["no-folder"], "strict": ["no-model"]}
             world.wait_until(lambda: lacks() == wanted, "the lacks")
             listed = node.must("agents", "list")
-            assert f"no-folder: its folder {folder} does not exist" in listed.out
+            assert f"no-folder: its directory {folder} does not exist" in listed.out
             assert "akshi-node secrets set weather" in listed.err
             status = node.must("status")
-            assert f"reader is not ready: its folder {folder} does not exist" in status.err
+            assert f"reader is not ready: its directory {folder} does not exist" in status.err
             assert "akshi-node secrets set weather" in status.err
             model.listen()
             folder.mkdir()

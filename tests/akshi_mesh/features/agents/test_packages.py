@@ -103,7 +103,7 @@ def test_a_package_is_reproducible_and_has_no_data_or_secret(nodes, tmp_path):
     secret = ("secrets", "set", "key", "--endpoint", "https://example.org")
     assert ann.type(*secret, stdin=SECRET.encode()).code == 0
     (folder / "settings.py").write_text(f"KEY = '{SECRET}'")
-    assert "settings.py has a secret" in ann.type(*command).err
+    assert "settings.py contains one of this node's secrets" in ann.type(*command).err
     assert out.read_bytes() == first
 
 
@@ -236,7 +236,9 @@ def test_deny_takes_a_target_or_a_capability_and_never_pretends(nodes):
     bob.must("agents", "deny", "web", "http_fetch:A.example", "journal")
     caps = bob.must("agents", "caps", "web", "--json").objects[0]["capabilities"]
     assert caps == {"http_fetch": ["b.example", "*.c.example"]}
-    assert "*.c.example allows" in bob.type("agents", "deny", "web", "http_fetch:x.c.example").err
+    assert (
+        "*.c.example also allows" in bob.type("agents", "deny", "web", "http_fetch:x.c.example").err
+    )
     assert bob.type("agents", "deny", "web", "http_fetch:d.example").code == 2
     bob.must("agents", "deny", "web", "http_fetch")
     bob.must("agents", "allow", "web", "http_fetch:e.example")

@@ -57,7 +57,7 @@ def test_a_person_chooses_an_agent_and_talks_with_it(ann, tmp_path):
         terminal.see("no such file")
         terminal.say("/file my\\ notes.txt")
         terminal.say("pack back.txt")
-        terminal.see("with back.txt: type /save")
+        terminal.see("received back.txt: type /save")
         terminal.say("/save out")
         terminal.say("fail")
         terminal.see("no ink")
@@ -189,7 +189,7 @@ def test_no_line_of_a_pipe_allows_anything(ann):
         ("clerk", "", "several agents match 'clerk'; choose from self/clerk, bob/clerk"),
         ("self/clark", "", "there is no agent 'self/clark'; choose from self/clerk"),
         ("carol/clerk", "", "no trusted node is named 'carol'"),
-        ("bob/clerk", "/neu\nhello", "no command /neu"),
+        ("bob/clerk", "/neu\nhello", "unknown command /neu"),
         ("bob/clerk", "fail\nhello", "no ink"),
     ],
 )

@@ -280,7 +280,7 @@ def test_a_git_server_commits_as_the_user(node, monkeypatch):
     script = shutil.copy(SERVER, folder / "mcp_server_git.py")
     words = ("--write", str(folder), "--env", "GIT_AUTHOR_EMAIL=bot@example.org", "--yes", "--")
     done = add(node, "git", *words, sys.executable, str(script))
-    assert "the author Ada L <bot@example.org>" in " ".join(done.err.split()), done
+    assert "commit as Ada L <bot@example.org>" in " ".join(done.err.split()), done
     servers = tomllib.loads(config(node).read_text())["agents"][0]["mcp_servers"]
     env = next(one["env"] for one in servers if one["name"] == "git")
     assert (env["GIT_AUTHOR_NAME"], env["GIT_COMMITTER_EMAIL"]) == ("Ada L", "bot@example.org")

@@ -178,7 +178,7 @@ async def test_a_login_outlasts_an_issuer_that_is_down(error, tmp_path: Path) ->
         issuer.access.clear()
         with (
             patch.object(tokens, "ask_issuer", AsyncMock(side_effect=[error])),
-            pytest.raises(ActFailed, match=r"issuer .* is down .* the login is kept") as failed,
+            pytest.raises(ActFailed, match=r"OAuth issuer is down .* the login is kept") as failed,
         ):
             await world.call("work")
         assert "mcp login" not in failed.value.why
