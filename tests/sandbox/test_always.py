@@ -157,3 +157,9 @@ def test_a_server_says_which_tools_ask(ask, when, fields, asks):
 def test_the_policy_hash_has_a_setting_only_where_it_is_used():
     assert b",allow=" not in fingerprint(AGENT)
     assert fingerprint(with_rule_for(web())) != fingerprint(AGENT)
+
+
+def test_the_private_package_directory_does_not_change_a_fingerprint():
+    old = replace(AGENT, wasm_path="", source="/lib/sandbox/builtin/assistant")
+    new = replace(old, source="/lib/akshi_mesh/_packages/sandbox/builtin/assistant")
+    assert fingerprint(new) == fingerprint(old)
