@@ -9,7 +9,7 @@ SEED ?= 1
 PYTEST_ALL := $(BIN)/python -m pytest --dist loadfile --no-loadscope-reorder --randomly-seed=$(SEED)
 GUEST_PACKAGES := busybox cpio e2fsprogs mmdebstrap openssh-client qemu-system-arm qemu-system-x86 qemu-user
 
-.PHONY: help lint docs advisories security-release install setup dev demo quick test test-all check types suite processes stories fix picture sim night bench frameworks test-libraries test-recipes conformance releases fixtures verify coverage mutation lock microvm test-microvm machines homes clean
+.PHONY: help lint docs docs-serve advisories security-release install setup dev demo quick test test-all check types suite processes stories fix picture sim night bench frameworks test-libraries test-recipes conformance releases fixtures verify coverage mutation lock microvm test-microvm machines homes clean
 
 setup install: $(RUNTIME) ## install what a node needs into .venv
 
@@ -63,13 +63,17 @@ fix: $(DEV) ## format the code, and mend what ruff can
 picture: $(DEV) ## write the generated parts of the reference pages again
 	$(BIN)/python -m tests.akshi_mesh.api.test_operations_page
 	$(BIN)/python -m tests.akshi_mesh.cli.test_reference
+	$(BIN)/python -m tests.test_python_reference
 
 docs: $(DEV) ## build the manual as a site in build/site; a broken link fails
 	rm -rf build/manual && mkdir -p build/manual
 	cp -R docs examples *.md build/manual
 	mkdir build/manual/sandbox && cp -R sandbox/wit build/manual/sandbox
 	mkdir build/manual/sandbox/sdk && cp sandbox/sdk/akshi.* build/manual/sandbox/sdk
-	$(BIN)/mkdocs build --strict
+	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build --strict
+
+docs-serve: docs ## build the manual, and serve it at http://127.0.0.1:8000
+	$(BIN)/python -m http.server --bind 127.0.0.1 --directory build/site $(or $(PORT),8000)
 
 sim: $(DEV) ## simulate whole meshes with faults, and require that planted bugs are found
 	$(BIN)/python -m pytest --slow sim

@@ -1,15 +1,45 @@
-# `make docs` copies the pages to build/manual with their places in the repository, so that links
-# between docs/ and the pages beside it hold in both.
+# `make docs` copies the pages to build/manual under their repository paths, so that relative
+# links work both in the repository and on the site. The site loads nothing from other hosts.
 site_name: Akshi mesh
 docs_dir: build/manual
 site_dir: build/site
-use_directory_urls: false # the site opens from a folder, too
+use_directory_urls: false # so that the site also opens from a directory
 theme:
-  name: readthedocs
-  highlightjs: false # it would be loaded from another host
+  name: material
+  font: false # the default fonts come from Google
+  features:
+    - content.code.copy
+    - navigation.footer
+    - navigation.prune
+    - navigation.sections
+    - navigation.tabs
+    - toc.follow
+  palette:
+    - media: "(prefers-color-scheme: light)"
+      scheme: default
+      toggle: { icon: material/weather-night, name: Switch to dark mode }
+    - media: "(prefers-color-scheme: dark)"
+      scheme: slate
+      toggle: { icon: material/weather-sunny, name: Switch to light mode }
+extra:
+  # Unless a file name here contains "iframe-worker", the offline plugin loads one from a CDN.
+  polyfills:
+    - docs/assets/iframe-worker.js
+    - docs/assets/search-query.js
+extra_css:
+  - docs/assets/manual.css
+plugins:
+  - search:
+      separator: '[\s\-,:;!?=\[\]()"`/]+|\.(?!\d)'
+      fields:
+        title: { boost: 5.0 } # with the default of 1,000, one word in a heading beats any text
+  - offline
 markdown_extensions:
+  - pymdownx.highlight
+  - pymdownx.superfences
   - toc:
       permalink: true
+      toc_depth: 3
 hooks:
   - .ci/manual.py
 validation:
@@ -17,110 +47,127 @@ validation:
   unrecognized_links: warn
   anchors: warn
 not_in_nav: |
-  /docs/adr/
   /examples/
 nav:
-  - README.md
-  - docs/index.md
-  - docs/tutorial/first-mesh.md
-  - docs/howto/README.md
-  - Begin:
-      - docs/howto/install.md
-      - docs/howto/first-agent.md
-      - docs/howto/chat.md
-      - docs/howto/assistant.md
-      - docs/howto/coding-agent.md
-      - docs/howto/documents.md
-      - docs/howto/local-model.md
-      - docs/howto/dashboard.md
-      - docs/howto/phone.md
-  - What agents can do:
-      - docs/howto/inference.md
-      - docs/howto/journal.md
-      - docs/howto/database.md
-      - docs/howto/http_fetch.md
-      - docs/howto/a2a.md
-      - docs/howto/mcp.md
-      - docs/howto/mcp-remote.md
-      - docs/howto/filesystem.md
-      - docs/howto/spend.md
-      - docs/howto/secrets.md
-      - docs/howto/approvals.md
-      - docs/howto/labels.md
-  - Write agents:
-      - docs/howto/write-an-agent.md
-      - docs/howto/conversations.md
-      - docs/howto/files.md
-      - docs/howto/waiting.md
-      - docs/howto/schedule.md
-      - docs/howto/native-agents.md
-      - docs/howto/microvm.md
-      - docs/howto/testnet.md
-  - Other programs:
-      - docs/howto/python.md
-      - docs/howto/clients.md
-      - docs/howto/openai.md
-  - Other nodes:
-      - docs/howto/trust-and-grants.md
-      - docs/howto/two-homes.md
-      - docs/howto/anywhere.md
-      - docs/howto/fleet.md
-      - docs/howto/pools.md
-      - docs/howto/packages.md
-      - docs/howto/deploy.md
-  - Keep it up:
-      - docs/howto/operations.md
-      - docs/howto/audit.md
-      - docs/howto/upgrade.md
-      - docs/debugging.md
+  - Get started:
+      - Introduction: README.md
+      - Overview: docs/index.md
+      - Install and uninstall: docs/howto/install.md
+      - Tutorial: docs/tutorial/first-mesh.md
+      - Your first agent: docs/howto/first-agent.md
+      - Concepts: docs/concepts.md
+      - Security: docs/security.md
+      - Limits: docs/reference/limits.md
+      - Performance: docs/explanation/performance.md
+      - FAQ: docs/faq.md
+  - Guides:
+      - Use:
+          - Models: docs/howto/models.md
+          - Assistant and chat: docs/howto/assistant.md
+          - Documents (RAG): docs/howto/documents.md
+          - Coding agents: docs/howto/coding-agent.md
+          - MCP servers: docs/howto/mcp.md
+          - Schedules: docs/howto/schedule.md
+          - Dashboard and phone: docs/howto/dashboard.md
+          - Approvals and labels: docs/howto/approvals.md
+          - Budgets and secrets: docs/howto/budgets-and-secrets.md
+      - Connect:
+          - Devices and invitations: docs/howto/devices.md
+          - NAT traversal: docs/howto/nat.md
+          - Brokers: docs/howto/brokers.md
+          - Fleets and pools: docs/howto/fleet.md
+          - Deployments: docs/howto/deploy.md
+      - Build:
+          - Python agents: docs/howto/python-agents.md
+          - Capabilities: docs/howto/capabilities.md
+          - Long-running tasks: docs/howto/waiting.md
+          - Other languages: docs/howto/other-languages.md
+          - Native agents: docs/howto/native-agents.md
+          - API clients: docs/howto/clients.md
+          - Testnet: docs/howto/testnet.md
+          - Examples: examples/README.md
+      - Operate:
+          - systemd and Docker: docs/howto/service.md
+          - Backup and upgrade: docs/howto/backup-and-upgrade.md
+          - Logs and metrics: docs/howto/monitoring.md
+          - Lost or stolen device: docs/howto/lost-device.md
+          - Troubleshooting: docs/troubleshooting.md
   - Reference:
-      - docs/reference/cli.md
-      - docs/reference/runtime-toml.md
-      - docs/reference/passed-requests.md
-      - docs/reference/operations.md
-      - docs/reference/events.md
-      - docs/reference/limits.md
-      - docs/reference/compatibility.md
-      - docs/reference/python-libraries.md
-      - docs/reference/dependencies.md
-      - docs/glossary.md
-      - CHANGELOG.md
-  - Explanation:
-      - docs/threat-model.md
-      - docs/explanation/sandbox.md
-      - docs/explanation/attacks.md
-      - docs/explanation/performance.md
-      - docs/explanation/scale.md
-      - docs/explanation/proofs.md
-  - Specifications:
-      - docs/spec/envelope.md
-      - docs/spec/handshake.md
-      - docs/spec/tasks.md
-      - docs/spec/journal.md
-      - docs/spec/agent-abi.md
-      - docs/spec/approvals.md
-      - docs/spec/labels.md
-      - docs/spec/reader.md
-      - docs/spec/audit.md
-      - docs/spec/grants.md
-      - docs/spec/blobs.md
-      - docs/spec/addresses.md
-      - docs/spec/directory.md
-      - docs/spec/relay.md
-      - docs/spec/broker.md
-      - docs/spec/iroh.md
-      - docs/spec/mail.md
-      - docs/spec/fleet.md
-      - docs/spec/registrar.md
-      - docs/spec/pools.md
-      - docs/spec/package.md
-      - docs/spec/deploy.md
-      - docs/spec/a2a-binding.md
-      - docs/spec/acp.md
-  - The project:
-      - CONTRIBUTING.md
-      - docs/architecture.md
-      - docs/explanation/testing.md
-      - docs/releasing.md
-      - docs/roadmap.md
-      - SECURITY.md
+      - Interfaces:
+          - Command line: docs/reference/cli.md
+          - runtime.toml: docs/reference/runtime-toml.md
+          - Python SDK: docs/reference/python-sdk.md
+          - Python client: docs/reference/python-client.md
+          - HTTP API: docs/reference/operations.md
+          - Log events: docs/reference/events.md
+      - Capabilities:
+          - inference: docs/reference/capabilities/inference.md
+          - journal: docs/reference/capabilities/journal.md
+          - database: docs/reference/capabilities/database.md
+          - http_fetch: docs/reference/capabilities/http_fetch.md
+          - a2a: docs/reference/capabilities/a2a.md
+          - mcp: docs/reference/capabilities/mcp.md
+          - filesystem: docs/reference/capabilities/filesystem.md
+          - spend: docs/reference/capabilities/spend.md
+      - Features:
+          - Agents: docs/reference/agents.md
+          - Python libraries: docs/reference/python-libraries.md
+          - Native agents: docs/reference/native-agents.md
+          - Coding agents: docs/reference/coding-agents.md
+          - Documents: docs/reference/documents.md
+          - Chat: docs/reference/chat.md
+          - Approvals: docs/reference/approvals.md
+          - Secrets: docs/reference/secrets.md
+          - Dashboard: docs/reference/dashboard.md
+          - Gateways: docs/reference/gateways.md
+          - Pass-through requests: docs/reference/passed-requests.md
+          - Mesh: docs/reference/mesh.md
+          - Fleets: docs/reference/fleets.md
+          - Node: docs/reference/node.md
+      - Releases:
+          - Release notes: CHANGELOG.md
+          - Compatibility: docs/reference/compatibility.md
+          - Known issues: docs/reference/known-issues.md
+          - Dependencies: docs/reference/dependencies.md
+      - Glossary: docs/glossary.md
+  - Internals:
+      - Design:
+          - docs/architecture.md
+          - docs/threat-model.md
+          - docs/explanation/sandbox.md
+          - docs/explanation/attacks.md
+          - docs/explanation/scale.md
+          - docs/explanation/proofs.md
+      - Contributing:
+          - CONTRIBUTING.md
+          - docs/explanation/testing.md
+          - docs/debugging.md
+          - docs/releasing.md
+          - docs/roadmap.md
+          - SECURITY.md
+      - Specifications:
+          - docs/spec/envelope.md
+          - docs/spec/handshake.md
+          - docs/spec/tasks.md
+          - docs/spec/journal.md
+          - docs/spec/agent-abi.md
+          - docs/spec/approvals.md
+          - docs/spec/labels.md
+          - docs/spec/reader.md
+          - docs/spec/audit.md
+          - docs/spec/grants.md
+          - docs/spec/blobs.md
+          - docs/spec/addresses.md
+          - docs/spec/directory.md
+          - docs/spec/relay.md
+          - docs/spec/broker.md
+          - docs/spec/iroh.md
+          - docs/spec/mail.md
+          - docs/spec/fleet.md
+          - docs/spec/registrar.md
+          - docs/spec/pools.md
+          - docs/spec/package.md
+          - docs/spec/deploy.md
+          - docs/spec/a2a-binding.md
+          - docs/spec/acp.md
+      # The hook appends the decision records to this section.

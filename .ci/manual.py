@@ -1,8 +1,32 @@
-"""A hook of mkdocs, whose Markdown takes a fence with two words for ordinary text."""
+"""MkDocs hooks that keep site-only details out of the pages, which are also read as plain files."""
 
 import re
+from pathlib import Path
+
+from mkdocs.config.defaults import MkDocsConfig
+from mkdocs.structure.pages import Page
+
+# Search ranks guides above the reference, and the reference above internals. The first match wins.
+SEARCH_BOOSTS = (
+    (r"docs/(howto/|tutorial/|(concepts|faq|security|troubleshooting)\.md)", 2.0),
+    (r"docs/(reference/limits|explanation/performance)\.md", 2.0),
+    (r"docs/(reference/|glossary\.md)|README\.md|SECURITY\.md", 1.0),
+    (r"", 0.4),
+)
 
 
-def on_page_markdown(markdown: str, **_: object) -> str:
-    """Return the page without the names by which tests find the examples of the specification."""
-    return re.sub(r"(?m)^(```\w+) .*$", r"\1", markdown)
+def on_config(config: MkDocsConfig) -> None:
+    """List every decision record in the navigation."""
+    root = Path(config.docs_dir)
+    records = sorted(path.relative_to(root).as_posix() for path in root.glob("docs/adr/*.md"))
+    config.nav[-1]["Internals"].append({"Decision records": records})
+
+
+def on_page_markdown(markdown: str, page: Page, **_: object) -> str:
+    """Set the page's search rank, and remove the labels that tests use to find code blocks.
+
+    Python-Markdown does not recognize a fence that has a second word after the language.
+    """
+    boost = next(boost for pattern, boost in SEARCH_BOOSTS if re.match(pattern, page.file.src_uri))
+    page.meta["search"] = {"boost": boost}
+    return re.sub(r"(?m)^( *```\w+) .*$", r"\1", markdown)

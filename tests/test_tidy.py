@@ -79,12 +79,6 @@ def test_adr_numbers_are_unique() -> None:
         assert path.read_text().startswith(f"# {path.name[:4]}: "), path.name
 
 
-def test_the_manual_lists_each_adr() -> None:
-    index = (ROOT / "docs/index.md").read_text()
-    records = sorted(path.name for path in (ROOT / "docs/adr").glob("*.md"))
-    assert [name for name in records if f"](adr/{name})" not in index] == []
-
-
 @pytest.mark.parametrize(
     ("page", "bytes_max"),
     [("CHANGELOG.md", 17_000), ("docs/roadmap.md", 4_000), ("docs/explanation/attacks.md", 25_000)],

@@ -1,6 +1,7 @@
 """The reference pages say what the program does: no command, option, key or event is missing."""
 
 import ast
+import inspect
 import re
 import tomllib
 from collections.abc import Iterator
@@ -22,7 +23,8 @@ from tests.akshi_mesh.config.test_read import FakeFiles
 ROOT = Path(__file__).parents[3]
 REFERENCE = ROOT / "docs" / "reference"
 CLI = REFERENCE / "cli.md"
-OPTIONS_BEGIN = "| command, option | meaning |\n| --- | --- |\n"
+GENERATED = "<!-- `make picture` generates the rest from --help. Edit only the Notes. -->\n"
+NOTES = "**Notes**\n\n"
 EVERYWHERE = {"--home", "-c", "--config", "--json", "--debug", "-h", "--help", "--version"}
 
 
@@ -37,36 +39,72 @@ def commands(group: Any, path: str) -> Iterator[tuple[str, Any]]:
             yield f"{path} {name}", command
 
 
-def options_table() -> str:
-    """Return the last section of cli.md: each command, with its options below it."""
-    lines = []
-    for path, command in commands(app, "akshi-node"):
-        context = click.Context(command)
-        own = [one for one in command.params if not set(one.opts) & EVERYWHERE]
-        names = [one.make_metavar(context) for one in own if isinstance(one, click.Argument)]
-        usage = " ".join(filter(None, [path.partition(" ")[2], *names]))
-        lines.append(f"| **`{usage}`** | {command.get_short_help_str(200)} |")
-        for one in own:
-            if isinstance(one, click.Option):
-                if getattr(one, "hidden", False):
-                    continue
-                name, about = one.get_help_record(context)
-                about = about.replace(str(ROOT), ".").replace("  [", " [")
-                cells = (text.replace("|", r"\|") for text in (f"`{name}`", about))
-                lines.append(f"| {' | '.join(cells)} |")
-    return "\n".join([*lines, ""])
+def as_markdown(help_text: str) -> str:
+    """Escape the help text outside its code spans, and format flags as code."""
+    parts = help_text.replace(str(ROOT), ".").replace("\b\n", "").split("`")
+    for index in range(0, len(parts), 2):
+        escaped = re.sub(r"([*|])", r"\\\1", parts[index]).replace("<", "&lt;")
+        parts[index] = re.sub(r"--[a-z][a-z0-9-]*", r"`\g<0>`", escaped)
+    return "`".join(parts)
+
+
+def described(path: str, command: click.Command) -> list[str]:
+    """Return the Markdown blocks with a command's description, usage, example and options."""
+    context = click.Context(command)
+    usage = [path]
+    rows = []
+    for parameter in command.params:
+        if isinstance(parameter, click.Argument):
+            name = parameter.make_metavar(context)
+            about = getattr(parameter, "help", None)
+            usage.append(name)
+        elif parameter.hidden or set(parameter.opts) & EVERYWHERE:
+            continue
+        else:
+            name, about = parameter.get_help_record(context)
+        if about:
+            about = as_markdown(" ".join(about.split()))
+            rows.append(f"| `{name.replace('|', ', ')}` | {about} |")
+    blocks = [as_markdown(inspect.cleandoc(command.help))]
+    example = (command.epilog or "").replace("\b\n", "")
+    blocks.append(f"```text\nUsage:   {' '.join(usage)}\n{example}\n```")
+    if rows:
+        blocks.append("\n".join(["| Argument | Description |", "| --- | --- |", *rows]))
+    return blocks
+
+
+def regenerated(page: str) -> str:
+    """Return cli.md with the current help, keeping its introduction and each command's notes."""
+    introduction, _, generated = page.partition(GENERATED)
+    notes = {
+        section.partition("\n")[0]: section.partition(NOTES)[2].strip()
+        for section in re.split(r"(?m)^###? ", generated)
+        if NOTES in section
+    }
+    blocks = []
+    for path, command in sorted(commands(app, "akshi-node"), key=lambda pair: pair[0].split()[1]):
+        name = path.removeprefix("akshi-node ")
+        group = name.split()[0]
+        if f"## {group}" not in blocks:
+            blocks.append(f"## {group}")
+        if name != group:
+            blocks.append(f"### {name}")
+        blocks += described(path, command)
+        if name in notes:
+            blocks.append(NOTES + notes.pop(name))
+    assert not notes, f"cli.md has notes on unknown commands: {list(notes)}"
+    return introduction + GENERATED + "\n" + "\n\n".join(blocks) + "\n"
 
 
 def test_the_options_of_every_command_are_in_the_reference() -> None:
-    assert CLI.read_text().partition(OPTIONS_BEGIN)[2] == options_table(), "make picture"
+    page = CLI.read_text()
+    assert page == regenerated(page), "make picture"
 
 
-def test_every_command_that_the_reference_names_exists() -> None:
-    page = (REFERENCE / "cli.md").read_text()
-    known = {path for path, _ in commands(app, "akshi-node")}
-    for named in re.findall(r"\*\*`(akshi-node [^`]*)`\*\*", page):
-        words = [word for word in named.split() if word[:1] not in "[" and not word.isupper()]
-        assert " ".join(words) in known, named
+def test_regenerating_never_drops_notes() -> None:
+    assert "Keep this." in regenerated(f"{GENERATED}### task send\n\n{NOTES}Keep this.")
+    with pytest.raises(AssertionError, match="task sned"):
+        regenerated(f"{GENERATED}### task sned\n\n{NOTES}Keep this.")
 
 
 def test_the_example_of_runtime_toml_is_understood_and_holds_every_key() -> None:
@@ -115,4 +153,4 @@ def test_every_dependency_has_its_reason() -> None:
 
 
 if __name__ == "__main__":
-    CLI.write_text(CLI.read_text().partition(OPTIONS_BEGIN)[0] + OPTIONS_BEGIN + options_table())
+    CLI.write_text(regenerated(CLI.read_text()))
