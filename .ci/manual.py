@@ -10,7 +10,9 @@ from mkdocs.structure.pages import Page
 SEARCH_BOOSTS = (
     (r"docs/(howto/|tutorial/|(concepts|faq|security|troubleshooting)\.md)", 2.0),
     (r"docs/(reference/limits|explanation/performance)\.md", 2.0),
-    (r"docs/(reference/|glossary\.md)|README\.md|SECURITY\.md", 1.0),
+    # These are single huge tables, which would otherwise match almost every query.
+    (r"docs/(reference/(events|operations)|glossary)\.md", 0.2),
+    (r"docs/reference/|README\.md|SECURITY\.md", 1.0),
     (r"", 0.4),
 )
 

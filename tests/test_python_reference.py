@@ -82,7 +82,7 @@ def class_blocks(node: ast.ClassDef, known: dict[str, ast.stmt]) -> Iterator[str
     if "__init__" in members:
         yield code(signature(node.name, members["__init__"]))
     if fields:
-        yield code("\n".join(map(ast.unparse, fields)))
+        yield code("\n".join(map(ast.unparse, fields)).replace("'", '"'))  # as ruff formats
     yield docstring(node)
     if "__init__" in members:
         yield docstring(members["__init__"])
