@@ -2,7 +2,7 @@
 
     $AKSHI_HOME_DIR/security/          0700
         node_key.pem                   0600, never overwritten
-        revocation.cbor                0600, to be copied to another machine
+        revocation.cbor                0600, to be copied to offline storage
         trust.json                     0600
 
 Writes are atomic and durable: write a temporary file, fsync it, rename it, and fsync the directory.

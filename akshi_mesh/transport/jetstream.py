@@ -208,5 +208,5 @@ def lacks_leader(info: Mapping[str, Any]) -> bool:
 
 
 def _no_jetstream() -> MailRefused:
-    hint = "start it with: nats-server -js; for a leaf node, see docs/howto/anywhere.md"
+    hint = "start it with: nats-server -js; for a leaf node, see docs/reference/mesh.md"
     return MailRefused("the broker has no JetStream", hint=hint, code=ABSENT)
