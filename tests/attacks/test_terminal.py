@@ -18,7 +18,7 @@ import trio.testing
 from akshi_mesh.api.operation import OWNER
 from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
-from akshi_mesh.config.model import TelemetryConfig
+from akshi_mesh.config.model import Config, TelemetryConfig
 from akshi_mesh.errors import OperatorError
 from akshi_mesh.features.agents import commands as agents
 from akshi_mesh.features.agents import operations as agent_api
@@ -253,6 +253,7 @@ def test_a_command_that_prints_what_strangers_wrote(
     )
     monkeypatch.setattr(Session, "as_json", as_json, raising=False)
     monkeypatch.setattr(task, "_names", lambda session: lambda did: words)
+    monkeypatch.setattr(Session, "last_config", lambda self: Config())
     try:
         COMMANDS[name](object.__new__(Session))
     except OperatorError as failure:  # as `main` tells it
@@ -297,6 +298,7 @@ def test_no_line_of_a_screen_begins_with_a_strangers_words(
     )
     monkeypatch.setattr(Session, "as_json", False, raising=False)
     monkeypatch.setattr(task, "_names", lambda session: lambda did: LONG)
+    monkeypatch.setattr(Session, "last_config", lambda self: Config())
     monkeypatch.setattr(output, "hint", lambda _: None)  # made of our own words only
     try:
         COMMANDS[name](object.__new__(Session))

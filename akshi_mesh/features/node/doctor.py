@@ -98,7 +98,7 @@ def apparmor(session: Session) -> None:
 
     program = installed_command()
     if program is None:
-        why = "could not find the akshi-node executable, which the AppArmor profile applies to"
+        why = "could not find the `akshi-node` executable, which the AppArmor profile applies to"
         raise Refused(why, hint="install the package with pipx or uv")
     folder = re.sub(r'[][*?{}^"\\@,]', r"\\\g<0>", str(program.parent))
     template = Path(__file__).with_name("apparmor.profile").read_text(encoding="utf-8")

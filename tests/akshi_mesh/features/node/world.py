@@ -113,6 +113,7 @@ class FixedNode:
             "tasks_held": 0,
             "member": None,
             "warnings": [],
+            "last_crash": None,
         }
 
     async def measure_disk(self) -> None: ...
