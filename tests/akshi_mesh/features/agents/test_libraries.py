@@ -15,7 +15,7 @@ import pytest
 
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents.authoring.libraries import (
-    _OURS,
+    _LOCK_HEADER,
     LOCK,
     _imports,
     install_libraries,
@@ -158,7 +158,7 @@ def test_nothing_is_built_outside_the_jail(line: str, agent: Path) -> None:
     with pytest.raises(UsageError, match="expected a library name and version specifier"):
         install_libraries(agent)
     agent.with_name("requirements.txt").write_text("loud\n")
-    made_for = f"{_OURS}{hashlib.sha256(b'loud' + bytes([10])).hexdigest()}\n"
+    made_for = f"{_LOCK_HEADER}{hashlib.sha256(b'loud' + bytes([10])).hexdigest()}\n"
     agent.with_name(LOCK).write_text(f"{made_for}{line}\n")
     with pytest.raises(UsageError, match="is corrupt"):
         install_libraries(agent)
