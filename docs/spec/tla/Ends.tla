@@ -1,7 +1,7 @@
 -------------------------------- MODULE Ends --------------------------------
 (* One task asks a model that costs money, and one sends a POST, while      *)
-(* their node ends and starts again: ../../howto/operations.md, "Restart    *)
-(* it". `Drain` is `restart` or SIGTERM. The node is cut off at most `Cuts` *)
+(* their node ends and starts again: ../../reference/node.md, section       *)
+(* "Restarts". `Drain` is `restart` or SIGTERM. The node is cut off at most `Cuts` *)
 (* times: by a crash, or because the time of a drain is over.               *)
 EXTENDS Naturals
 CONSTANTS Cuts
