@@ -137,9 +137,9 @@ def loads(data: bytes, *, size_max: int = SIZE_MAX, values_max: int = VALUES_MAX
     if type(data) is not bytes:
         raise Malformed("cbor", f"expected bytes, not {type(data).__name__}")
     if len(data) > size_max:
-        raise Malformed("cbor", f"{len(data)} bytes, at most {size_max} are allowed")
+        raise Malformed("cbor", f"the data has {len(data)} bytes, at most {size_max} are allowed")
     if len(data) > values_max and _has_more_values(data, values_max):
-        raise Malformed("cbor", f"more than {values_max} values")
+        raise Malformed("cbor", f"the data has more than {values_max} values")
     try:
         value: Value = cbor2.loads(
             data,
@@ -156,7 +156,7 @@ def loads(data: bytes, *, size_max: int = SIZE_MAX, values_max: int = VALUES_MAX
     if not _check(value, DEPTH_MAX):
         raise Malformed("cbor", "map keys out of order")
     if cbor2.dumps(value) != data:
-        raise Malformed("cbor", "not the shortest encoding, or has trailing bytes")
+        raise Malformed("cbor", "the data is not the shortest encoding, or has trailing bytes")
     return value
 
 
@@ -191,7 +191,7 @@ def _check(value: Any, depth_left: int) -> bool:
             raise Malformed("cbor", "an integer exceeds 64 bits")
         return True
     if not depth_left:
-        raise Malformed("cbor", f"deeper than {DEPTH_MAX} containers")
+        raise Malformed("cbor", f"the data is nested deeper than {DEPTH_MAX} containers")
     if kind is dict:
         in_order = _check_keys(value)
         value = value.values()

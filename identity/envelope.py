@@ -94,7 +94,7 @@ def split_sign1(data: bytes) -> Sign1:
         raise Malformed("cbor", "the unprotected header must be the empty map")
     payload_start, payload_end = _byte_string_at(data, protected_end + 1)
     if len(data) != payload_end + _TAIL_BYTES:
-        raise Malformed("cbor", "truncated, or has trailing bytes")
+        raise Malformed("cbor", "the envelope is truncated, or has trailing bytes")
     if data[payload_end : payload_end + 2] != _SIGNATURE_HEAD:
         raise Malformed("cbor", f"the signature must be a {SIGNATURE_BYTES}-byte string")
     return Sign1(

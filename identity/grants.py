@@ -182,7 +182,7 @@ def open_grant(
     parts = [_unopened(part) for part in _split(data)]
     authors = [part.header.author for part in parts]
     if issuer is not None and authors[0] != issuer:
-        raise grant_refused(f"it was issued by {Did(authors[0])}, not by this node")
+        raise grant_refused(f"the grant was issued by {Did(authors[0])}, not by this node")
     holders = [*authors[1:], holder]
     if len({authors[0], *holders}) != len(holders) + 1:
         raise grant_refused("the delegation chain contains a cycle")
@@ -259,14 +259,18 @@ def _open_link(
     except Malformed as failure:
         raise Malformed("grant", failure.why) from failure
     except WrongAudience as failure:
-        raise grant_refused(f"link {depth} is for {failure.audience.hex()}") from failure
+        raise grant_refused(
+            f"link {depth} of the delegation chain is for another node, {failure.audience.hex()}"
+        ) from failure
     body = _GrantBody.decode(opened.body)
     if body.depth != depth:
         raise Malformed("grant", f"link {depth} declares the wrong depth")
     assert opened.expires_ms is not None, "a grant must expire"
     link = GrantHop(opened.id, opened.author, holder, body.rights, body.scope, opened.expires_ms)
     if opened.in_reply_to != (parent.id if parent else None):
-        raise grant_refused(f"link {depth} is not the child of the one before")
+        raise grant_refused(
+            f"link {depth} of the delegation chain is not the child of the one before"
+        )
     if parent is not None:
         _check_narrower(link, parent)
     return link
@@ -275,12 +279,14 @@ def _open_link(
 def _check_narrower(link: GrantHop, parent: GrantHop) -> None:
     """Refuse a hop that allows more than its parent."""
     if link.until_ms > parent.until_ms:
-        raise grant_refused("a hop outlives its parent")
+        raise grant_refused("a delegated grant outlives its parent grant")
     for right in sorted(link.rights):
         if not any(_is_within(right, held) for held in parent.rights):
-            raise grant_refused(f"a hop widens its parent: {right}")
+            raise grant_refused(f"a delegated grant widens its parent's permissions: {right}")
     if not parent.scope.covers(link.scope):
-        raise grant_refused(f"a hop widens its parent: {link.scope}, of {parent.scope}")
+        raise grant_refused(
+            f"a delegated grant widens its parent's scope from {parent.scope} to {link.scope}"
+        )
 
 
 def _is_within(right: Right, held: Right) -> bool:

@@ -18,9 +18,9 @@ def read_line(prefix: str, kind: type[RecordT], text: str) -> RecordT:
     """Decode a string from `write_line`, ignoring whitespace. Raises Malformed if it is invalid."""
     word = "".join(text.split())
     if not word.startswith(prefix):
-        raise Malformed("line", f"expected it to start with {prefix}")
+        raise Malformed("line", f"expected the invitation to start with {prefix}")
     if len(word) > len(prefix) + kind.BYTES_MAX * 7 // 5:  # base58 needs 1.37 characters per byte
-        raise Malformed("line", "it is too long")
+        raise Malformed("line", "the invitation is too long")
     try:
         data = base58.b58decode_check(word.removeprefix(prefix))
     except ValueError as failure:

@@ -311,10 +311,10 @@ def open_membership(
     until_ms = opened.expires_ms
     assert until_ms is not None, "a membership must expire"
     if appointment.until_ms is not None and until_ms > appointment.until_ms:
-        raise _refused("it outlives its registrar's certificate")
+        raise _refused("the member's certificate outlives its registrar's certificate")
     for tag in sorted(body.tags):
         if not appointment.may_give(tag):
-            raise _refused(f"its registrar may not give the tag {tag}")
+            raise _refused(f"the fleet's registrar may not give the tag {tag}")
     issued_ms = max(opened.issued_ms, appointment.issued_ms)
     _check_time(issued_ms, None if may_be_over else until_ms, now_ms)
     return Membership(
@@ -343,7 +343,7 @@ def _open_chain(
     appointment = _appointment(parts[0], second.header.author, network)
     opened = _open(second, audience, network)
     if opened.in_reply_to != appointment.id:
-        raise _refused("it refers to a different registrar certificate")
+        raise _refused("the member's certificate refers to a different registrar certificate")
     return appointment, opened
 
 
@@ -402,7 +402,9 @@ def _check_time(issued_ms: int, until_ms: int | None, now_ms: int) -> None:
 def _check_name(name: str) -> None:
     if not is_petname(name):
         raise Malformed(
-            "name", "expected at most 64 letters, digits and ._-, not 'self'", text=name
+            "name",
+            "expected at most 64 letters, digits, '.', '_' or '-'; 'self' is reserved",
+            text=name,
         )
 
 

@@ -40,7 +40,9 @@ class Trusted:
     def __post_init__(self) -> None:
         if self.petname is not None and not is_petname(self.petname):
             raise Malformed(
-                "trust", f"name {self.petname!r}: expected letters, digits and ._-, not 'self'"
+                "trust",
+                f"name {self.petname!r}: expected letters, digits, '.', '_' or '-'; 'self' "
+                "is reserved",
             )
         if self.address is not None and (
             len(self.address) > ADDRESS_LENGTH_MAX or not _ADDRESS.fullmatch(self.address)
@@ -105,7 +107,9 @@ class Fleet:
     def __post_init__(self) -> None:
         if self.name is not None and not is_petname(self.name):
             raise Malformed(
-                "trust", f"name {self.name!r}: expected letters, digits and ._-, not 'self'"
+                "trust",
+                f"name {self.name!r}: expected letters, digits, '.', '_' or '-'; 'self' is "
+                "reserved",
             )
         tags = [line.tag for line in self.lines]
         if tags != sorted(set(tags)):

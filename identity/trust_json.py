@@ -166,7 +166,7 @@ def _text(value: object, where: str) -> str:
 def read_document(text: str) -> dict[str, Any]:
     """Return the JSON object in `text`."""
     if len(text) > JSON_LENGTH_MAX:
-        raise Malformed("trust", f"longer than {JSON_LENGTH_MAX} characters")
+        raise Malformed("trust", f"the trust store is longer than {JSON_LENGTH_MAX} characters")
     try:
         document = strict_json.loads(text)
     except Malformed as failure:

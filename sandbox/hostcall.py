@@ -297,7 +297,7 @@ def encode(frame: Frame) -> bytes:
             kind = FrameKind.CHUNK
             body = data
         case _:
-            raise AssertionError("no such frame")
+            raise AssertionError("cannot encode a frame of an unknown type")
     head = _LENGTH.pack(1 + len(body)) + bytes([kind])
     assert len(body) < _frame_bytes_max(head + body[: _CALL.size]), (
         "the body is too long for one frame"

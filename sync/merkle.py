@@ -150,13 +150,13 @@ class Frontier:
                 f"invalid Merkle frontier: {len(self.peaks)} peaks for {self.size} leaves"
             )
         if not all(len(peak) == HASH_BYTES for peak in self.peaks):
-            raise JournalError("a hash is not 32 bytes")
+            raise JournalError("a Merkle tree hash is not 32 bytes")
 
     @classmethod
     def parse(cls, size: int, data: bytes) -> Self:
         """Decode the result of `bytes(frontier)`. The tree's `size` is stored separately."""
         if len(data) % HASH_BYTES:
-            raise JournalError("a hash is not 32 bytes")
+            raise JournalError("a Merkle tree hash is not 32 bytes")
         return cls(size, tuple(data[i : i + HASH_BYTES] for i in range(0, len(data), HASH_BYTES)))
 
     def __bytes__(self) -> bytes:
@@ -245,4 +245,4 @@ def _check_hashes(hashes: Sequence[bytes]) -> None:
     if len(hashes) > PATH_HASHES_MAX + 2:
         raise JournalError(f"a Merkle path is too long: {len(hashes)} hashes")
     if not all(type(node) is bytes and len(node) == HASH_BYTES for node in hashes):
-        raise JournalError("a hash is not 32 bytes")
+        raise JournalError("a Merkle tree hash is not 32 bytes")

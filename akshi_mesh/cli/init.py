@@ -80,7 +80,7 @@ def init(
         {"did": did, "home": str(home.path), "revocation": str(home.revocation_path)},
         text=(did, f"home {home.path}"),
     )
-    output.hint(f"keep a copy of {home.revocation_path} elsewhere: you need it to revoke this key")
+    output.hint(f"keep a copy of {home.revocation_path} offline: you need it to revoke this key")
     if is_new:
         offer_choice(home)
 

@@ -150,4 +150,4 @@ def _from_file(path: Path) -> str:
     try:
         return data.decode("utf-8-sig").rstrip("\r\n")  # some editors write a byte order mark
     except UnicodeDecodeError as failure:
-        raise UsageError(f"{path}: not utf-8") from failure
+        raise UsageError(f"{path}: the passphrase file is not utf-8") from failure

@@ -120,12 +120,16 @@ def parse_toml(text: str, *, file: str) -> tuple[dict[str, object], dict[KeyPath
         ConfigError: `text` is not TOML, or too long.
     """
     if len(text) > CONFIG_CHARS_MAX:
-        raise ConfigError([Problem(file, 1, f"longer than {CONFIG_CHARS_MAX} characters")])
+        raise ConfigError(
+            [Problem(file, 1, f"the file is longer than {CONFIG_CHARS_MAX} characters")]
+        )
     values = toml_values(text, file=file)
     try:
         return values, key_lines(text)
     except RecursionError as failure:
-        raise ConfigError([Problem(file, 1, "nested too deeply")]) from failure
+        raise ConfigError(
+            [Problem(file, 1, "the file's values are nested too deeply")]
+        ) from failure
 
 
 def toml_values(text: str, *, file: str) -> dict[str, Any]:
@@ -139,7 +143,9 @@ def toml_values(text: str, *, file: str) -> dict[str, Any]:
     except tomllib.TOMLDecodeError as failure:
         raise ConfigError([_syntax_problem(failure, text, file)]) from failure
     except RecursionError as failure:
-        raise ConfigError([Problem(file, 1, "nested too deeply")]) from failure
+        raise ConfigError(
+            [Problem(file, 1, "the file's values are nested too deeply")]
+        ) from failure
     except ValueError as failure:  # a number with more digits than Python accepts
         raise ConfigError([Problem(file, 1, str(failure).split(";")[0].lower())]) from failure
 

@@ -180,7 +180,9 @@ def _l402(scheme: str, given: Mapping[str, str]) -> Challenge:
     invoice = given.get("invoice", "").lower()
     match = _INVOICE.fullmatch(invoice)
     if match is None or not _MACAROON.fullmatch(macaroon):
-        raise MalformedInput("no macaroon, or no invoice with an amount")
+        raise MalformedInput(
+            "the L402 payment challenge has no macaroon, or no invoice with an amount"
+        )
     is_test = invoice.startswith(("lntb", "lnbcrt"))
     amount = Money(int(match[1]) * _MICRO_SAT[match[2]], f"{TEST}SAT" if is_test else "SAT")
     return Challenge(L402, L402, amount, invoice, f"{scheme.upper()} {macaroon}")
@@ -201,7 +203,7 @@ def _x402(scheme: str, text: str) -> list[Challenge]:
                 payee, opaque = str(offer.get("payTo", "")), guest_json.write(offer) + echo
                 found.append(Challenge(scheme, X402, amount, payee, opaque))
     if not found:
-        raise MalformedInput("no offer uses the exact scheme with a known currency")
+        raise MalformedInput("no x402 payment offer uses the 'exact' scheme with a known currency")
     return found
 
 
@@ -233,7 +235,7 @@ def _base_units(digits: object) -> int:
 
 def _object(value: object) -> dict[str, Any]:
     if not isinstance(value, dict):
-        raise MalformedInput("expected an object")
+        raise MalformedInput("expected an object in the payment challenge")
     return value
 
 

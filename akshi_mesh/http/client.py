@@ -463,7 +463,7 @@ class Inflate:
         """Return a decompressor. A gzip body is a series of members: RFC 1952 §2.2."""
         is_deflate = self._encoding == "deflate"
         if self._members and (is_deflate or first_byte != 0x1F):
-            raise unusable("longer than its compressed body")
+            raise unusable("longer than its compressed body: extra data follows it")
         self._members += 1
         if self._members > MEMBERS_MAX:
             raise unusable(f"compressed in over {MEMBERS_MAX} parts")
@@ -501,7 +501,7 @@ def _inflate_of(headers: Headers, *, is_allowed: bool) -> Inflate | None:
     names = {name.lower() for name, _ in headers}
     if {"transfer-encoding", "content-length"} <= names:
         # With two lengths, a proxy could frame the response differently. RFC 9112 §6.3.
-        raise unusable("framed in two ways")
+        raise unusable("framed in two ways: it has both Content-Length and Transfer-Encoding")
     encodings = [value for name, value in headers if name.lower() == "content-encoding"]
     encoding = ",".join(encodings).strip().lower()
     if encoding in {"", "identity"}:

@@ -165,7 +165,7 @@ class MessageReader:
 
     def on_header(self, name: bytes, value: bytes) -> None:
         if len(self._headers) >= HEADERS_MAX:
-            raise _too_large(f"more than {HEADERS_MAX} headers")
+            raise _too_large(f"the HTTP message has more than {HEADERS_MAX} headers")
         self._headers.append((name.lower(), value.rstrip(b" \t")))
 
     def on_headers_complete(self) -> None:
@@ -198,7 +198,9 @@ class MessageReader:
 
 def _check_request(method: bytes, target: bytes, version: str, headers: Headers) -> None:
     if version not in _VERSIONS:
-        raise MalformedHttp(f"http {version}", HTTPStatus.HTTP_VERSION_NOT_SUPPORTED)
+        raise MalformedHttp(
+            f"HTTP version {version} is not supported", HTTPStatus.HTTP_VERSION_NOT_SUPPORTED
+        )
     if method == b"CONNECT":
         raise MalformedHttp("this server is not a proxy", HTTPStatus.NOT_IMPLEMENTED)
     if not target.isascii():
@@ -223,5 +225,5 @@ def write_head(first_line: bytes, headers: Headers) -> bytes:
     """
     head = b"\r\n".join([first_line, *map(b": ".join, headers), b"\r\n"])
     if not head.count(b"\r") == head.count(b"\n") == len(headers) + 2 or b"\0" in head:
-        raise ValueError("a line break or a zero byte in the head of an http message")
+        raise ValueError("the head of an HTTP message contains a line break or a zero byte")
     return head

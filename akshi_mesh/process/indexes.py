@@ -209,7 +209,7 @@ def _download_urls(index: Url, sample: str, *, is_private: bool) -> Iterator[Url
     method = "HEAD" if sample.endswith((".zip", ".jar")) else "GET"
     for _ in range(2 * _HOPS_MAX):
         if _is_private(url.host) and not is_private:
-            raise ValueError("a private host")
+            raise ValueError("a public package index points to a private host")
         yield url
         location, page = _fetch(url, method)
         if not location and method == "HEAD":
@@ -218,7 +218,7 @@ def _download_urls(index: Url, sample: str, *, is_private: bool) -> Iterator[Url
             location = _crate_in(page) if sample == _SAMPLES["cargo"] else _archive_in(page)
             method = "HEAD"
         if not location:
-            raise ValueError("no file")
+            raise ValueError("the package index lists no file for the sample package")
         url = Url.parse(urljoin(str(url), location))
 
 

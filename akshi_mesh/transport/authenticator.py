@@ -248,7 +248,9 @@ class Authenticator:
         try:
             await stream.send_all(writer.seal(pack(READY, b""), trio.current_time()))
         except trio.BrokenResourceError as failure:
-            raise HandshakeFailed("the connection broke after message 2") from failure
+            raise HandshakeFailed(
+                "the connection broke after message 2 of the handshake"
+            ) from failure
         return Connection(peer, address, stream, writer, reader, reader.feed(bytes(buffer)))
 
     def _check_listener(self, peer: bytes, chain: bytes) -> None:
@@ -397,7 +399,7 @@ class Authenticator:
             with trio.fail_after(INITIATION_S):
                 message = await _receive_message(stream, buffer, bytes_max=MESSAGE_1_BYTES_MAX)
             if message is None:
-                raise HandshakeFailed("closed before message 1")
+                raise HandshakeFailed("the connection closed before message 1 of the handshake")
             if message.startswith(REGISTRAR_PREFIX):
                 raise _ForRegistrar(message)
             initiation = read(answering, message)
@@ -487,7 +489,7 @@ async def _receive_message(
             data = b""
         if not data:
             if buffer:
-                raise HandshakeFailed("closed within a handshake message")
+                raise HandshakeFailed("the connection closed within a handshake message")
             return None
         buffer += data
 
@@ -502,7 +504,7 @@ async def _first_record(
         except trio.BrokenResourceError as failure:
             raise HandshakeFailed("the connection broke before the first record") from failure
         if not data:
-            raise HandshakeFailed("closed before the first record")
+            raise HandshakeFailed("the connection closed before the first record")
     return arrived
 
 

@@ -225,7 +225,9 @@ class Handshake:
         try:
             shared = crypto_scalarmult(secret, public)
         except CryptoError as failure:  # low-order points raise (measured, PyNaCl 1.6.2)
-            raise HandshakeFailed("a key of low order") from failure
+            raise HandshakeFailed(
+                "the peer sent an insecure public key (a point of low order)"
+            ) from failure
         self._chain, key = self._hkdf(shared)
         self._cipher = Cipher(key)
 
@@ -296,7 +298,7 @@ class Initiation(Record):
     def check(self) -> None:
         low, high = self.versions
         if low > high:
-            raise HandshakeFailed("versions must be [lowest, highest]")
+            raise HandshakeFailed("the handshake's protocol versions must be [lowest, highest]")
 
 
 @dataclass(frozen=True, slots=True)
@@ -420,11 +422,13 @@ class Initiator:
         # Noise only authenticates the X25519 keys. Echoing the Ed25519 keys distinguishes A from
         # −A.
         if (answer.listener, answer.dialler) != (self._peer, self._me):
-            raise HandshakeFailed("message 2 names other keys")
+            raise HandshakeFailed(
+                "handshake message 2 names other keys than those of the two nodes"
+            )
         if isinstance(answer.outcome, Refusal):
             raise answer.outcome.failure(now_ms)
         if not VERSIONS[0] <= answer.outcome <= VERSIONS[1]:
-            raise HandshakeFailed("message 2 picks a version that was not offered")
+            raise HandshakeFailed("handshake message 2 picks a version that was not offered")
         return Keys(*self._noise.split(), answer.outcome, answer.chain)
 
 
@@ -492,7 +496,9 @@ class Responder:
         initiation = Initiation.decode(self._noise.read(message, look_up))
         # Noise proved possession of the X25519 key. Bind the claimed Ed25519 identity to it.
         if known_static(initiation.key) != self._noise.remote_static:
-            raise HandshakeFailed("message 1 claims a key that does not match its static key")
+            raise HandshakeFailed(
+                "handshake message 1 claims a key that does not match its static key"
+            )
         if initiation.proof:
             _check_proof(initiation.proof, so_far)
         if (
@@ -582,7 +588,7 @@ def known_static(key: bytes) -> bytes:
     try:
         return known_x25519_public(key)
     except MalformedKey as failure:
-        raise HandshakeFailed("message 1 claims an invalid key") from failure
+        raise HandshakeFailed("handshake message 1 claims an invalid key") from failure
 
 
 def _fields(data: bytes, *allowed: set[int]) -> dict[int, cbor.Value]:
@@ -591,32 +597,32 @@ def _fields(data: bytes, *allowed: set[int]) -> dict[int, cbor.Value]:
     except Malformed as failure:
         raise HandshakeFailed(str(failure)) from failure
     if type(value) is not dict or set(value) not in allowed:
-        raise HandshakeFailed("message 2 has unexpected fields")
+        raise HandshakeFailed("handshake message 2 has unexpected fields")
     return value
 
 
 def _key(value: cbor.Value) -> bytes:
     if type(value) is not bytes or len(value) != KEY_BYTES:
-        raise HandshakeFailed("a key must be 32 bytes")
+        raise HandshakeFailed("a key in the handshake must be 32 bytes")
     return value
 
 
 def _chain(value: cbor.Value) -> bytes:
     if type(value) is not bytes or not 0 < len(value) <= membership.CHAIN_BYTES_MAX:
-        raise HandshakeFailed("the membership has an invalid size")
+        raise HandshakeFailed("the membership in the handshake has an invalid size")
     return value
 
 
 def _uint(value: cbor.Value, uint_max: int) -> int:
     if type(value) is not int or not 0 <= value <= uint_max:
-        raise HandshakeFailed("a number is out of range")
+        raise HandshakeFailed("a number in the handshake is out of range")
     return value
 
 
 def _range(value: cbor.Value) -> tuple[int, int]:
     if type(value) is not list or len(value) != 2:
-        raise HandshakeFailed("versions must be [lowest, highest]")
+        raise HandshakeFailed("the handshake's protocol versions must be [lowest, highest]")
     low, high = (_uint(item, VERSION_MAX) for item in value)
     if low > high:
-        raise HandshakeFailed("versions must be [lowest, highest]")
+        raise HandshakeFailed("the handshake's protocol versions must be [lowest, highest]")
     return low, high

@@ -20,4 +20,4 @@ def require_iroh() -> None:
         state = f"and {found} is installed" if found else "which is not installed"
         # This project is not on a package index, so pip cannot install the extra by name.
         hint = f"{shlex.quote(sys.executable)} -m pip install iroh=={VERSION}"
-        raise BrokerLost(f"this needs the library iroh {VERSION}, {state}", hint=hint)
+        raise BrokerLost(f"an iroh relay needs the library iroh {VERSION}, {state}", hint=hint)

@@ -48,7 +48,7 @@ class Letter:
         """Decode a mail message, ignoring unknown fields. Raises Malformed."""
         fields = cbor.loads(data, size_max=LETTER_BYTES_MAX, values_max=_VALUES_MAX)
         if not isinstance(fields, dict):
-            raise Malformed("letter", "it must be a map")
+            raise Malformed("letter", "the content must be a map")
         hello = fields.get(_HELLO)
         found = fields.get(_ENVELOPES)
         chain = fields.get(_CHAIN, b"")
@@ -96,7 +96,9 @@ class LetterCipher:
 
         def check(static: bytes) -> None:
             if static != known_x25519_public(sender):
-                raise HandshakeFailed("it was encrypted by a different key")
+                raise HandshakeFailed(
+                    "the letter was encrypted by a different key than its sender's"
+                )
 
         handshake = Handshake(
             X,
@@ -108,7 +110,9 @@ class LetterCipher:
         try:
             return Letter.decode(handshake.read(data, check))
         except (HandshakeFailed, MalformedKey) as failure:
-            raise Malformed("letter", "it is not from its sender to this node") from failure
+            raise Malformed(
+                "letter", "the content was not encrypted by the stated sender for this node"
+            ) from failure
 
     def _prologue(self, receiver: bytes, sender: bytes) -> bytes:
         return cbor.dumps(["akshi-mesh/mail", 1, self._network, receiver, sender])

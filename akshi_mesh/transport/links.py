@@ -541,7 +541,7 @@ class Links:
             did = Did(peer)
             raise DialFailed(f"not trusted: {did}", hint=f"akshi-node trust add {did}")
         if (ban_s := self._refusals.banned_for_s(peer, trio.current_time())) > 0:
-            raise DialFailed("this node has banned it", pause_s=ban_s)
+            raise DialFailed("this node has banned the peer", pause_s=ban_s)
         try:
             return await self._dialer.connect(peer, addresses)
         except HostUnreachable as failure:

@@ -215,7 +215,10 @@ class NatsBridge:
         await asyncio.sleep(0)  # nats-py's flusher writes SUB; `flush` would write its PING first
         await client.flush(CONNECT_S)  # the account's max_payload arrives before the PONG
         if client.payload_bytes_max < PAYLOAD_BYTES_MIN:
-            raise BrokerLost(f"its max_payload is below {PAYLOAD_BYTES_MIN}", hint="raise it")
+            raise BrokerLost(
+                f"the broker's max_payload is below {PAYLOAD_BYTES_MIN}",
+                hint="raise it in the nats-server configuration",
+            )
 
     async def _note_error(self, error: Exception) -> None:
         if "permissions violation" not in str(error):  # only this error keeps the connection open

@@ -82,7 +82,9 @@ class NatsWire(Transport):
         except ssl.SSLCertVerificationError:
             raise
         except OSError as failure:
-            raise LateInfo("it does not begin with TLS") from failure
+            raise LateInfo(
+                "the broker does not begin the connection with a TLS handshake"
+            ) from failure
         self.is_encrypted = True
 
     async def _tunnel(self, end: str, login: str | None) -> None:

@@ -161,7 +161,7 @@ def unpack(plaintext: bytes) -> list[tuple[int, bytes]]:
     own = 0
     while end < size_max:
         if len(messages) == MESSAGES_MAX:
-            raise MalformedRecord(f"more than {MESSAGES_MAX} messages")
+            raise MalformedRecord(f"more than {MESSAGES_MAX} messages in one record")
         begin = end + HEADER_BYTES
         if begin > size_max:
             raise MalformedRecord("a message header is truncated")
@@ -175,12 +175,14 @@ def unpack(plaintext: bytes) -> list[tuple[int, bytes]]:
             _check_transport_message(message_type, length)
             own += 1
             if own > TRANSPORT_MESSAGES_MAX:
-                raise MalformedRecord(f"more than {TRANSPORT_MESSAGES_MAX} transport messages")
+                raise MalformedRecord(
+                    f"more than {TRANSPORT_MESSAGES_MAX} transport messages in one record"
+                )
             if message_type == REKEY and end < size_max:
                 raise MalformedRecord("a message follows REKEY in the same record")
         messages.append((message_type, plaintext[begin:end]))
     if not messages:
-        raise MalformedRecord("a record without a message")
+        raise MalformedRecord("the record contains no message")
     return messages
 
 
@@ -196,14 +198,14 @@ def unpack_credit(body: bytes) -> tuple[int, int]:
     """
     lane, amount = _CREDIT.unpack(body)
     if lane >= LANES:
-        raise MalformedRecord("credit for a lane that does not exist")
+        raise MalformedRecord("the peer sent flow-control credit for a lane that does not exist")
     return lane, amount
 
 
 def _check_transport_message(message_type: int, length: int) -> None:
     if message_type == BYE:
         if length > REASON_BYTES_MAX:
-            raise MalformedRecord("a reason is too long")
+            raise MalformedRecord("the reason for closing the link is too long")
     elif _TRANSPORT_SIZES.get(message_type) != length:
         raise MalformedRecord("invalid transport message")
 
@@ -267,7 +269,7 @@ class RecordReader:
             begin = start + LENGTH_BYTES
             length = (buffer[start] << 8) | buffer[start + 1]
             if length < _SEALED_BYTES_MIN:
-                raise MalformedRecord("too short for a message")
+                raise MalformedRecord("the record is too short for a message")
             if available - begin < length:
                 break
             start = begin + length
@@ -372,7 +374,9 @@ class SendQueue:
         """
         self._in_flight[lane] -= amount
         if self._in_flight[lane] < 0:
-            raise MalformedRecord("credit for what was never sent")
+            raise MalformedRecord(
+                "the peer returned flow-control credit for data that was never sent"
+            )
         if lane == SYNC_LANE and self.pace is not None:
             paced = self.pace.flight_bytes_max(amount, now)
             self._flight_max[lane] = min(paced, self.wide_bytes_max)
@@ -442,7 +446,9 @@ class ReceiveQueue:
         lane = lane_of(message_type)
         self._unhandled[lane] += HEADER_BYTES + len(body)
         if self._unhandled[lane] > self._windows[lane]:
-            raise MalformedRecord("more in flight than there was credit for")
+            raise MalformedRecord(
+                "the peer has more data in flight than its flow-control credit allows"
+            )
         self.queues[lane].append((message_type, body))
         return lane
 

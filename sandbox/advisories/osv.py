@@ -85,11 +85,11 @@ class Advisory:
 def read_json(data: bytes) -> Any:
     """Parse JSON encoded as UTF-8, UTF-16 or UTF-32. Raises `MalformedInput`."""
     if len(data) > BYTES_MAX:
-        raise MalformedInput(f"larger than {BYTES_MAX >> 20} MiB")
+        raise MalformedInput(f"the advisory data is larger than {BYTES_MAX >> 20} MiB")
     try:
         return json.loads(data)
     except (ValueError, RecursionError) as wrong:
-        raise MalformedInput("not JSON") from wrong
+        raise MalformedInput("the advisory data is not JSON") from wrong
 
 
 def read_advisories(value: object) -> list[Advisory]:
@@ -101,7 +101,7 @@ def read_advisories(value: object) -> list[Advisory]:
     if isinstance(value, dict):
         value = [value] if "id" in value else value.get("vulns", [])
     if not isinstance(value, list):
-        raise MalformedInput("not in OSV format")
+        raise MalformedInput("the advisory data is not in OSV format")
     return [advisory for advisory in map(Advisory.parse, value) if advisory.is_about_wasmtime]
 
 

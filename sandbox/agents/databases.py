@@ -227,7 +227,9 @@ class DatabaseProcess:
             if len(buffer) >= LENGTH.size:
                 (length,) = LENGTH.unpack_from(buffer)
                 if length > REPLY_BYTES_MAX:
-                    raise ProtocolBroken("frame", why=f"length {length}")
+                    raise ProtocolBroken(
+                        "frame", why=f"the database process sent a frame of invalid length {length}"
+                    )
                 end = LENGTH.size + length
                 if len(buffer) >= end:
                     data = bytes(buffer[LENGTH.size : end])

@@ -117,7 +117,7 @@ def fields_of(arguments: dict[str, object]) -> tuple[str, ...]:
         elif path:
             found.add(path)
         if len(found) > FIELDS_MAX:
-            raise MalformedInput(f"more than {FIELDS_MAX} different arguments")
+            raise MalformedInput(f"the tool call has more than {FIELDS_MAX} different arguments")
     return tuple(sorted(found))
 
 

@@ -57,12 +57,12 @@ def read_charge(table: object) -> Charge:
         MalformedInput: A key is unknown or missing, or a value is invalid.
     """
     if not isinstance(table, dict):
-        raise MalformedInput("expected an object")
+        raise MalformedInput("expected an object that describes the payment")
     missing = _NEEDED - table.keys()
     extra = table.keys() - _KEYS
     if missing or extra:
         wrong = sorted(missing)[0] if missing else sorted(extra)[0][:40]
-        raise MalformedInput(f"{wrong!r} is missing or unknown")
+        raise MalformedInput(f"the payment field {wrong!r} is missing or unknown")
     try:
         money = Money(table["amount_micros"], table["currency"])
         rail = check_rail(_text("rail", table["rail"], 64))

@@ -81,7 +81,7 @@ class WriteLog(CallWithoutTarget):
     @classmethod
     def read(cls, level: str, text: str) -> Self:
         if level not in LOG_LEVELS:
-            raise MalformedInput(f"expected one of {', '.join(LOG_LEVELS)}")
+            raise MalformedInput(f"expected one of {', '.join(LOG_LEVELS)} as the log level")
         return cls(level, text[:LOG_CHARS_MAX])
 
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override

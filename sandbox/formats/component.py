@@ -75,7 +75,7 @@ def read_sections(wasm: bytes) -> Iterator[tuple[int, int, int, bytes]]:
         content = rest.take(rest.number())
         is_module = wasm.startswith(CORE_MAGIC)  # modules have one more section kind
         if kind > (_SECTION_MAX + 1 if is_module else _SECTION_MAX):
-            raise MalformedInput(f"unknown section kind {kind}")
+            raise MalformedInput(f"unknown section kind {kind} in the WebAssembly component")
         yield kind, began, rest.at, content
 
 
@@ -104,7 +104,7 @@ class _Bytes:
             value |= (byte & 0x7F) << shift
             if byte < 0x80:
                 return value
-        raise MalformedInput("an integer exceeds 32 bits")
+        raise MalformedInput("an integer exceeds 32 bits in the WebAssembly component")
 
     def export(self) -> str:
         """Return the name of an export, and skip the item that it refers to."""

@@ -101,7 +101,7 @@ def check_depth(text: str) -> None:
     for bracket in _BRACKETS.finditer(_outside_strings(plain)):
         depth += 1 if bracket[0] in b"[{" else -1
         if depth > DEPTH_MAX:
-            raise MalformedInput(f"nested deeper than {DEPTH_MAX}")
+            raise MalformedInput(f"JSON is nested deeper than {DEPTH_MAX} levels")
         if depth < 0:  # `values_in` counts only opening brackets, so nothing else limits these
             raise MalformedInput("JSON has an unmatched closing bracket")
 

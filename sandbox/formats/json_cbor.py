@@ -57,7 +57,7 @@ def dumps(value: object, *, is_long: bool = False) -> bytes:
     values_max = LONG_VALUES_MAX if is_long else VALUES_MAX
     for count, part in enumerate(_parts(value, guest_json.DEPTH_MAX)):
         if count >= values_max:
-            raise MalformedInput(f"more than {values_max} values")
+            raise MalformedInput(f"JSON has more than {values_max} values")
         parts.append(part)
     return b"".join(parts)
 
@@ -108,7 +108,7 @@ def peek(data: bytes, key: str, bytes_max: int) -> str:
                 raise MalformedInput(f"{key} exceeds {bytes_max} bytes")
         if pairs <= _PEEKED_MAX:
             return ""
-    raise MalformedInput(f"{key} is not among the first string fields")
+    raise MalformedInput(f"{key} is not among the first string fields of the JSON object")
 
 
 def _parts(value: Any, depth_left: int) -> Iterator[bytes]:
@@ -122,12 +122,12 @@ def _parts(value: Any, depth_left: int) -> Iterator[bytes]:
             yield _head(_UINT, value) if value >= 0 else _head(_NEGATIVE, -1 - value)
         case float():
             if not math.isfinite(value):
-                raise MalformedInput("a number that is not finite")
+                raise MalformedInput("JSON contains a number that is not finite")
             yield bytes([_FLOAT]) + _DOUBLE.pack(value)
         case str():
             yield _text(value)
         case list() | dict() if not depth_left:
-            raise MalformedInput(f"nested deeper than {guest_json.DEPTH_MAX}")
+            raise MalformedInput(f"JSON is nested deeper than {guest_json.DEPTH_MAX} levels")
         case list():
             yield _head(_ARRAY, len(value))
             for item in value:
@@ -218,7 +218,7 @@ class _Reader:
             key = self._text(self._number(first & 31))
             encoded_key = self._data[began : self.at]
             if encoded_key <= before:
-                raise ProtocolBroken("worker", why="keys out of order")
+                raise ProtocolBroken("worker", why="a CBOR map has keys out of order")
             before = encoded_key
             table[key] = self.value(depth_left)
         return table
@@ -250,7 +250,7 @@ class _Reader:
     def _float(self) -> float:
         (number,) = _DOUBLE.unpack(self._take(_DOUBLE.size))
         if not math.isfinite(number):
-            raise ProtocolBroken("worker", why="a number that is not finite")
+            raise ProtocolBroken("worker", why="an argument contains a number that is not finite")
         return float(number)
 
     def _take(self, length: int) -> bytes:

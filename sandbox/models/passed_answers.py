@@ -114,7 +114,9 @@ class Assembly(ABC):
     def _count(self, chars: int) -> None:
         self._chars += chars
         if self._chars > 2 * ANSWER_CHARS_MAX:  # doubled to allow for reasoning
-            raise RequestFailed(f"more than {2 * ANSWER_CHARS_MAX} characters")
+            raise RequestFailed(
+                f"the model's response has more than {2 * ANSWER_CHARS_MAX} characters"
+            )
 
 
 class _Chat(Assembly):
@@ -143,7 +145,7 @@ class _Chat(Assembly):
             return Stage.NONE
         choice, *others = choices
         if others or choice.get("index"):
-            raise RequestFailed("more than one choice")
+            raise RequestFailed("the model's response has more than one choice")
         delta = _table(choice.get("delta"))
         message = _table(choice.pop("message", None))
         delta = delta if delta or self._chars else message  # a non-streamed response
@@ -195,7 +197,7 @@ class _Chat(Assembly):
         if place is None or (id and id != self._calls[place]["id"]):
             place = len(self._calls)
             if place == CALLS_MAX:
-                raise RequestFailed(f"more than {CALLS_MAX} tool calls")
+                raise RequestFailed(f"the model's response has more than {CALLS_MAX} tool calls")
             part |= {"id": id or f"call-{place}", "type": part.get("type") or "function"}
             self._calls.append({})
             if type(index) is int:
@@ -308,7 +310,7 @@ class _Messages(Assembly):
     def _begin(self, index: str, block: Json) -> None:
         _refuse_provider_tool(block)
         if len(self._blocks) == BLOCKS_MAX:
-            raise RequestFailed(f"more than {BLOCKS_MAX} blocks")
+            raise RequestFailed(f"the model's response has more than {BLOCKS_MAX} content blocks")
         self._blocks[index] = _joined(block)  # a copy
 
     def pieces(self, event: Json) -> Iterator[Piece]:
@@ -389,7 +391,7 @@ def _within(
 def _refuse_provider_tool(item: Json) -> None:
     """Abort a response that uses a provider-side tool, in case the request check missed it."""
     if str(item.get("type")).startswith(_PROVIDER_TOOLS):
-        raise RequestFailed("a response that uses a provider-side tool")
+        raise RequestFailed("the model sent a response that uses a provider-side tool")
 
 
 def _joined(value: Any) -> Any:
@@ -407,5 +409,5 @@ def _table(value: object) -> Json:
 def _tables(holder: Json, key: str) -> list[Json]:
     found = holder.get(key) or []
     if not isinstance(found, list) or not all(isinstance(item, dict) for item in found):
-        raise RequestFailed(f"a response with malformed {key}")
+        raise RequestFailed(f"the model sent a response with malformed {key}")
     return found

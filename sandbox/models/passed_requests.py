@@ -192,7 +192,7 @@ def _leaves(body: Json) -> Iterator[str]:
                 yield str(value)
         level = below
     if level:
-        raise MalformedInput(f"nested deeper than {guest_json.DEPTH_MAX}")
+        raise MalformedInput(f"the request is nested deeper than {guest_json.DEPTH_MAX} levels")
 
 
 class _Check:
@@ -216,7 +216,10 @@ class _Check:
     def body(self, given: Json) -> Json:
         refuse_keys(given, *_REFUSED)
         if given.get("n") not in (None, 1) or given.get("web_search_options") is not None:
-            raise MalformedInput("multiple choices and provider-side tools are not supported")
+            raise MalformedInput(
+                "multiple choices and provider-side tools are not supported; omit the "
+                "request fields 'n' and 'web_search_options'"
+            )
         if any(modality != "text" for modality in list_of(given, "modalities")):
             raise MalformedInput("modalities: only text is supported")
         self._optional = optional_tools(given) if self._api == "responses" else ()
@@ -240,7 +243,7 @@ class _Check:
             self._messages.append((body[key], 0))
             return body
         if not 1 <= len(list_of(body, key)) <= MESSAGES_MAX:
-            raise MalformedInput(f"expected 1 to {MESSAGES_MAX} messages")
+            raise MalformedInput(f"expected 1 to {MESSAGES_MAX} messages in the request")
         of_head = self._hidden_tokens
         for item in body[key]:
             self._hidden_tokens = 0

@@ -200,7 +200,7 @@ async def request_in(data: bytes | bytearray, read: Callable[[object], RequestT]
     # This parser is not strict, but `argument_of` rejects invalid values later.
     body = await long_json.read(data, values_max=LONG_VALUES_MAX)
     if body is None:
-        raise MalformedInput("not JSON")
+        raise MalformedInput("the request body is not JSON")
     return await in_thread(partial(read, body))
 
 
@@ -227,11 +227,11 @@ def _is_long(value: object) -> bool:
 def body_of(data: bytes) -> Any:
     """Return the JSON body of a request; raise MalformedInput."""
     if guest_json.values_in(data) > VALUES_MAX:
-        raise MalformedInput(f"more than {VALUES_MAX} values")
+        raise MalformedInput(f"the request has more than {VALUES_MAX} values")
     try:
         return guest_json.read(data.decode(), chars_max=len(data))
     except UnicodeDecodeError as malformed:
-        raise MalformedInput("not UTF-8") from malformed
+        raise MalformedInput("the request body is not UTF-8") from malformed
 
 
 class ArgumentReader:

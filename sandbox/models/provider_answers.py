@@ -92,7 +92,7 @@ class PartialAnswer:
         whole.feed_text(answer.get("text"))
         for item in calls if isinstance(calls, list) else ():
             if not isinstance(item, dict):
-                raise RequestFailed("a tool call that is not an object")
+                raise RequestFailed("the model sent a tool call that is not an object")
             call = whole._begin_call()
             call.id = _word(item.get("id"))
             call.name = _word(item.get("name"))
@@ -157,7 +157,7 @@ class PartialAnswer:
         choices = event.get("choices")
         for choice in choices[:1] if isinstance(choices, list) else ():
             if not isinstance(choice, dict):
-                raise RequestFailed("a choice that is not an object")
+                raise RequestFailed("the model's response has a choice that is not an object")
             delta = choice.get("delta")
             if isinstance(delta, dict):
                 self._feed_message(delta)
@@ -177,7 +177,10 @@ class PartialAnswer:
             items = items if isinstance(items, list) else []
             found = [item.get("embedding") for _, item in sorted(enumerate(items), key=_rank)]
         if not isinstance(found, list) or len(found) != self.vectors_wanted:
-            raise RequestFailed(f"the wrong number of embeddings (expected {self.vectors_wanted})")
+            raise RequestFailed(
+                "the model returned the wrong number of embeddings (expected "
+                f"{self.vectors_wanted})"
+            )
         self.vectors = [_vector(vector) for vector in found]
         self.is_done = True
 
@@ -193,7 +196,7 @@ class PartialAnswer:
         calls = message.get("tool_calls") or ()
         for call in calls if isinstance(calls, list) else (calls,) if calls else ():
             if not isinstance(call, dict):
-                raise RequestFailed("a tool call that is not an object")
+                raise RequestFailed("the model sent a tool call that is not an object")
             self._feed_call(call)
 
     def _feed_reasoning(self, message: dict[str, Any]) -> None:
@@ -271,7 +274,7 @@ class PartialAnswer:
                 self._add_thinking("thinking_blocks", piece, ("thinking", "signature"))
             if "partial_json" in delta:
                 if not self.calls:
-                    raise RequestFailed("tool arguments without a tool call")
+                    raise RequestFailed("the model sent tool arguments without a tool call")
                 self._add_arguments(self.calls[-1], delta["partial_json"])  # blocks do not overlap
         elif kind == "message_delta":
             self._end(delta.get("stop_reason"))
@@ -280,7 +283,7 @@ class PartialAnswer:
 
     def _feed_block(self, block: object) -> None:
         if not isinstance(block, dict):
-            raise RequestFailed("a block that is not an object")
+            raise RequestFailed("the model sent a content block that is not an object")
         if block.get("type") == "text":
             self._add(block.get("text"))
         elif block.get("type") in ("thinking", "redacted_thinking"):
@@ -293,7 +296,7 @@ class PartialAnswer:
 
     def _begin_call(self) -> PartialToolCall:
         if len(self.calls) == CALLS_MAX:
-            raise RequestFailed(f"more than {CALLS_MAX} tool calls")
+            raise RequestFailed(f"the model's response has more than {CALLS_MAX} tool calls")
         call = PartialToolCall()
         self.calls.append(call)
         self._measure(" ")  # even a call without arguments counts as output
@@ -316,14 +319,14 @@ class PartialAnswer:
         if part is None:
             return
         if not isinstance(part, str):
-            raise RequestFailed("content that is not text")
+            raise RequestFailed("the model sent content that is not text")
         self._measure(part)
         self.parts.append(part)
 
     def _measure(self, part: str) -> None:
         self.chars += len(part)
         if self.chars > ANSWER_CHARS_MAX:
-            raise RequestFailed(f"more than {ANSWER_CHARS_MAX} characters")
+            raise RequestFailed(f"the model's response has more than {ANSWER_CHARS_MAX} characters")
         if part:
             self.counts.tokens_out = None  # any earlier count is now out of date
 
@@ -339,7 +342,7 @@ def _rank(placed: tuple[int, object]) -> tuple[int, bool]:
     """
     place, item = placed
     if not isinstance(item, dict) or type(item.get("index")) not in {int, type(None)}:
-        raise RequestFailed("an embedding with an invalid index")
+        raise RequestFailed("the model returned an embedding with an invalid index")
     return (place, False) if item.get("index") is None else (item["index"], True)
 
 
@@ -353,9 +356,9 @@ def _vector(value: object) -> str:
         else:
             data = b""
     except (ValueError, struct.error, OverflowError) as malformed:
-        raise RequestFailed("an invalid embedding") from malformed
+        raise RequestFailed("the model returned an invalid embedding") from malformed
     if not data or len(data) % 4:
-        raise RequestFailed("an invalid embedding")
+        raise RequestFailed("the model returned an invalid embedding")
     return base64.b64encode(data).decode()
 
 
@@ -369,4 +372,4 @@ def _json(value: object) -> str:
         guest_json.check_depth(text)
         return text
     except (MalformedInput, RecursionError) as malformed:
-        raise RequestFailed("a tool call that is not JSON") from malformed
+        raise RequestFailed("the model sent a tool call that is not JSON") from malformed

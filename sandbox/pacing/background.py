@@ -25,7 +25,7 @@ class Background:
                 await trio.sleep_forever()
             finally:
                 self._nursery = None
-        raise AssertionError("unreachable: it sleeps until cancelled")
+        raise AssertionError("unreachable: this task sleeps until it is cancelled")
 
     @property
     def is_running(self) -> bool:

@@ -65,7 +65,7 @@ def complete(wasm: bytes, engine: Engine) -> bytes:
         raise ContractBroken(str(malformed).partition("\n")[0]) from malformed
     main = next((name for name in exports if name.partition("@")[0] in {"run", _MAIN}), None)
     if main is None:
-        raise ContractBroken("no export named run")
+        raise ContractBroken("the component has no export named run")
     for name, item in wanted.items():
         if provider(name) is None:
             check_import(name, item.ty, engine)

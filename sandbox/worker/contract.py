@@ -42,7 +42,7 @@ def check(loaded: component.Component, engine: Engine) -> None:
         check_import(name, item.ty, engine)
     run = loaded.type.exports(engine).get("run")
     if run is None:
-        raise ContractBroken("no export named run")
+        raise ContractBroken("the component has no export named run")
     if not _is_run(run.ty):
         raise ContractBroken("export run is not func(task: string) -> result<string, string>")
 

@@ -207,7 +207,9 @@ class Sessions:
                 self._flush()  # an earlier process may have ended between its commit and its flush
                 return self._outside().misses_changes(self._log)
             case _:
-                raise AssertionError(f"{verb!r} with {len(arguments)} arguments")
+                raise AssertionError(
+                    f"unexpected database request {verb!r} with {len(arguments)} arguments"
+                )
         return None
 
     def _flush(self) -> None:

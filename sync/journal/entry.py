@@ -106,9 +106,9 @@ class Entry:
         if not 0 <= self.time <= TIME_MAX:
             raise JournalError("the entry's timestamp is out of range")
         if len(self.nonce) != NONCE_BYTES:
-            raise JournalError("the nonce is not 16 bytes")
+            raise JournalError("the entry's nonce is not 16 bytes")
         if len(self.originator) > ORIGINATOR_CHARS_MAX:
-            raise JournalError("the originator is too long")
+            raise JournalError("the entry's originator is too long")
         if len(self.tag) > TAG_CHARS_MAX:
             raise JournalError(f"the tag is longer than {TAG_CHARS_MAX} characters")
         if self.task_id is not None and len(self.task_id) != TASK_ID_BYTES:
@@ -130,9 +130,9 @@ class Entry:
         text = fields.get(5)
         task_id = fields.get(6)
         if type(time) is not int or type(nonce) is not bytes or type(text) is not str:
-            raise JournalError("a field is missing or of the wrong type")
+            raise JournalError("a field is missing or of the wrong type in the journal entry")
         if type(originator) is not str or type(tag) is not str:
-            raise JournalError("a field is missing or of the wrong type")
+            raise JournalError("a field is missing or of the wrong type in the journal entry")
         if len(fields) == 6 and type(task_id) is not bytes:
             raise JournalError("the task id is not bytes")
         assert task_id is None or type(task_id) is bytes
@@ -483,7 +483,7 @@ class ForkProof:
         if one.previous != two.previous:
             return cls(one, 0, Frontier(), True, None, raw)
         if one.size != two.size or one.root == two.root:
-            raise JournalError("the checkpoints do not contradict each other")
+            raise JournalError("invalid fork proof: the checkpoints do not contradict each other")
         index = one.size - 1
         return cls(one, index, None if index else Frontier(), False, one.previous, raw)
 
@@ -500,7 +500,9 @@ class ForkProof:
             path = join_path(before, rights, size=checkpoint.size)
             root = root_from_path(leaf, path, index=index, size=checkpoint.size)
             if root != checkpoint.root:
-                raise JournalError("a path does not lead to the signed root")
+                raise JournalError(
+                    "a Merkle path in the fork proof does not lead to the signed root"
+                )
         if one.previous != two.previous:
             raise JournalError(
                 "the previous logs differ, so the fork proof must use the first form"

@@ -86,7 +86,9 @@ class Names(Record):
         for name in self.names:
             check_name(name)
         if not set(self.only_own) <= set(self.names):
-            raise JournalError("only_own lists a journal that is not in names")
+            raise JournalError(
+                "the field 'only_own' lists a journal that is not in the field 'names'"
+            )
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,11 +123,11 @@ class Have(Record):
             return cls(rows, None)
         bounds = value[2]
         if type(bounds) is not bytes or len(bounds) != 2 * LOG_ID_BYTES:
-            raise JournalError("bounds must be two log ids")
+            raise JournalError("a Have message's bounds must be two log ids")
         first = bounds[:LOG_ID_BYTES]
         last = bounds[LOG_ID_BYTES:]
         if first > last or (rows and not first <= rows[0].log <= rows[-1].log <= last):
-            raise JournalError("rows are outside their bounds")
+            raise JournalError("a Have message's rows are outside their bounds")
         return cls(rows, (first, last))
 
 
@@ -182,7 +184,7 @@ class Entries(Record):
         if total > BATCH_BYTES_MAX:
             raise JournalError(f"{total} bytes of entries are too many for one signature")
         if (self.checkpoint is None) == (self.proof is None):
-            raise JournalError("entries need one checkpoint or one proof")
+            raise JournalError("journal entries need one checkpoint or one proof")
         if self.base is not None and self.checkpoint is None:
             raise JournalError("the message has Merkle peaks without a checkpoint")
         if self.checkpoint is not None and not self.entries and self.peaks is None:
@@ -236,7 +238,7 @@ def parse(data: bytes) -> Message:
         fields: Any = cbor.loads(data, size_max=MESSAGE_BYTES_MAX)
         number = fields.pop(0, None) if type(fields) is dict else None
         if type(number) is not int or not 0 <= number < len(_KINDS):
-            raise JournalError("not a map with a known kind")
+            raise JournalError("the journal message is not a map with a known kind")
         return _KINDS[number].from_value(fields)
     except Malformed as failure:
         raise JournalError(failure.why) from failure
@@ -254,7 +256,7 @@ def _rows(data: object) -> tuple[Row, ...]:
             raise JournalError("a log size is out of range")
         rows.append(Row(row[: cut[0]], size, row[cut[1] :]))
     if any(a.log >= b.log for a, b in pairwise(rows)):
-        raise JournalError("rows are not in order")
+        raise JournalError("the journal message's rows are not in order")
     return tuple(rows)
 
 

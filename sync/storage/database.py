@@ -366,7 +366,9 @@ class Database:
         if self._depth and self._has_begun and not self._connection.in_transaction:
             # On a full disk SQLite rolls back the whole transaction. A caller that catches that
             # error and continues must not write the rest.
-            raise self._failure or AssertionError("the transaction was ended from within")
+            raise self._failure or AssertionError(
+                "the SQLite transaction ended before its `transaction()` block did"
+            )
         try:
             if self._depth and not self._has_begun:
                 self._has_begun = True  # even if this fails, no further statement may follow
@@ -442,7 +444,7 @@ class Database:
         try:
             package = find_spec("sqlite_vec")  # importing it would spend 150 ms loading numpy
             if package is None or package.origin is None:
-                raise ImportError("it is not installed")
+                raise ImportError("the package is not installed")
             self._connection.enable_load_extension(True)
             try:
                 self._connection.load_extension(str(Path(package.origin).with_name("vec0")))

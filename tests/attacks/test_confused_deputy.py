@@ -144,7 +144,7 @@ def test_a_grant_lets_a_stranger_in_for_what_it_says_and_its_end_ends_it(
     wider = ("--allow", "a2a:every", "--cap", "journal", "--until", "30m", "--from", "carol")
     refused = dave.type("grant", "make", erin.did, *wider)
     assert refused.code == 3
-    assert "a hop widens its parent" in refused.err
+    assert "a delegated grant widens its parent" in refused.err
     longer = dave.type(
         "grant", "make", erin.did, "--allow", "a2a:every", "--until", "2h", "--from", "carol"
     )
@@ -154,7 +154,9 @@ def test_a_grant_lets_a_stranger_in_for_what_it_says_and_its_end_ends_it(
     )
     word.write_text(handed.out)
     # Stolen by somebody it is not for.
-    assert "link 2 is for" in mesh["alice"].type("grant", "use", str(word)).err
+    assert (
+        "link 2 of the delegation chain is for" in mesh["alice"].type("grant", "use", str(word)).err
+    )
     erin.must("grant", "use", str(word))
     world.wait_until(lambda: erin.is_linked(carol.did), "link by what was handed on")
     assert told(erin.ask("carol/every", "try"))["filesystem"] == "not-allowed"

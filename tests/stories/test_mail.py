@@ -168,7 +168,7 @@ def test_a_broker_without_jetstream_carries_links_and_doctor_says_that_there_is_
                 bob.trust(ann, "a2a:echo", address=False)
                 assert ann.ask("bob/echo", "hello")["text"] == "hello"
                 doctor = ann.type("doctor")
-                (line,) = (one for one in doctor.out.splitlines() if "no mail" in one)
+                (line,) = (one for one in doctor.out.splitlines() if "mail is unavailable" in one)
                 assert line.split(None, 2) == [
                     "bad",
                     "mail",

@@ -133,7 +133,8 @@ def dismiss(
         session.require_home()
     if not why.strip():
         raise UsageError(
-            "WHY is empty", hint="explain why the vulnerability does not apply to this node"
+            "the argument WHY is empty",
+            hint="explain why the vulnerability does not apply to this node",
         )
     known = _catalog(session, shipped=shipped)
     faults = ({name for record in fault for name in record.names} for fault in known.faults())

@@ -74,7 +74,7 @@ async def _query(url: Url, is_private: bool) -> list[Advisory]:
                 url, headers, body, is_private=is_private, bytes_max=BYTES_MAX
             )
             if status != 200:
-                raise MalformedInput(f"HTTP status {status}")
+                raise MalformedInput(f"the server returned HTTP status {status}")
             page = read_json(data)
             found += read_advisories(page)
             query["page_token"] = isinstance(page, dict) and page.get("next_page_token")

@@ -208,7 +208,7 @@ async def answer(
     if caller.client is not None:
         note = f"by {caller.client}: {note}" if note else f"by {caller.client}"
     if len(ids) != len(hashes) or not 0 < len(ids) <= ANSWERS_MAX:
-        raise BadRequest(f"expected 1 to {ANSWERS_MAX} ids and the hash of each")
+        raise BadRequest(f"expected 1 to {ANSWERS_MAX} ids and the hash of each approval request")
     return approvals.views.answer(
         ids, hashes, approves=decision == "approve", note=note or "", is_owner=caller.client is None
     )

@@ -467,7 +467,7 @@ class ApprovalService:
             await nursery.start(self.remote.run)
             await nursery.start(self._devices.run)
             task_status.started()
-        raise AssertionError("unreachable: they run until they are cancelled")
+        raise AssertionError("unreachable: the background tasks run until they are cancelled")
 
     async def rule_for(self, id: str) -> AlwaysRule:
         """Return the default "always" rule for a request.

@@ -175,7 +175,7 @@ class ClientService:
             log.error("clients.failed", why=self._error, hint="change `port` in [clients]")
             self._served.set()
         await trio.sleep_forever()
-        raise AssertionError("unreachable: it runs until it is cancelled")
+        raise AssertionError("unreachable: the service runs until it is cancelled")
 
     async def _expire_tokens(self) -> NoReturn:
         """Periodically cancel the requests and tasks of clients whose tokens have expired."""

@@ -83,7 +83,7 @@ class DashboardService:
                 await self._is_changed.wait()
                 self._is_changed.clear()
                 await self._follow()
-        raise AssertionError("unreachable: it runs until it is cancelled")
+        raise AssertionError("unreachable: the service runs until it is cancelled")
 
     def change(self, config: DashboardConfig, *, starts: bool) -> None:
         """Apply a new configuration. If it differs, only paired browsers stay logged in."""

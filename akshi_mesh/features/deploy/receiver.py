@@ -100,7 +100,7 @@ class DeployReceiver:
                         self.send(row.peer, report)  # if lost, the sender resends the order
                 await trio.sleep(PAUSE_S)
                 await self._changed.wait()
-        raise AssertionError("unreachable: it runs until cancelled")
+        raise AssertionError("unreachable: the receiver runs until it is cancelled")
 
     def take(self, peer: bytes, order: DeployOrder) -> None:
         """Handle a deploy order. If it cannot be stored, send nothing, so the sender retries."""

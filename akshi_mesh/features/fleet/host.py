@@ -49,7 +49,7 @@ class Enrolment(Record):
 
 
 async def _no_feature(*_arguments: object, **_options: object) -> None:
-    raise Denied("other features are not available on this node")
+    raise Denied("this fleet operation needs a feature that is not available on this node")
 
 
 @dataclass(eq=False, repr=False, kw_only=True)

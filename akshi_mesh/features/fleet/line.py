@@ -39,7 +39,7 @@ class RegistrarContact(Record):
     def __post_init__(self) -> None:
         # Members add these brokers automatically, whereas iroh requires the owner's consent.
         if any(url.is_iroh for url in self.brokers):
-            raise Malformed("fleet", "its brokers must be NATS servers, not iroh relays")
+            raise Malformed("fleet", "a fleet's brokers must be NATS servers, not iroh relays")
 
     @property
     def is_local(self) -> bool:
@@ -106,7 +106,7 @@ class FleetInvitation(Record):
         if bool(self.account) != bool(self.signature):
             raise ValueError("the broker credentials are incomplete")
         if not (self.contact.addresses or self.contact.brokers):
-            raise ValueError("it has no address or broker for the registrar")
+            raise ValueError("the invitation has no address or broker for the registrar")
 
     @property
     def id(self) -> bytes:

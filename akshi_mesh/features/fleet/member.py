@@ -39,8 +39,8 @@ def name_of_machine() -> str:
 def check_name(name: str | None) -> None:
     if name is not None and not is_petname(name):
         why = (
-            f"{name[:80]!r} is not a valid name: expected at most 64 letters, digits and ._-, "
-            "not 'self'"
+            f"{name[:80]!r} is not a valid name: expected at most 64 letters, digits, '.', '_' "
+            "or '-'; 'self' is reserved"
         )
         raise BadRequest(why)
 

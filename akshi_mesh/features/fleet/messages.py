@@ -136,7 +136,7 @@ def open_request(
         HandshakeFailed: it is malformed, is for another node, or claims another node's key.
     """
     if not message.startswith(REGISTRAR_PREFIX) or len(message) > 2 * REQUEST_BYTES_MAX:
-        raise HandshakeFailed("not a request to a registrar")
+        raise HandshakeFailed("the message is not a request to a registrar")
     noise = Handshake(
         IK,
         initiator=False,

@@ -108,7 +108,8 @@ class Registrar:
             )
         if not 1 <= uses <= USES_MAX or len(addresses) > ADDRESSES_MAX:
             raise BadRequest(
-                f"expected 1 to {USES_MAX} uses, and at most {ADDRESSES_MAX} addresses"
+                f"an invitation must have 1 to {USES_MAX} uses, and at most {ADDRESSES_MAX} "
+                "addresses"
             )
         at = tuple(map(Address.parse, addresses)) or self._own_addresses()
         contact = self.enrolment.contact
@@ -284,7 +285,10 @@ class Registrar:
     def _free_name(self, request: RegistrarRequest) -> str:
         name = request.name
         if not is_petname(name):
-            raise Denied("a name must have at most 64 letters, digits and ._-")
+            raise Denied(
+                "a fleet member's name must have at most 64 characters: letters, digits, "
+                "'.', '_' or '-'"
+            )
         endings = [*map(str, range(2, NUMBERED_MAX + 1)), request.key[:4].hex()]
         others = [f"{name[:55]}-{ending}" for ending in endings] if request.is_name_loose else []
         for candidate in (name, *others):

@@ -202,7 +202,7 @@ class ModelClients:
         async with trio.open_nursery() as self._streams:
             task_status.started()
             await self._keep_records()
-        raise AssertionError("unreachable: it runs until it is cancelled")
+        raise AssertionError("unreachable: the service runs until it is cancelled")
 
     async def _keep_records(self) -> NoReturn:
         try:

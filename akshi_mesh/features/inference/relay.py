@@ -161,7 +161,7 @@ class AnswerRelay:
         line = await self._passage.clean(f"{name}data: {_written(event)}\n\n")
         self._chars += len(line)
         if self._chars > RELAYED_CHARS_MAX:
-            raise RequestFailed("too many events")
+            raise RequestFailed("too many events in the model's response stream")
         return line
 
     def _hand_on(self) -> None:

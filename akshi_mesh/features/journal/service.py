@@ -253,7 +253,10 @@ class JournalService:
         names = [self._peer_name(peer) for peer in peers]
         if len(peers) > 1:
             hint = f"akshi-node journal accept {journal} --from {names[0]}"
-            raise BadRequest(f"{' and '.join(names)} offer {journal!r}", hint=hint)
+            raise BadRequest(
+                f"{' and '.join(names)} offer {journal!r}; choose one of these peers with --from",
+                hint=hint,
+            )
         if why := self.why_private(journal):
             raise Denied(
                 f"the journal {journal!r} {why}, and {names[0]} would read it",

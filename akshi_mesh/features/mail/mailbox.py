@@ -113,7 +113,9 @@ class Mailbox:
     async def require_mailbox(self, peer: bytes) -> None:
         """Raise MailRefused if `peer` has no mailbox here, as the broker would drop its mail."""
         if self.error is not None:
-            raise MailRefused(f"no mail at {self.session.url}: {self.error}", hint=self.error.hint)
+            raise MailRefused(
+                f"mail is unavailable at {self.session.url}: {self.error}", hint=self.error.hint
+            )
         try:
             if self._may_ask:
                 await jetstream.ask(self.session, self._info_subject(peer))

@@ -235,7 +235,7 @@ def approve(
         if not sys.stdin.isatty():
             raise UsageError("cannot ask for confirmation without a terminal", hint=_approval(info))
         if not click.confirm("Approve this definition?"):
-            raise Refused("not approved")
+            raise Refused("the tool definition was not approved")
     elif pin not in (None, info.pin.hex()):
         raise Refused("not approved: the definition's hash has changed; review it again")
     approved = session.call(operations.approve, agent, name, tool, info.pin)

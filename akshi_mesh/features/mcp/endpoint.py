@@ -103,7 +103,7 @@ class Endpoint:
         """
         url = self._joined(reference)
         if url is None or url.origin != self._url.origin:
-            raise RequestFailed("its message endpoint is on another host or port")
+            raise RequestFailed("the server's message endpoint is on another host or port")
         return url
 
     def close(self) -> None:
@@ -119,7 +119,7 @@ class Endpoint:
     def _below(self, location: str) -> Url:
         url = self._joined(location)
         if url is None or not self._place.covers(url, "POST"):
-            raise RequestFailed("it redirects outside the configured URL")
+            raise RequestFailed("the server redirects outside the configured URL")
         return url
 
     def _joined(self, reference: str) -> Url | None:

@@ -135,7 +135,7 @@ class RemoteServer:
                 ):
                     pass
         except LineTooLong:
-            raise self._failed(f"it sent a message over {LINE_BYTES_MAX} bytes") from None
+            raise self._failed(f"the server sent a message over {LINE_BYTES_MAX} bytes") from None
         except RequestFailed as failure:
             raise self._failed(failure.why) from failure
 
@@ -192,13 +192,13 @@ class RemoteServer:
                 if post_to is not None and response.status < 300:
                     return  # the response arrives on the GET stream
                 if response.status != 200:
-                    raise self._failed(f"it returned HTTP status {response.status}")
+                    raise self._failed(f"the server returned HTTP status {response.status}")
                 self._session_id = self._session_id or header(response, SESSION_HEADER)
                 await answer.read(response)
         except RequestFailed as failure:
             if context.has_left:
                 raise
-            raise NotServed(f"it cannot be reached: {failure.why}") from failure
+            raise NotServed(f"the server cannot be reached: {failure.why}") from failure
         while not answer.has_come:
             if not answer.stream.last_event:
                 raise self._failed("the stream ended without a response")
@@ -223,7 +223,7 @@ class RemoteServer:
         ]
         if errors and status not in {401, 403, 429}:
             raise ToolRefused.of(errors[0], status=status, had_session=had_session)
-        why = f"it returned HTTP status {status}"
+        why = f"the server returned HTTP status {status}"
         if status >= 500:
             raise self._failed(why)
         why += f": {ToolRefused.of(errors[0])}" if errors else ""

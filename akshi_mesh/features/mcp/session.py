@@ -253,7 +253,9 @@ class McpSession:
             page = await self._request("tools/list", params)
             tools = page.get("tools")
             if not isinstance(tools, list):
-                raise server_failed(self._name, why="its tools/list response has no list of tools")
+                raise server_failed(
+                    self._name, why="the server's tools/list response has no list of tools"
+                )
             for number, tool in enumerate(tools[: TOOLS_MAX + 1], 1):
                 named = isinstance(tool, dict) and isinstance(tool.get("name"), str)
                 name = tool["name"][:128] if named else f"(number {number})"
@@ -335,10 +337,12 @@ class McpSession:
         finally:
             del self._on_progress[str(token)]
         if reply.get("resultType") == "input_required":
-            raise ToolRefused("it asked for sampling or user input, which the node does not offer")
+            raise ToolRefused(
+                "the tool asked for sampling or user input, which the node does not offer"
+            )
         content = reply.get("content", [])
         if not isinstance(content, list):
-            raise server_failed(self._name, why="its response has no content")
+            raise server_failed(self._name, why="the tool's response has no content")
         result: Message = {"content": content, "isError": reply.get("isError") is True}
         if reply.get("structuredContent") is not None:
             result["structuredContent"] = reply["structuredContent"]
@@ -397,7 +401,7 @@ class McpSession:
         if "error" in reply:
             raise ToolRefused.of(reply)
         if not isinstance(reply.get("result"), dict):
-            raise server_failed(self._name, why="its response has no result")
+            raise server_failed(self._name, why="the server's response has no result")
         result: Message = reply["result"]
         return result
 

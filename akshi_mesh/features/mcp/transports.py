@@ -266,7 +266,7 @@ async def messages_in(text: bytes) -> list[Message]:
     items = value if isinstance(value, list) else [value]
     found = [item for item in items if isinstance(item, dict) and item.get("jsonrpc") == "2.0"]
     if len(found) > MESSAGES_MAX:
-        raise MalformedInput(f"over {MESSAGES_MAX} messages")
+        raise MalformedInput(f"over {MESSAGES_MAX} messages in one JSON-RPC batch")
     return [
         {key: field for key, field in message.items() if field is not None or key == "id"}
         for message in found

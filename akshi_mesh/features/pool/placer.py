@@ -101,7 +101,7 @@ class Placer:
                         await self._changed.wait()
                 else:
                     await trio.sleep(ERROR_PAUSE_S)
-        raise AssertionError("unreachable: it runs until it is cancelled")
+        raise AssertionError("unreachable: the placer runs until it is cancelled")
 
     def start(self, work: Callable[[], Awaitable[None]]) -> None:
         assert self._nursery is not None, "only rounds and their searches start work"

@@ -68,7 +68,7 @@ class Interval:
         except UsageError as malformed:
             raise MalformedInput(str(malformed)) from malformed
         if not 1 <= seconds <= EVERY_S_MAX:
-            raise MalformedInput(f"{text!r}: expected 1s to 366d")
+            raise MalformedInput(f"{text!r}: expected an interval from 1s to 366d")
         return cls(text, round(seconds * 1_000))
 
     def __str__(self) -> str:
@@ -107,7 +107,7 @@ class Cron:
         except CronSimError as malformed:
             raise _malformed(text, str(malformed).lower()) from malformed
         if first_due is None:
-            raise _malformed(text, "there is no such day")
+            raise _malformed(text, "there is no such day, so the schedule would never run")
         return cron
 
     def __str__(self) -> str:

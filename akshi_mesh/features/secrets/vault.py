@@ -252,7 +252,7 @@ def _open(sealed: bytes, bound: cbor.Value, key: bytes) -> cbor.Value:
     nonce = sealed[:NONCE_BYTES]
     box = sealed[NONCE_BYTES:]
     if len(box) < sodium.crypto_aead_xchacha20poly1305_ietf_ABYTES:
-        raise CryptoError("too short")
+        raise CryptoError("the ciphertext is too short")
     return cbor.loads(
         sodium.crypto_aead_xchacha20poly1305_ietf_decrypt(box, cbor.dumps(bound), nonce, key)
     )

@@ -31,12 +31,12 @@ def check_pack_size(pack: bytes, *, id_bytes: int) -> None:
     """
     count = int.from_bytes(pack[8:_PACK_HEADER_BYTES])
     if count > OBJECTS_MAX:
-        raise GitFailed(f"it contains more than {OBJECTS_MAX:,} objects")
+        raise GitFailed(f"the bundle contains more than {OBJECTS_MAX:,} objects")
     total = 0
     for size in _object_sizes(pack, count, id_bytes):
         total += size
         if total > UNPACKED_BYTES_MAX:
-            raise GitFailed(f"it unpacks to more than {UNPACKED_BYTES_MAX >> 20:,} MiB")
+            raise GitFailed(f"the bundle unpacks to more than {UNPACKED_BYTES_MAX >> 20:,} MiB")
 
 
 def _object_sizes(pack: bytes, count: int, id_bytes: int) -> Iterator[int]:
@@ -109,7 +109,7 @@ def listing_bytes(trees: Mapping[bytes, bytes], roots: Iterable[bytes]) -> int:
             if subtree is None:
                 stack.pop()
             elif len(stack) == DEPTH_MAX:
-                raise GitFailed(f"its directories are nested more than {DEPTH_MAX:,} deep")
+                raise GitFailed(f"the bundle's directories are nested more than {DEPTH_MAX:,} deep")
             else:
                 stack.append(_measure(subtree, trees, listings))
         largest = max(largest, listings[root].size_bytes)

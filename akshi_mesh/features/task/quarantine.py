@@ -56,7 +56,7 @@ def checked_pack(
         check_pack_size(pack, id_bytes=len(tip) // 2)
         _unpack(for_files, pack, is_partial=is_partial)
     if git.commits_among([tip]) != [tip]:
-        raise GitFailed(f"it does not contain commit {tip[:12]}")
+        raise GitFailed(f"the bundle does not contain commit {tip[:12]}")
     revisions = _lines([tip, *(f"^{commit}" for commit in have)])
     try:
         _check_paths(git, revisions, head)

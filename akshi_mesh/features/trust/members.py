@@ -258,15 +258,15 @@ class MemberBook:
             return None
         fleet = fleet_of(chain)
         if fleet not in self._trust.store.fleets:  # before any signature is checked
-            raise TrustRefused(f"its fleet {Did(fleet)} is not trusted here")
+            raise TrustRefused(f"the peer's fleet {Did(fleet)} is not trusted here")
         if key == self._me():
-            raise TrustRefused("it is the membership of this node itself")
+            raise TrustRefused("the peer presented the membership of this node itself")
         try:
             shown = self._open(chain, key, self._trust.now_ms())
         except Expired as expired:
-            raise TrustRefused("its membership has ended") from expired
+            raise TrustRefused("the peer's fleet membership has ended") from expired
         if self._is_revoked(_known(shown, share=0)):
-            raise TrustRefused("its membership was revoked")
+            raise TrustRefused("the peer's fleet membership was revoked")
         # Ignore older chains, so that a member cannot replay one to regain a tag.
         return None if known is not None and shown.issued_ms <= known.issued_ms else shown
 
@@ -309,7 +309,9 @@ class MemberBook:
                 self._delete(ended)
             self._counts[fleet] -= len(ended)
         if self._counts[fleet] >= MEMBERS_MAX:
-            raise TrustRefused(f"{MEMBERS_MAX:,} members of its fleet are already stored")
+            raise TrustRefused(
+                f"the limit of {MEMBERS_MAX:,} stored members of the peer's fleet has been reached"
+            )
         return self._counts[fleet]
 
     def _delete(self, members: Iterable[KnownMember]) -> None:

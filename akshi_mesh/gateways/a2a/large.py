@@ -127,7 +127,7 @@ class LargeBodies:
             await settle()
         blob = await stored(self._api, caller, pieces)
         if blob is None:
-            raise ValueError("only padding")
+            raise ValueError("the part's base64 content is only padding")
         return str(replace(blob, kind=content.kind))
 
 
@@ -220,7 +220,7 @@ def _decoded(body: bytearray, content: _Content) -> Iterator[bytes]:
         for at in range(content.start, content.end, PIECE_BYTES):
             yield bytes(body[at : min(at + PIECE_BYTES, content.end)])
     elif body[content.start] not in b'"':
-        raise ValueError("expected a string")
+        raise ValueError("expected a string as the part's content")
     elif content.kind == "text":
         # A chunk boundary may split a surrogate pair.
         joined = codecs.getincrementaldecoder("utf-16-le")()

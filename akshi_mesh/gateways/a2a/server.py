@@ -530,13 +530,15 @@ async def _read_object(bodies: LargeBodies, caller: Caller, request: Request) ->
     """Parse the request body as a JSON object, or raise A2AError."""
     media = request.headers.get("content-type", "").partition(";")[0].strip().lower()
     if media not in MEDIA_TYPES:
-        raise A2AError(errors.CONTENT_TYPE, "expected application/json")
+        raise A2AError(
+            errors.CONTENT_TYPE, "expected application/json as the request's Content-Type"
+        )
     try:
         body = parse_message(await bodies.read(caller, request))
     except ControlError as malformed:
         raise A2AError(errors.NOT_JSON, str(malformed)) from malformed
     if type(body) is not dict:
-        raise A2AError(errors.INVALID_REQUEST, "expected one json object")
+        raise A2AError(errors.INVALID_REQUEST, "expected one json object as the request body")
     return body
 
 
@@ -549,7 +551,9 @@ def _parameters(request: Request) -> Json:
     try:
         pairs = parse_qsl(request.scope["query_string"].decode(), max_num_fields=PARAMETERS_MAX)
     except ValueError as malformed:
-        raise A2AError(errors.INVALID_REQUEST, "too many parameters") from malformed
+        raise A2AError(
+            errors.INVALID_REQUEST, "too many parameters in the query string"
+        ) from malformed
     for key, text in pairs:
         found[key] = text
         if key in _FLAGS and text in {"true", "false"}:

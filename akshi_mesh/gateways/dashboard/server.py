@@ -474,5 +474,5 @@ def _fields(data: bytes) -> Fields:
             data.decode(), keep_blank_values=True, max_num_fields=FIELDS_MAX, errors="strict"
         )
     except ValueError as malformed:
-        raise BadRequest("the fields are malformed") from malformed
+        raise BadRequest("the form or query fields are malformed") from malformed
     return ImmutableMultiDict(pairs)

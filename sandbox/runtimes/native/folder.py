@@ -109,7 +109,10 @@ class ProgramFolder:
             for entry in entries:
                 count += 1
                 if count > FILES_MAX:
-                    raise InvalidAgent(str(self.path), why=f"more than {FILES_MAX:,} files")
+                    raise InvalidAgent(
+                        str(self.path),
+                        why=f"the agent's directory has more than {FILES_MAX:,} files",
+                    )
                 name = f"{folder}{entry.name}"
                 state = entry.stat(follow_symlinks=False)
                 if stat.S_ISDIR(state.st_mode):

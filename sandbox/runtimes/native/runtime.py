@@ -67,7 +67,7 @@ class NativeRuntime:
             self._processes = ProcessTable(self._jailer, nursery)
             task_status.started()
             await trio.sleep_forever()
-        raise AssertionError("unreachable: it sleeps until cancelled")
+        raise AssertionError("unreachable: the runtime sleeps until it is cancelled")
 
     async def cid(self, agent: AgentSpec) -> str:
         return (await trio.to_thread.run_sync(self._identity, agent))[1]

@@ -674,10 +674,12 @@ async def _receive_code(child: WorkerProcess, path: Path) -> bytes:
                 chunks.append(data)
                 size += len(data)
                 if size > CODE_BYTES_MAX:
-                    raise InvalidAgent(str(path), why="more than 256 MiB of machine code")
+                    raise InvalidAgent(
+                        str(path), why="compilation produced more than 256 MiB of machine code"
+                    )
             case GuestReturned():
                 return await trio.to_thread.run_sync(b"".join, chunks)
             case Faulted(_, why):
                 raise InvalidAgent(str(path), why=why)
             case _:
-                raise AssertionError("the parser lets only these through")
+                raise AssertionError("unreachable: the frame parser rejects all other frame types")

@@ -181,7 +181,7 @@ queue = 8
         ("agents = 1", "runtime.toml line 1: 'agents' expects tables [[agents]], "
          "not the whole number 1"),
         ("mesh = 1", "runtime.toml line 1: 'mesh' expects a table [mesh], not the whole number 1"),
-        ("a = " + "[" * 5000, "runtime.toml line 1: nested too deeply"),
+        ("a = " + "[" * 5000, "runtime.toml line 1: the file's values are nested too deeply"),
         ("[mesh]\nnetwork = ''", "runtime.toml line 2: 'network' expects 1 to 64 characters"),
     ],
 )  # fmt: skip

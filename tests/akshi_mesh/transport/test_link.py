@@ -334,8 +334,14 @@ async def test_a_peer_that_takes_no_bytes_is_given_up(autojump_clock: MockClock)
     ("messages", "why"),
     [
         (wire.pack(wire.READY, b""), "malformed record: unexpected second READY message"),
-        (wire.pack_credit(7, 1), "malformed record: credit for a lane that does not exist"),
-        (wire.pack_credit(0, 1), "malformed record: credit for what was never sent"),
+        (
+            wire.pack_credit(7, 1),
+            "malformed record: the peer sent flow-control credit for a lane that does not exist",
+        ),
+        (
+            wire.pack_credit(0, 1),
+            "malformed record: the peer returned flow-control credit for data that was never sent",
+        ),
         (b"\x77\x00\x00", "malformed record: a message has an unknown type or is too long"),
     ],
 )
@@ -352,7 +358,10 @@ async def test_more_than_the_window_ends_the_link(autojump_clock: MockClock) -> 
     link._deliver = lambda *_: trio.sleep_forever()  # type: ignore[assignment,return-value]
     for _ in range(70):
         await other.send_all(writer.seal(wire.pack(wire.SYNC, bytes(1_000)), 0.0))
-    assert await ended(link) == "malformed record: more in flight than there was credit for"
+    assert (
+        await ended(link)
+        == "malformed record: the peer has more data in flight than its flow-control credit allows"
+    )
 
 
 async def test_undecryptable_bytes_end_the_link(autojump_clock: MockClock) -> None:

@@ -427,7 +427,9 @@ async def test_a_banned_peer_is_told_until_when(autojump_clock: MockClock) -> No
         assert facts["why"] == "the peer has banned this node for 600 s"
         assert (await bob.sink.wait_note("link.refused"))["why"] == "refused: banned"
         bob.dial(alice)
-        assert (await bob.sink.wait_note("link.unreached"))["why"] == "this node has banned it"
+        assert (await bob.sink.wait_note("link.unreached"))[
+            "why"
+        ] == "this node has banned the peer"
         await alice.sink.wait_up(2)
         assert trio.current_time() == pytest.approx(600, abs=2)
         nursery.cancel_scope.cancel()

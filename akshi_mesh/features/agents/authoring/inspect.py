@@ -111,7 +111,7 @@ def read_component(wasm: bytes) -> Component:
         MalformedInput: not a component, truncated, or too large.
     """
     if len(wasm) > WASM_BYTES_MAX:
-        raise MalformedInput(f"larger than {WASM_BYTES_MAX >> 20} MiB")
+        raise MalformedInput(f"the file is larger than {WASM_BYTES_MAX >> 20} MiB")
     problem = form_problem(wasm)
     if problem is not None:
         raise MalformedInput(problem)

@@ -54,7 +54,7 @@ async def _follow(first: Url) -> bytes:
                     return await answer.read()
             location = {name.lower(): value for name, value in answer.headers}.get("location")
             if answer.status not in _REDIRECTS or location is None:
-                raise MalformedInput(f"status {answer.status}")
+                raise MalformedInput(f"the server returned HTTP status {answer.status}")
             before = url
             url = Url.parse(urljoin(str(url), location))
             if before.scheme == "https" and url.scheme != "https":

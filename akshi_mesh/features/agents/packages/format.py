@@ -80,9 +80,11 @@ class WantedSchedule(Record):
 
     def check(self) -> None:
         if (self.every is None) == (self.cron is None):
-            raise Malformed(FORMAT, "its schedule must have exactly one of `every` and `cron`")
+            raise Malformed(
+                FORMAT, "the package's schedule must have exactly one of `every` and `cron`"
+            )
         if not (self.every or self.cron or "").isprintable():
-            raise Malformed(FORMAT, "its schedule has control characters")
+            raise Malformed(FORMAT, "the package's schedule has control characters")
 
 
 def table_of(wanted: WantedLimits | WantedSchedule | None) -> dict[str, Any]:
@@ -130,19 +132,19 @@ class Manifest(Record):
 
     def check(self) -> None:
         if not NAME_PATTERN.fullmatch(self.name) or not VERSION_PATTERN.fullmatch(self.version):
-            raise Malformed(FORMAT, "its name or version is not valid")
+            raise Malformed(FORMAT, "the package's name or version is not valid")
         if not all(map(SERVER_NAME.fullmatch, self.servers)):
             raise Malformed(FORMAT, "the name of an MCP server is not valid")
         if not self.description.isprintable():
-            raise Malformed(FORMAT, "its description has control characters")
+            raise Malformed(FORMAT, "the package's description has control characters")
         if sum(file.size_bytes for file in self.files) > CONTENT_BYTES_MAX:
-            raise Malformed(FORMAT, f"its files exceed {CONTENT_BYTES_MAX >> 20} MiB")
+            raise Malformed(FORMAT, f"the package's files exceed {CONTENT_BYTES_MAX >> 20} MiB")
         paths = [file.path for file in self.files]
         _check_paths(paths)
         is_file = "/" not in self.main and self.main.endswith((".py", ".wasm"))
         if self.main and not (is_file and self.main in paths):
             raise Malformed(
-                FORMAT, "its main file is not a Python file or component in the package"
+                FORMAT, "the main file is not a Python file or component in the package"
             )
         try:
             for wanted in self.wants:
@@ -151,7 +153,7 @@ class Manifest(Record):
                 Money.parse(self.daily)
         except (MalformedInput, ValueError) as wrong:
             raise Malformed(
-                FORMAT, f"it requests an invalid permission: {str(wrong)[:200]}"
+                FORMAT, f"the package requests an invalid permission: {str(wrong)[:200]}"
             ) from wrong
 
 
@@ -199,7 +201,7 @@ def read_package(data: bytes) -> AgentPackage:
     """
     manifest, end = read_head(data)
     if len(data) != end + sum(entry.size_bytes for entry in manifest.files):
-        raise Malformed(FORMAT, "it is truncated or has trailing data")
+        raise Malformed(FORMAT, "the package file is truncated or has trailing data")
     head = data[:end]
     files = {}
     for file in manifest.files:
@@ -217,24 +219,24 @@ def read_head(data: bytes) -> tuple[Manifest, int]:
         Malformed: the head is invalid. No input causes any other exception.
     """
     if not data.startswith(SignedFormat.PACKAGE.value):
-        raise Malformed(FORMAT, "it does not start with a package header")
+        raise Malformed(FORMAT, "the file does not start with a package header")
     if not data.startswith(MAGIC):
-        raise Malformed(FORMAT, "it was written by a later release; upgrade this node")
+        raise Malformed(FORMAT, "the package was written by a later release; upgrade this node")
     start = len(MAGIC) + 4
     end = start + int.from_bytes(data[len(MAGIC) : start], "big")
     if end + SIGNATURE_BYTES > min(len(data), HEAD_BYTES_MAX):
-        raise Malformed(FORMAT, "its manifest is truncated or too long")
+        raise Malformed(FORMAT, "the package's manifest is truncated or too long")
     manifest = Manifest.decode(data[start:end])
     try:
         verify(manifest.signer, data[:end], data[end : end + SIGNATURE_BYTES])
     except BadSignature as wrong:
-        raise Malformed(FORMAT, "its signature is invalid") from wrong
+        raise Malformed(FORMAT, "the package's signature is invalid") from wrong
     return manifest, end + SIGNATURE_BYTES
 
 
 def _check_paths(paths: list[str]) -> None:
     if paths != sorted(paths):
-        raise Malformed(FORMAT, "its files are not sorted")
+        raise Malformed(FORMAT, "the package's files are not sorted")
     for path in paths:
         parts = path.split("/")
         fits = len(parts) <= LEVELS_MAX and max(len(p.encode()) for p in parts) <= _PART_BYTES_MAX
@@ -244,9 +246,9 @@ def _check_paths(paths: list[str]) -> None:
     files = {unicodedata.normalize("NFC", path).casefold() for path in paths}
     folders = set(_folders(files))
     if len(files) != len(paths) or files & folders:
-        raise Malformed(FORMAT, "two of its files or directories have the same name")
+        raise Malformed(FORMAT, "two of the package's files or directories have the same name")
     if len(folders) > FOLDERS_MAX:
-        raise Malformed(FORMAT, f"it has more than {FOLDERS_MAX} directories")
+        raise Malformed(FORMAT, f"the package has more than {FOLDERS_MAX} directories")
 
 
 def _folders(paths: Iterable[str]) -> Iterable[str]:
@@ -258,7 +260,7 @@ def _check_wanted(wanted: str) -> None:
     name, colon, target = wanted.partition(":")
     capability = Capability(name)
     if len(wanted) > 512 or not wanted.isprintable():
-        raise ValueError("too long, or contains control characters")
+        raise ValueError("the permission is too long, or contains control characters")
     if colon and capability is Capability.HTTP_FETCH:
         EndpointRule.parse(target)
     elif colon and capability is Capability.A2A:

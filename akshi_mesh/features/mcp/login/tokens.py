@@ -155,7 +155,7 @@ class Login:
             if not self._renewals.take(self._now_s()):
                 return False
             who = {"agent": self._agent, "server": self.spec.name}
-            why = "its issuer did not respond"
+            why = "the OAuth issuer did not respond"
             is_down = True
             act = self._logins.acts.act(self._agent, f"renewal of the login at {self.spec.name}")
             # A refresh token may be single-use, so shield this: cancelling would lose the new one.
@@ -183,7 +183,7 @@ class Login:
         }
         refresh_token, secret = (hidden.get(f"{self._name}.{x}", "") for x in ("refresh", "client"))
         if not refresh_token:
-            raise RequestFailed("its refresh token was removed")
+            raise RequestFailed("the OAuth refresh token was removed")
         form = {"grant_type": "refresh_token", "refresh_token": refresh_token}
         form |= {"resource": client.resource} if client.resource else {}
         for headers, fields in _client_auth_variants(client, secret):
@@ -283,7 +283,7 @@ def _tokens_in(status: int, answer: dict[str, Any]) -> OAuthTokens:
         is_named = isinstance(code, str) and _ERROR_CODE.fullmatch(code)
         is_down = status >= 500 or status in {408, 429} or code == "temporarily_unavailable"
         kind = _IssuerDown if is_down else RequestFailed
-        raise kind(f"its issuer responded {code if is_named else f'with status {status}'}")
+        raise kind(f"the OAuth issuer responded {code if is_named else f'with status {status}'}")
     try:
         life_s = float(answer.get("expires_in", math.inf))
     except (TypeError, ValueError):

@@ -382,7 +382,7 @@ def _uploaded(field: str) -> dict[str, Any]:
     try:
         url, name, media = map(str, json.loads(field))
     except (ValueError, TypeError, RecursionError) as malformed:
-        raise BadRequest("the fields are malformed") from malformed
+        raise BadRequest("the form's attachment fields are malformed") from malformed
     blob = blob_at(url)
     if url and blob is None:
         raise BadRequest("this file was not uploaded")

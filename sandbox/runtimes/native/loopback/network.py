@@ -100,7 +100,7 @@ class ProgramNetwork:
             nursery.start_soon(self._answer_names, sockets.names)
             for listener in sockets.listeners:
                 nursery.start_soon(self._accept, listener, nursery)
-        raise AssertionError("unreachable: it serves until cancelled")
+        raise AssertionError("unreachable: the server runs until it is cancelled")
 
     async def _answer_names(self, names: trio.socket.SocketType) -> None:
         while True:

@@ -172,7 +172,7 @@ class _RequestStream:
             return
         self._method = head.method.decode()
         if len(head.headers) > HEADERS_MAX:
-            raise h11.RemoteProtocolError(f"more than {HEADERS_MAX} headers")
+            raise h11.RemoteProtocolError(f"the request has more than {HEADERS_MAX} headers")
         async with AsyncExitStack() as turn:
             await self._awaited(head, turn.enter_async_context(turns))
             response = await self._awaited(head, respond(await self._read(head, turn)))

@@ -80,7 +80,7 @@ def test_capabilities_follow_from_the_imports() -> None:
 @pytest.mark.parametrize(
     ("wat", "problem"),
     [
-        ("(component)", "no export named run"),
+        ("(component)", "the component has no export named run"),
         (
             '(component (import "wasi:io/poll@0.3.0" (instance)))',
             "import 'wasi:io/poll@0.3.0' is not part of the agent interface",
@@ -170,7 +170,7 @@ def test_a_flood_of_declarations_is_left_unread(flood: bytes) -> None:
 
 
 def test_imports_after_many_declarations_are_read() -> None:
-    assert read_component(MAGIC + TYPES * 3).problems == ("no export named run",)
+    assert read_component(MAGIC + TYPES * 3).problems == ("the component has no export named run",)
 
 
 @given(st.binary(max_size=300))

@@ -129,7 +129,7 @@ def test_names_are_unique_whatever_their_case(office):
     assert office.opened(B, office.join(B, line)).name == "host-2"
     for taken in ("HOST", "hq"):
         assert office.join(C, line, taken).refusal == f"another member is named {taken}"
-    assert "a name must have" in office.join(C, line, "self").refusal
+    assert "member's name must have" in office.join(C, line, "self").refusal
     assert office.service.lines()[0].used == 2
     office.revoke("host")
     assert office.opened(C, office.join(C, line, "host")).name == "host"

@@ -356,7 +356,7 @@ async def test_a_server_that_ends_its_streams_is_asked_only_twice_a_second(
         ((200, {}, b"no json"), FaultCode.UNKNOWN, "without a response"),
         ((202, {}, b""), FaultCode.UNKNOWN, "status 202"),
         ((500, {}, b""), FaultCode.UNKNOWN, "status 500"),
-        ((403, {}, b"no"), FaultCode.UNAVAILABLE, "it returned HTTP status 403"),
+        ((403, {}, b"no"), FaultCode.UNAVAILABLE, "the server returned HTTP status 403"),
         ((404, {}, b""), FaultCode.UNAVAILABLE, "no longer knows the session"),
         ((302, {"Location": "/mcp/x"}, b""), FaultCode.UNKNOWN, "status 302"),
         ((307, {"Location": "/other"}, b""), FaultCode.UNKNOWN, "outside the configured URL"),

@@ -31,7 +31,7 @@ def test_schedule_rules_are_read() -> None:
         ('every = "1h"\ncron = "0 7 * * *"\n', "a schedule needs exactly one rule"),
         ('every = "soon"\n', "expected 30s, 5m, 2h, 7d, 2w or 1h30m"),
         ("every = 15\n", "expects text in quotes"),
-        ('every = "0.1s"\n', "expected 1s to 366d"),
+        ('every = "0.1s"\n', "expected an interval from 1s to 366d"),
         ('cron = "0 7 * *"\n', "expected five fields"),
         ('cron = "0 0 7 * * *"\n', "expected five fields"),
         ('cron = "0 25 * * *"\n', 'bad hour; use minute hour day month weekday, such as "0 7'),

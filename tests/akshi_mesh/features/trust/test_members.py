@@ -232,7 +232,7 @@ def test_a_membership_ends_once_and_its_name_stays(node):
         node.now_ms += days * DAY_MS
         node.book.sweep()
         assert node.told == ended
-    assert node.book.take(key, node.book.chain_of(key)) == "its membership has ended"
+    assert node.book.take(key, node.book.chain_of(key)) == "the peer's fleet membership has ended"
     assert (node.trust.is_trusted(key), node.trust.may_dial(key)) == (False, True)
     assert (node.trust.name_of(key), node.trust.tagged("ci")) == ("old@acme", [])
 
@@ -317,7 +317,7 @@ def test_a_registrar_cannot_fill_the_disk_with_members(node, monkeypatch):
     monkeypatch.setattr(members, "MEMBERS_MAX", 3)
     node.member(until_ms=NOW_MS + 1), node.member(), node.member()
     late = fresh_key().public_key
-    assert "are already stored" in node.book.take(late, node.acme.chain(late))
+    assert "stored members of the peer's fleet" in node.book.take(late, node.acme.chain(late))
     node.now_ms += 1
     assert node.book.take(late, node.acme.chain(late)) is None
     assert node.database.value("SELECT count(*) FROM members") == 3
