@@ -75,7 +75,7 @@ def _is_node(home: Home) -> bool:
 
 
 def _home_contents(home: Home) -> dict[Path, str]:
-    kinds = {}
+    kinds: dict[Path, str] = {}
     for path in _children(home.path):
         if path == home.databases_path and not path.is_symlink():
             kinds |= {file: _kind(file, _DATABASE_PATTERNS) for file in _children(path)}
