@@ -210,9 +210,9 @@ def grant_bytes(text: str) -> bytes:
     word = "".join(text.split())
     if len(word) > _TEXT_CHARS_MAX or not word.startswith(TEXT_PREFIX):
         raise Malformed("grant", f"expected {TEXT_PREFIX}… as `grant make` prints it")
-    coded = word.removeprefix(TEXT_PREFIX)
+    coded = word.removeprefix(TEXT_PREFIX).replace("-", "+").replace("_", "/")
     try:
-        data = base64.b64decode(coded + "=" * (-len(coded) % 4), altchars=b"-_", validate=True)
+        data = base64.b64decode(coded + "=" * (-len(coded) % 4), validate=True)
     except (binascii.Error, ValueError) as failure:
         raise Malformed("grant", "the token is not valid base64") from failure
     return data

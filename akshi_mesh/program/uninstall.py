@@ -30,9 +30,9 @@ def uninstall(
     dry_run: Annotated[bool, Option("--dry-run", help="Only list what would be removed.")] = False,
     yes: Annotated[bool, Option("--yes", help="Do not ask for confirmation.")] = False,
 ) -> None:
-    """Stop the node, and remove its service, caches and installed programs.
+    """Remove the node's service, caches and installed programs.
 
-    Keys and data are kept unless you pass --delete-data.
+    A running node is stopped. Keys and data are kept unless you pass --delete-data.
 
     Example: akshi-node uninstall --dry-run
     """

@@ -232,9 +232,14 @@ def _decoded(body: bytearray, content: _Content) -> Iterator[bytes]:
         for text in _texts(body, content):
             left += text
             whole = len(left) // 4 * 4
-            yield base64.b64decode(left[:whole], b"-_", validate=True)
+            yield _from_base64(left[:whole])
             left = left[whole:]
-        yield base64.b64decode(left + "=" * (-len(left) % 4), b"-_", validate=True)
+        yield _from_base64(left + "=" * (-len(left) % 4))
+
+
+def _from_base64(text: str) -> bytes:
+    """Decode either alphabet. With `altchars`, Python 3.15 deprecates the standard one."""
+    return base64.b64decode(text.replace("-", "+").replace("_", "/"), validate=True)
 
 
 def _texts(body: bytearray, content: _Content) -> Iterator[str]:

@@ -92,7 +92,7 @@ def _content(part: Json) -> tuple[str, bytes]:
         return "data", json.dumps(part["data"], ensure_ascii=False).encode(errors="replace")
     if "raw" in part:
         # Accepts standard base64 as well.
-        return "raw", base64.urlsafe_b64decode(part["raw"] + "==")
+        return "raw", base64.b64decode((part["raw"] + "==").replace("-", "+").replace("_", "/"))
     if not part["url"].startswith(_BLOB):
         return "url", b""
     kind, cid, size = part["url"][len(_BLOB) :].split("/")
