@@ -551,7 +551,7 @@ class _Requests:
         # `wait_s` is the time that the node itself may wait before it answers.
         timeout_s = operation.timeout_s + passed.get("wait_s", 0.0)
         sent = operation.without_defaults(passed)
-        if operation.name in BARE_EVENTS:  # without `after`, each line has its event twice
+        if operation.name in BARE_EVENTS:  # without `after`, the node includes each event twice
             sent.setdefault("after", "")
         try:
             body = _ENCODER.encode(sent).encode()

@@ -48,7 +48,7 @@ class Maintenance:
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Do the upkeep at regular intervals until cancelled."""
+        """Run periodic maintenance until cancelled."""
         task_status.started()
         while True:
             try:
@@ -162,7 +162,7 @@ def watch_clock(node: NodeContext, *, on_step: Callable[[], None]) -> None:
 
 
 def _duration(seconds: int) -> str:
-    """Return a duration in its largest unit."""
+    """Format a duration using its largest unit."""
     for name, size in (("days", 86_400), ("hours", 3_600)):
         if seconds >= 2 * size:
             return f"{round(seconds / size)} {name}"

@@ -59,7 +59,7 @@ WINDOW_S = 0.002  # Measured: a longer window adds more latency than it saves in
 FORGERIES_MAX = 3  # bad signatures of one peer before it is banned
 BAN_S = 600.0  # the first ban; each further one lasts twice as long
 BAN_S_MAX = 24 * 3600.0
-ERROR_PAUSE_S = 1.0  # between two attempts to write to a disk that failed
+ERROR_PAUSE_S = 1.0  # delay before retrying a failed disk write
 LINES_BURST = 60  # log lines about refused envelopes and bugs of one peer
 LINES_PER_S = 0.5
 REFUSALS_KEPT = 256  # distinct reasons that `status` shows; further ones are only logged
@@ -148,7 +148,7 @@ class MessageRouter:
         return await self.window.commit(change)
 
     def handle(self, *kinds: Kind, by: EnvelopeHandler) -> None:
-        """Pass envelopes of these kinds to `by`."""
+        """Register `by` as the handler for envelopes of these kinds."""
         self._handlers.update(dict.fromkeys(kinds, by))
 
     def observe_links(self, *observers: LinkObserver) -> None:
@@ -446,7 +446,7 @@ class Change:
         self.make = make
         self.result: object = None
         self.failure: Exception | None = None
-        self.used_s = 0.0  # the time of `make`
+        self.used_s = 0.0  # time spent in `make`
 
 
 def commit_together(
@@ -517,7 +517,7 @@ class CommitWindow:
         change = Change(make)
         self._waiting.append((change, trio.lowlevel.current_task()))
         self._opened.notify()
-        # An event in a shielded scope does the same, at four times the cost.
+        # Equivalent to waiting for a `trio.Event` in a shielded scope, at a quarter of the cost.
         await trio.lowlevel.wait_task_rescheduled(_go_on_waiting)
         charge(1_000 * change.used_s)
         if change.failure is not None:

@@ -106,7 +106,7 @@ class DojoTask:
         task = TaskRun(bytes(32), agent.name, "me", "me", (), message, expires_ms=0)
         self._agent = agent
         self._number = 0
-        self.objection: Objection | None = None  # of the last call
+        self.objection: Objection | None = None  # the last call's label violation
         self._tracker = LabelTracker(task, cast(LabelPort, _Port()), lambda: agent)
 
     def asks(self, call: Json, *, answer: bool) -> bool:

@@ -42,7 +42,7 @@ _FUNCTIONS = (
     "x25519_public",
 )
 
-TYPE_CHECKING = False  # for mypy, an unknown name stays an error
+TYPE_CHECKING = False  # hides the fallback from mypy, so unknown names remain errors
 if not TYPE_CHECKING:
 
     def __getattr__(name):

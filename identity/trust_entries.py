@@ -14,9 +14,9 @@ from identity.keys import Did
 from identity.permissions import NOTHING, Right, Scope, is_tag
 
 PETNAME_LENGTH_MAX: Final = 64
-ADDRESS_LENGTH_MAX: Final = 300  # a DNS name of 253 and a port
+ADDRESS_LENGTH_MAX: Final = 300  # fits a 253-character DNS name and a port
 TAGS_MAX: Final = 16  # per node
-EVERY_MEMBER: Final = "*"  # in place of a tag
+EVERY_MEMBER: Final = "*"  # wildcard tag
 _PETNAME: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]*")
 # This only ensures that an address is safe to display. The transport parses it.
 _ADDRESS: Final = re.compile(r"(?:[a-z][a-z0-9]{0,15}://)?[A-Za-z0-9.:\[\]_%-]+")

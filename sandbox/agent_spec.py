@@ -34,12 +34,12 @@ _ENV_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,127}")
 _PROGRAM = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.+-]*")
 _URL = re.compile(r"https?://[\x21-\x7e]{1,2040}")
 
-SERVERS_MAX = 16  # for one agent; each may be a process
+SERVERS_MAX = 16  # MCP servers per agent; each may be a process
 ARGUMENTS_MAX = 64  # in an argv
 ARGUMENT_CHARS_MAX = 4_096
 TOOLS_MAX = 128
 ENV_MAX = 32
-STARS_MAX = 4  # in one pattern; each multiplies the possible matches
+STARS_MAX = 4  # wildcards per pattern; each multiplies the possible matches
 PATHS_MAX = 64
 TIMEOUT_S_MAX = 3_600.0
 SERVER_MEMORY_MB_MAX = 16_384

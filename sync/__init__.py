@@ -25,7 +25,7 @@ except ModuleNotFoundError as _failure:
         f"{_file} hides the package `identity` of akshi-mesh: rename it, or import akshi_mesh first"
     ) from _failure
 
-TYPE_CHECKING = False  # for mypy, an unknown name stays an error
+TYPE_CHECKING = False  # hides the fallback from mypy, so unknown names remain errors
 if not TYPE_CHECKING:
 
     def __getattr__(name):

@@ -13,9 +13,10 @@ from dataclasses import dataclass
 from typing import Final
 
 DAY_MS: Final = 24 * 3600 * 1000
-# A larger step back is a correction, not drift; equals the clock skew that the mesh allows.
+# A larger backward jump counts as a clock correction rather than drift. This equals the clock skew
+# that the mesh allows.
 CORRECTION_MS: Final = 5 * 60 * 1000
-STEP_MS: Final = 60 * 1000  # smaller steps are not reported
+STEP_MS: Final = 60 * 1000  # smaller clock jumps are not reported
 SETTLED_S: Final = 3_600.0  # a clock that is wrong at startup is usually corrected within minutes
 EARLIEST_MS: Final = 1_767_225_600_000  # 2026-01-01, before the first release of this program
 
@@ -45,7 +46,7 @@ def latest_ms(wall_ms: int, high_ms: int) -> int:
 
 
 class StepWatch:
-    """Detects steps of the wall clock by comparing it with a clock that never jumps."""
+    """Detects wall-clock jumps by comparing against a monotonic clock."""
 
     def __init__(self, now: Moment, *, stored_ms: int) -> None:
         """Start watching; `stored_ms` is the highest time that an earlier run stored."""

@@ -155,7 +155,8 @@ class SyncEngine:
         # Returns True to drop a verified envelope for now, as if it had been lost (ADR 0028). It is
         # called for cancellations and for envelopes that may refer to a blob.
         self.holds_back: Hook[[bytes, envelope.Envelope], bool] = Hook(lambda _peer, _opened: False)
-        # Called in the transaction that starts an attempt, so it may store something with it.
+        # Called inside the transaction that starts an attempt, so its writes are atomic with the
+        # start.
         self.on_start: Hook[[task_events.StartAttempt], None] = Hook(lambda _attempt: None)
         # Requests an fsync, after which `release_held` is called. Returns False if there is no
         # flusher, in which case messages are not held.
@@ -172,7 +173,7 @@ class SyncEngine:
         self._clock = clock
         self._depth = 0
         self._pending_effects: list[Effect] = []  # effects to perform after the commit
-        self._is_stale = True  # the task engine's memory does not match the database
+        self._is_stale = True  # the task engine's in-memory state must be reloaded
         self._is_flushing = False
         # Links that filled up while effects were performed. The next transaction handles them.
         self._full: list[task_events.LinkFull] = []
@@ -587,7 +588,7 @@ class SyncEngine:
                     answers.append(body)
                 self.send_waiting(peer)
             case journal_events.SendSync(peer, body):
-                # If this message is lost, reconciliation makes up for it.
+                # If this message is lost, the next reconciliation recovers.
                 self._output.send(peer, SYNC, body)
             case journal_events.Misbehaved(peer, why):
                 self._output.misbehaved(peer, why, forged=False)

@@ -32,7 +32,7 @@ class Keep:
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Read an age or a size. Raises ValueError if `text` is neither."""
+        """Parse a retention limit, either an age or a size. Raises ValueError otherwise."""
         if form := _FORM.fullmatch(text.strip().lower()):
             word = _WORDS.fullmatch(form[2].removesuffix("s"))
             count = float(form[1])

@@ -33,8 +33,8 @@ def root(leaves: Sequence[bytes]) -> bytes:
     level = list(leaves)
     while len(level) > 1:
         paired = [node_hash(level[i], level[i + 1]) for i in range(0, len(level) - 1, 2)]
-        # A single last node moves up without hashing. This equals the split at the largest power of
-        # two in the RFC.
+        # An unpaired last node moves up a level unhashed. This is equivalent to the RFC's split at
+        # the largest power of two.
         level = paired + level[len(level) & ~1 :]
     return level[0]
 
@@ -44,7 +44,7 @@ def split(size: int) -> int:
     return 1 << ((size - 1).bit_length() - 1)
 
 
-# Returns the root over the leaves from one index to another.
+# Returns the Merkle root of a range of leaves.
 RangeRoot = Callable[[int, int], bytes]
 
 

@@ -25,7 +25,7 @@ _ATTESTATIONS: Final = 2
 _RELEASE: Final = 3
 _FEATURES: Final = 4
 _TIME: Final = 5
-FEATURES_MAX: Final = 256  # names that are read from one hello; they are stored for each peer
+FEATURES_MAX: Final = 256  # feature names read per hello; bounded because they are stored
 _WORD: Final = re.compile(r"[a-z0-9][a-z0-9.+-]{0,31}")  # safe to show on a terminal
 # Attestation version 2 is signed by both the node and the agent; version 1 only by the node.
 MUTUAL: Final = 2

@@ -39,8 +39,8 @@ RESULTS_MAX: Final = 200
 WORDS_MAX: Final = 32  # per query; the rest are ignored
 _SLICE: Final = 128  # entries per commit
 _EMBEDDED: Final = 16  # entries embedded at a time; 5 to 15 ms with the built-in embedder
-_SPARE: Final = 64  # extra results, because some entries are not in the view
-_SEQ_BITS: Final = 40  # a row id holds a log's row and a sequence number
+_SPARE: Final = 64  # extra results to fetch, because some may be hidden entries
+_SEQ_BITS: Final = 40  # a row ID packs a log's row number and a sequence number
 _SEQ_MAX: Final = (1 << _SEQ_BITS) - 1
 _WORD: Final = re.compile(r"\w+")
 RANK_OFFSET: Final = 60
@@ -82,8 +82,8 @@ class Part:
     descending.
     """
 
-    below: int = (1 << 62) - 1  # a row id
-    depth: int = -1  # all
+    below: int = (1 << 62) - 1  # upper bound on the row ID
+    depth: int = -1  # -1 means no limit
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,7 +118,7 @@ class SearchIndex:
         self._opening = threading.Lock()
         self._db: Database | None = None
         self._logs: dict[int, _Log] = {}
-        self._journals: set[int] = set()  # journals that have a table of words
+        self._journals: set[int] = set()  # journals that have a full-text table
 
     @classmethod
     def at(cls, cache: Path | None, embedder: "Embedder", *, embeds: bool = True) -> Self:
@@ -235,7 +235,7 @@ class SearchIndex:
     def _add_words(  # noqa: PLR0917 - as `_add_vectors`
         self, database: Database, source: Database, log: int, journal: int, known: _Log, size: int
     ) -> bool:
-        """Index the words of the next entries of a log; return False if there are none."""
+        """Add a log's next entries to the keyword index. Return False if there are none."""
         if size <= known.words:
             return False
         sql = "SELECT seq FROM ids WHERE log = ? AND seq >= ? AND seq < ?"
@@ -406,7 +406,7 @@ class SearchIndex:
 
     @contextlib.contextmanager
     def _reading(self, source: Database) -> Iterator[Database]:
-        """Open a connection to the index that is interrupted when `source` is."""
+        """Open a connection to the index. Interrupting `source` also interrupts it."""
         with self._feeding if self._path == MEMORY else contextlib.nullcontext():
             index = self._opened().reader()
         index.stop_when(source.stops)
@@ -488,7 +488,7 @@ def _best(
         if len(hits) >= limit or len(rows) < count:
             hits.sort(key=lambda hit: (-hit.score, hit.seen.place))
             return hits[:limit]
-        count *= 8  # most of the results are not in the view
+        count *= 8  # most results were hidden entries, so fetch more
 
 
 ThingT = TypeVar("ThingT", bound=Hashable)

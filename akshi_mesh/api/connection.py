@@ -51,7 +51,7 @@ class NodeConnection:
 
     def __init__(self, connected: socket.socket, waits: "Waits") -> None:
         connected.setblocking(False)
-        self.timeout_s = CONNECT_S  # for each wait
+        self.timeout_s = CONNECT_S  # applies to each blocking call
         self._socket = connected
         self._waits = waits
         self._receive = partial(connected.recv, READ_BYTES)

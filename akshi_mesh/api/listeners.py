@@ -16,7 +16,7 @@ from typing import Final
 
 USER_VARIABLE: Final = "AKSHI_NODE_USER"
 TABLES: Final = (Path("/proc/net/tcp"), Path("/proc/net/tcp6"))
-ROOT: Final = 0  # can read the token anyway
+ROOT: Final = 0  # root's UID; root can read the token anyway
 
 
 def check_listener(connected: socket.socket) -> None:

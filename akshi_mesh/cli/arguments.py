@@ -28,7 +28,7 @@ STDIN_BYTES_MAX = 1 << 20  # Larger input must be sent as a file.
 
 
 def span_s(text: str) -> float:
-    """Return the seconds of a duration such as ``90s``, ``1h30m``, ``15 min`` or ``7d``.
+    """Parse a duration such as ``90s``, ``1h30m``, ``15 min`` or ``7d`` into seconds.
 
     Raises:
         UsageError: `text` is not a duration, or it is zero.
@@ -45,7 +45,7 @@ def _short(span: str) -> str:
 
 
 def until_ms(text: str, *, now_ms: int) -> int:
-    """Return the future time that `text` means: a duration from now, a date or a local time.
+    """Parse a future time, given as a duration from now, a date or a local time.
 
     Raises:
         UsageError: `text` is none of these or not in the future, or this machine's clock is wrong.
@@ -78,7 +78,7 @@ def from_now_ms(text: str) -> int:
 
 
 def past_ms(text: str, *, now_ms: int, ends: bool = False) -> int:
-    """Return the past time that `text` means: a duration ago, a date or a time.
+    """Parse a past time, given as a duration before now, a date or a time.
 
     A date means its first moment, or its last one if `ends`.
 

@@ -28,7 +28,7 @@ _READERS: Final[Mapping[Form, Callable[[str], object]]] = {"time": from_now_ms, 
 def operation_command(
     app: click.Group, operation: "Operation[..., ResultT]", print_result: Callable[[ResultT], None]
 ) -> None:
-    """Register the command of `operation`, which prints JSON or calls `print_result`."""
+    """Register a CLI command for `operation`. It prints JSON or calls `print_result`."""
 
     def show(session: Session, result: ResultT, _: Given) -> None:
         if session.as_json:
@@ -76,7 +76,7 @@ def _note_of(parameter: inspect.Parameter) -> Argument | Option | ApiOnly:
 
 
 def _as_typed(parameter: inspect.Parameter, note: Argument | Option) -> inspect.Parameter:
-    """Return `parameter` as a hand-written command would declare it."""
+    """Convert an operation's parameter into the equivalent CLI command parameter."""
     kind = parameter.annotation
     default = parameter.default
     if get_origin(kind) is Annotated:

@@ -41,7 +41,7 @@ class CommandHooks:
         self.approval_in_words: Hook[[ApprovalInfo], tuple[str, list[str]]] = Hook()
         # Runs `join INVITATION --name --accept --start`. False if it is not a fleet invitation.
         self.join_fleet: Hook[[Session, str, str | None, bool, bool], bool] = Hook(lambda *_: False)
-        # Offers `[discovery] lan`, or turns it on if the owner has agreed already.
+        # Offers to enable `[discovery] lan`, or enables it if the owner already agreed.
         self.offer_lan: Hook[[Session, bool], None] = Hook(lambda *_: None)
         # Warns if no member has a tag. The last argument is a fleet's DID, or empty for any fleet.
         self.note_unused_tag: Hook[[Session, str, str], None] = Hook(lambda *_: None)

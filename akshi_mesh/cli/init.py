@@ -98,7 +98,7 @@ def wasm_only(
 
     confirm_choice(yes=yes)
     home = session.home
-    home.make_lockable()  # the node itself may come later
+    home.make_lockable()  # the node may not have been created yet
     path = config_file(session.last_config(), home)
     if not path.exists():
         write_private(path, TEMPLATE.encode())

@@ -75,7 +75,7 @@ class Needs:
             output.hint(" ".join(argv))
 
     def _unreadable(self, caps: Sequence[str]) -> list[str]:
-        """Return the repositories that `caps` do not cover."""
+        """Return the repositories that the capabilities `caps` do not allow reading."""
         given = [cap.partition(":") for cap in caps]
         globs = [glob or "*" for capability, _, glob in given if capability == _FILES]
         return [

@@ -15,7 +15,7 @@ from akshi_mesh.errors import Refused, UsageError
 
 FILE_VARIABLE = "AKSHI_PASSPHRASE_FILE"
 _BYTES_MAX = 4096
-_WRAPPED_MIN = 40  # characters in a line; programs wrap at 64 to 80
+_WRAPPED_MIN = 40  # the shortest line that looks wrapped; tools wrap at 64 to 80
 _REMEDY = (
     f"run the command in a terminal, or set {FILE_VARIABLE} to a file that contains the passphrase"
 )
@@ -124,7 +124,7 @@ def _typed_value(prompt: str) -> list[str]:
 
 
 def _from_file(path: Path) -> str:
-    """Return the passphrase in a file that only this user can read."""
+    """Read the passphrase from a file, which must be readable only by this user."""
     try:
         # Non-blocking, so that a fifo is refused below instead of blocking here.
         descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)

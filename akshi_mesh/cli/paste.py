@@ -64,7 +64,7 @@ def _with_rest(terminal: int, data: bytes) -> bytes:
         if not piece:
             break
         data = (data + piece.removesuffix(b"\x04"))[: BYTES_MAX + 1]
-        is_open = not piece.endswith((b"\n", b"\r", b"\x04"))  # the last is Ctrl-D
+        is_open = not piece.endswith((b"\n", b"\r", b"\x04"))  # 0x04 is Ctrl-D
     return data
 
 

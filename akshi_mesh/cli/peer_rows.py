@@ -29,7 +29,7 @@ def peer_row(peer: "PeerInfo") -> tuple[str, ...]:
 
 def older_release(peer: "PeerInfo") -> str:
     """Describe the features that the peer's release is missing, or return an empty string."""
-    lacks = peer.get("lacks")  # a node that has not been restarted since an upgrade has no such key
+    lacks = peer.get("lacks")  # missing if the node is still running an older release
     return f"older release {peer['release']}, without {', '.join(lacks)}" if lacks else ""
 
 

@@ -1,4 +1,4 @@
-"""Print untrusted text while it arrives."""
+"""Print untrusted text as it streams in."""
 
 from typing import TextIO
 

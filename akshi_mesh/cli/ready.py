@@ -27,5 +27,5 @@ def print_ready(session: Session, status: "NodeStatus") -> None:
 
 
 def _agent(agent: "AgentInfo") -> str:
-    """Return the name of an agent, with the reason if it does not run."""
+    """Format an agent's name, adding the reason if it is not running."""
     return f"{agent['name']} ({agent['state']}: {agent['why']})" if agent["why"] else agent["name"]

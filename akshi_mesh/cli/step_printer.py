@@ -50,7 +50,7 @@ class StepPrinter:
         self._session = session
         self._make_room = make_room
         self._seen = 0  # the number of the last step
-        self._running: dict[int, str] = {}  # the titles that were printed
+        self._running: dict[int, str] = {}  # printed titles of running steps
 
     def skip(self, task: TaskInfo) -> None:
         """Mark the task's existing steps as seen, so that they are not printed."""

@@ -115,7 +115,7 @@ class SecretTable:
 
 
 def read_secrets(root: Section, agents: Sequence[AgentSpec]) -> tuple[SecretSource, ...]:
-    """Return the secrets, and add a note for each whose agent is not in `agents`."""
+    """Parse [[secrets]], and warn about each secret whose agent is not in `agents`."""
     sources: dict[SecretBinding, SecretSource] = {}
     for table in root.tables("secrets", limit=SECRETS_MAX):
         secret = table.read(SecretTable)
@@ -126,7 +126,7 @@ def read_secrets(root: Section, agents: Sequence[AgentSpec]) -> tuple[SecretSour
         if source.binding in sources:
             table.wrong(why=f"secret {secret.name!r} has the same endpoint twice")
         sources[source.binding] = source
-        # An owner with a dot is not an agent but a route of [router] or a rail of [spend].
+        # An owner with a dot is a [router] route or a [spend] payment rail, rather than an agent.
         known = owner is None or owner in SERVICES or owner.startswith(("rail.", "route."))
         if not known and owner not in [spec.name for spec in agents]:
             why = f"there is no agent {owner!r}, so this secret is never used"
@@ -160,7 +160,7 @@ def read_agents(root: Section, *, voters: int) -> tuple[tuple[AgentSpec, ...], l
 
 
 def why_reserved(name: str) -> str | None:
-    """Return the reason why no agent may have this name, or None."""
+    """Return why this agent name is reserved, or None if it is not."""
     if name.lower().startswith(CLIENT):
         return f"names that start with {CLIENT} are reserved for API clients"
     return None
@@ -254,7 +254,8 @@ def _read_workspace(section: Section) -> str:
             section.wrong("workspace", why="'workspace' is empty or contains a NUL")
         return ""
     path = files.place(written)
-    heads = (f"{path}/.git/HEAD", f"{path}/.git", f"{path}/HEAD")  # also a worktree, or a bare one
+    # These match a normal repository, a worktree and a bare repository.
+    heads = (f"{path}/.git/HEAD", f"{path}/.git", f"{path}/HEAD")
     if not any(map(files.is_file, heads)):
         section.note("workspace", why=f"{path} is not the root of a git repository")
     return path
@@ -332,7 +333,7 @@ def _read_builtin(section: Section) -> str:
 def _read_wasm_path(section: Section, name: str) -> str:
     """Return the path of the agent's component, by default NAME.wasm beside the configuration."""
     if "wasm_path" not in section and not NAME_PATTERN.fullmatch(name):
-        return ""  # the wrong name is reported elsewhere
+        return ""  # the invalid name is reported elsewhere
     written = section.get("wasm_path", str, f"{name}.wasm")
     if not written or "\0" in written:
         section.wrong("wasm_path", why="'wasm_path' is empty or contains a NUL")
@@ -341,7 +342,7 @@ def _read_wasm_path(section: Section, name: str) -> str:
 
 
 def _read_paths(table: Section, key: str, *, may_be_files: bool = False) -> tuple[str, ...]:
-    """Return the absolute paths under `key`, and add a note for each that does not exist."""
+    """Return the absolute paths under `key`, and warn about any that do not exist."""
     files = table.files
     found = []
     for written in table.get(key, tuple[str, ...], ()):
@@ -469,7 +470,7 @@ def _read_endpoints(
 
 
 def _note_unreachable(endpoints: Section, rules: Sequence[EndpointRule]) -> None:
-    """Add a note for each rule that allows nothing, because its host has no public address."""
+    """Warn about each rule that allows nothing because its host has no public address."""
     for rule in rules:
         if any(other.is_private and other.covers_host(rule.host) for other in (rule, *rules)):
             continue
@@ -502,7 +503,7 @@ class ApprovalTable:
 def _read_approval(
     section: Section, granted: frozenset[Capability], *, voters: int
 ) -> Mapping[Capability, ApprovalRule]:
-    """Return a rule for every granted capability."""
+    """Parse [agents.approval] into an approval rule for each granted capability."""
     table = section.table("approval")
     timeout_s = table.get("timeout_secs", Timeout, TIMEOUT_S_DEFAULT)
     rules: dict[Capability, ApprovalRule] = {}
@@ -536,11 +537,11 @@ _ALIASES: Final[Mapping[str, tuple[str, ...]]] = {
     "simulation": ("simulation_mode",),
 }
 
-_NO_MONEY: Final = Money.parse("0USD")  # replaces a wrong amount after the problem was reported
+_NO_MONEY: Final = Money.parse("0USD")  # placeholder for an amount reported as invalid
 
 
 def _read_spend(section: Section, granted: frozenset[Capability]) -> SpendPolicy | None:
-    """Return the budget of one agent, or None if it is missing or wrong; report a wrong one."""
+    """Parse an agent's budget. Return None if it is missing, or reported as invalid."""
     spend = section.table("spend")
     if "spend" not in section:
         if Capability.SPEND in granted:
@@ -598,7 +599,7 @@ def _read_env(server: Section) -> dict[str, Any]:
         table.wrong(why=f"env: more than {ENV_MAX} entries")
     for name, value in written.items():
         kind = type(value) if type(value) is int or value is True else str | SecretValue
-        value = table.get(name, kind, "")  # noqa: PLW2901 - the same, checked
+        value = table.get(name, kind, "")  # noqa: PLW2901 - now validated
         if why := why_no_variable(name, str(value)):
             table.wrong(name, why=f"env: {why}")
         elif value is True:

@@ -45,7 +45,7 @@ class ConfigEdit:
         self._data = self._original = self._read()
         text = decode_text(self._data, file=path.name)
         self.values: dict[str, Any] = parse_toml(text, file=path.name)[0]
-        self._values_read = self.values  # a change replaces `values`
+        self._values_read = self.values  # no copy needed: edits replace `values`
         self._line_end = "\r\n" if "\r\n" in text else "\n"
         self._text = text.replace("\r\n", "\n")
 
@@ -73,7 +73,10 @@ class ConfigEdit:
         return copy.deepcopy(found)
 
     def set(self, key_path: KeyPath, value: object, *, inline: bool = False) -> None:
-        """Give `key_path` this value. A mapping becomes a section, or one line if `inline`."""
+        """Set `key_path` to a value.
+
+        A mapping becomes a section, or an inline table if `inline`.
+        """
         self._change(key_path, _plain(value), inline=inline)
 
     def append(self, key_path: KeyPath, value: object, *, inline: bool = False) -> None:
@@ -99,7 +102,7 @@ class ConfigEdit:
         return self.values != self._values_read
 
     def check(self) -> Config:
-        """Return the changed configuration.
+        """Validate and return the edited configuration.
 
         Raises:
             ConfigError: it is not valid.
@@ -141,7 +144,7 @@ class ConfigEdit:
             raise UsageError(f"{self.path}: {failure.strerror}") from failure
 
     def _change(self, key_path: KeyPath, value: Any, *, inline: bool) -> None:
-        """Set `key_path` to `value`; None, which TOML does not have, removes it."""
+        """Set `key_path` to `value`, or remove it if `value` is None (TOML has no null)."""
         wanted = copy.deepcopy(self.values)
         name = ".".join(key for key in key_path if isinstance(key, str))
         by_hand = UsageError(f"cannot change {name} in {self.path}; change it by hand")
@@ -219,7 +222,7 @@ def _changed_text(text: str, key_path: KeyPath, value: Any, *, inline: bool) -> 
     key = key_path[depth]
     if value is not None:
         if isinstance(key, str) and key in parent and depth == len(key_path) - 1:
-            inline |= not isinstance(parent[key], Table | AoT)  # it stays on its line
+            inline |= not isinstance(parent[key], Table | AoT)  # an inline value stays inline
         is_section = takes_sections and (isinstance(parent, AoT) or not inline)
         value = _item(value, inline=not is_section)
         for missing in reversed(key_path[depth + 1 :]):
@@ -250,7 +253,7 @@ def _item(value: Any, *, inline: bool) -> Any:
         for element in value:
             array.append(_item(element, inline=not as_sections))
         return array
-    if isinstance(value, str):  # tomlkit writes escape as \e, which TOML 1.0 does not have
+    if isinstance(value, str):  # tomlkit writes ESC as \e, which is invalid in TOML 1.0
         written = tomlkit.string(value).as_string()[1:-1]
         parts = (part.replace("\\e", "\\u001b") for part in written.split("\\\\"))
         kind = StringType.SLB

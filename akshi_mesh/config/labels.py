@@ -1,4 +1,4 @@
-"""Read [agents.labels] of runtime.toml, and compare it with what the agents can reach."""
+"""Parse [agents.labels] in runtime.toml, and check it against each agent's permissions."""
 
 import os
 from collections.abc import Collection, Iterator

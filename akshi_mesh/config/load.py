@@ -30,7 +30,7 @@ FILE_NAME = "runtime.toml"
 
 
 def read_config(text: str, *, file: str, files: ConfigFiles, source: str | None = None) -> Config:
-    """Check `text`, and return the configuration.
+    """Parse and validate `text`, and return the configuration.
 
     Args:
         text: TOML, at most CONFIG_CHARS_MAX characters.
@@ -115,8 +115,8 @@ def _read_risks(root: Section) -> RiskTable:
     """Return the built-in risk table with the overrides from [risk] applied."""
     lines: Mapping[str, object] = root.get("risk", dict, {})
     for key in lines:
-        # Refuse a line that matches no capability, since it would silently do nothing. The risk
-        # table itself refuses "*".
+        # Reject a key that matches no capability, since it would silently do nothing. The risk
+        # table itself rejects "*".
         if key != "*" and key.partition(".")[0] not in set(Capability):
             root.wrong("risk", key, why=f"risk of {key!r}: expected a capability first")
     try:
@@ -170,7 +170,7 @@ class DiskFiles:
 
 
 def placed(written: str, *, base: Path) -> str:
-    """Return `written` as an absolute path, relative to `base`, with its last part unresolved.
+    """Make the path `written` absolute, relative to `base`, without resolving its last component.
 
     Agents see the last part as the name of the directory, so a symbolic link keeps its name.
     Links in the parts before it are resolved once, here.

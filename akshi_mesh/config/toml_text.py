@@ -21,7 +21,7 @@ _SETTING: Final = re.compile(r"('[A-Za-z_][A-Za-z0-9_]{0,63})=[^']{1,512}'")
 KeyPath = tuple[str | int, ...]
 
 CONFIG_CHARS_MAX = 1 << 20  # much more than 64 agents with 256 lines each
-# Byte order marks, longest first: the mark of UTF-32 begins with the mark of UTF-16.
+# Byte order marks, longest first, because the UTF-32 mark starts with the UTF-16 mark.
 _OTHER_MARKS = {
     codecs.BOM_UTF32_LE: "utf-32",
     codecs.BOM_UTF32_BE: "utf-32",
@@ -37,13 +37,13 @@ _LOOK_ALIKE_CHARACTERS = {
     "＝": "=",
 }
 _NOT_AFTER_NUMBER = frozenset(string.ascii_letters + ".:/-")  # no number ends with one of these
-Match = Callable[[str, int], re.Match[str] | None]  # the `match` of a pattern
+Match = Callable[[str, int], re.Match[str] | None]  # a compiled pattern's `match` method
 _SYNTAX_PLACE = re.compile(r" \(at line (\d+), column (\d+)\)$")
 _BLANK = re.compile(r"(?:[ \t\r\n]|#[^\n]*\n)*(?:#[^\n]*)?")
 _SPACE = re.compile(r"[ \t]*")
 _BARE_KEY = re.compile(r"[A-Za-z0-9_-]+")
 _BARE_VALUE = re.compile(r"[^,\]}#\n]*")
-# Longest first: three quotes are not an empty string and one quote.
+# Longest first, so that a triple quote is not read as an empty string plus a quote.
 _STRING = re.compile(
     r'"""(?:\\.|(?!""")[^\\])*"""(?:"{0,2})'
     r"|'''(?:(?!''').)*'''(?:'{0,2})"
@@ -55,7 +55,7 @@ _STRING = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class Problem:
-    """One problem or note about a configuration, with its line if it has one."""
+    """A configuration error or warning, with its line number if known."""
 
     file: str
     line: int | None
@@ -72,7 +72,7 @@ class Problem:
 
 
 class ConfigError(UsageError):
-    """The configuration is wrong; `problems` has all reasons in the order of their lines."""
+    """The configuration is invalid. `problems` lists every error in line order."""
 
     def __init__(self, problems: Sequence[Problem], *, hint: str = "") -> None:
         assert problems, "a ConfigError needs at least one problem"
@@ -169,7 +169,7 @@ def _syntax_problem(failure: tomllib.TOMLDecodeError, text: str, file: str) -> P
 
 
 def _remedy(why: str, line: str, column: int) -> str:
-    """Return a correction if it is obvious. It never repeats a value, which may be a secret."""
+    """Suggest a fix for an obvious syntax error, without quoting values, which may be secret."""
     before = line[: column - 1]
     rest = line[column - 1 :]
     if why.startswith(("Unescaped '\\'", "Invalid hex value")):
@@ -205,7 +205,7 @@ def odd_sign(line: str, column: int) -> str:
 
 
 def key_lines(text: str) -> dict[KeyPath, int]:
-    r"""Return the line, from 1, on which each key, table and array element first appears.
+    r"""Map each key, table and array element to the 1-based line where it first appears.
 
     >>> key_lines('[[agents]]\nname = "a"\n')
     {('agents',): 1, ('agents', 0): 1, ('agents', 0, 'name'): 2}
@@ -259,7 +259,7 @@ class _Scan:
         return path
 
     def _enter(self, path: KeyPath, at: int) -> KeyPath:
-        """Return `path`, or its newest table if it names an array of tables."""
+        """Return `path`, or the path of its last element if it is an array of tables."""
         self._note(path, at)
         number = self._tables_in.get(path)
         return path if number is None else (*path, number - 1)

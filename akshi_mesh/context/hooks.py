@@ -95,9 +95,9 @@ class Waiting:
     is_open: bool
     sentence: str = ""  # such as "clerk on bob wants to use the tool write_file of files"
     reason: str = ""  # such as "this tool may change things"
-    parts: tuple[tuple[str, str], ...] = ()  # the named values of a short request
+    parts: tuple[tuple[str, str], ...] = ()  # (name, value) pairs, for a short request
     node: str = "self"  # or the DID of the requesting node
-    detailed: str = ""  # the sentence with the values that the agent chose
+    detailed: str = ""  # `sentence`, including the values that the agent chose
     is_private: bool = False
     is_held: bool = False  # shown in a chat, so the notification is deferred
 
@@ -173,7 +173,7 @@ class NodeHooks:
     """The hooks of a running node."""
 
     def __init__(self) -> None:
-        # The schedule of each agent; `str` gives its rule.
+        # Each agent's schedule. Use `str` to format one.
         self.schedules: Hook[[], Mapping[str, object]] = Hook(dict)
         # The model route names, the [embeddings] model, and the embedding model that agents use.
         self.model_routes: Hook[[], Sequence[str]] = Hook(tuple)
@@ -181,13 +181,13 @@ class NodeHooks:
         self.vector_model: Hook[[], str] = Hook(str)
         # The features of the model that an agent gets when it requests the given name.
         self.model_traits: Hook[[str, str], Awaitable[ModelTraits]] = Hook(_no_model)
-        # True if payments are stopped, and what each agent has spent.
+        # Whether payments are halted, and each agent's spending today.
         self.spent_today: Hook[[], SpentToday] = Hook(lambda: (False, ()))
         # The budget of an API client, such as `client.editor`.
         self.budget_of_client: Hook[[str], SpendPolicy | None] = Hook(lambda _: None)
         # The token hash of `did:key:…/client.NAME`, or empty for another node's client.
         self.token_of_client: Hook[[str], bytes] = Hook(lambda _: b"")
-        # What a running task has read; None if its agent has no labels.
+        # The kinds of data that a running task has read, or None if its agent has no labels.
         self.label_bits: Hook[[bytes], LabelBits | None] = Hook(lambda _: None)
         # Whether peer discovery is enabled.
         self.has_discovery: Hook[[], bool] = Hook(lambda: False)
@@ -197,7 +197,7 @@ class NodeHooks:
         self.card_seen: Hook[[str, Profile], None] = Hook(lambda _agent, _card: None)
         # Stops the process that uses this workspace, and waits for it to exit.
         self.end_program_in: Hook[[Path], Awaitable[None]] = Hook()
-        # Deletes the workspace of the conversation with this key; False if a task works in it.
+        # Deletes the workspace of the conversation with this key. Returns False if it is in use.
         self.erase_workspace: Hook[[bytes], Awaitable[bool]] = Hook(_has_no_workspace)
         # An agent's document indexing progress, and the state of all agents.
         self.reading: Hook[[str], str] = Hook(lambda _agent: "")
@@ -214,7 +214,7 @@ class NodeHooks:
         self.catch_up_revocations: Hook[[BrokerSession], Awaitable[None]] = Hook()
         # Why mail cannot be sent to a peer, and a hint. Both are empty if no problem is known.
         self.mail_error: Hook[[bytes], tuple[str, str]] = Hook(lambda _peer: ("", ""))
-        # True if a receipt shows that this node has done this task for this peer.
+        # Whether a receipt proves that this node ran the task for the peer.
         self.has_served: Hook[[bytes, bytes], bool] = Hook(lambda _peer, _task_id: False)
         # Whether this journal can be shared with a new peer immediately.
         self.may_share: Hook[[str], bool] = Hook()
@@ -224,9 +224,9 @@ class NodeHooks:
         self.secret_keeper: Hook[[], KeepSecret] = Hook()
         # The dashboard URL for notifications, or empty if it has no stable address.
         self.dashboard_url: Hook[[], str] = Hook(str)
-        # True if the node with this DID may answer requests: an own device, or an operator.
+        # Whether the node with this DID may answer approval requests (own device or operator).
         self.is_operator: Hook[[str], bool] = Hook(lambda _did: False)
-        # True if the peer with this key has an open request that this node may answer.
+        # Whether the peer has a pending approval request that this node may answer.
         self.is_asked_by: Hook[[bytes], bool] = Hook(lambda _peer: False)
         # Yields the requests that need the user's attention, and then each change.
         self.waiting: Hook[[], AsyncGenerator[Waiting]] = Hook()
@@ -239,11 +239,11 @@ class NodeHooks:
         self.lacks_of: Hook[[str], Sequence[Lack]] = Hook(lambda _agent: ())
         # The secrets that are bound to an agent or to `route.NAME`, and cannot be used.
         self.missing_secrets: Hook[[str], Iterable[Lack]] = Hook(lambda _user: ())
-        # How many of the last tasks of an agent have failed, and when the last one did.
+        # How many of an agent's recent tasks failed, and the time of the last failure.
         self.failures_of: Hook[[str], tuple[int, float]] = Hook(lambda _agent: (0, 0.0))
         # Called on a registrar when a member has joined or has started.
         self.on_member_seen: list[Callable[[], None]] = []
-        # The number of tasks that an agent of this node works on at a time.
+        # How many tasks a local agent runs concurrently.
         self.capacity_of: Hook[[str], int] = Hook()
         # Raises NotFound if no task for the pool with this tag could ever get a member.
         self.require_pool: Hook[[str], None] = Hook(_no_pool)
@@ -254,7 +254,7 @@ class NodeHooks:
 
 
 class AgentProblem(Protocol):
-    """The reason why an agent would not start, and its remedy."""
+    """Why an agent would fail to start, and how to fix it."""
 
     @property
     def why(self) -> str: ...
@@ -268,33 +268,33 @@ class HomeHooks:
     def __init__(self) -> None:
         # Opens the trust store of a stopped node.
         self.trusted_nodes: Hook[[StoppedNode], TrustedNodes] = Hook()
-        # Withdraws the grants of a key on a stopped node; True if it had any.
+        # Revokes a key's grants on a stopped node. Returns whether it had any.
         self.withdraw_grants: Hook[[StoppedNode, bytes], bool] = Hook()
         # The secrets and proxy settings of a stopped node, for commands that make requests.
         self.secrets: Hook[[StoppedNode], SecretsPort] = Hook()
         self.use_proxy: Hook[[Config, SecretsPort], None] = Hook(lambda _config, _secrets: None)
-        # The agents whose files the database at this path does not approve.
+        # The agents whose code is not approved in the database at this path.
         self.agent_problems: Hook[[Path, Sequence[AgentSpec]], Mapping[str, AgentProblem]] = Hook()
         # Writes portable versions of `security/` files for a backup, and returns their names.
         self.portable_secrets: Hook[[Home, Path], list[str]] = Hook()
         # Return the errors in the audit log and the stored approvals, for `fsck`.
         self.check_audit: Hook[[Database], list[str]] = Hook()
         self.check_approvals: Hook[[Database], list[str]] = Hook()
-        # The records of agents that cannot be read, each with its remedy.
+        # Unreadable agent records, each with a suggested fix.
         self.check_agent_records: Hook[[Database], list[tuple[str, str]]] = Hook()
         # Returns the `doctor` findings about the configured models.
         self.model_findings: Hook[[Config], Sequence[Finding]] = Hook(lambda _config: ())
         # Returns the `doctor` findings about the home's systemd unit.
         self.service_findings: Hook[[Home], Sequence[Finding]] = Hook(lambda _home: ())
-        # Loads the model in a directory, as for [embeddings].
+        # Loads an embedding model from a directory, as [embeddings] does.
         self.load_encoder: Hook[[Path], Encoder] = Hook()
         # Called with the key of a peer before it is removed.
         self.on_untrust: list[Callable[[Database, bytes, DiskReserve], None]] = []
         # Called with a repaired database and the tables that lost rows. Returns a message about
         # anything that was disabled as a precaution, or an empty string.
         self.on_loss: list[Callable[[Database, frozenset[str]], str]] = []
-        # Called with the node's database and its copy for a backup, once the databases of agents
-        # are copied. These are newer than the copy.
+        # Called during a backup with the node's database and its copy, after the agents' databases
+        # are copied. Those copies are therefore newer than the node's.
         self.on_backup: list[Callable[[Database, Database], None]] = []
         # Called with a backup's database before it is put in place.
         self.on_restore: list[Callable[[Database], None]] = []
@@ -302,7 +302,7 @@ class HomeHooks:
 
 @cache
 def home_hooks() -> HomeHooks:
-    """Return the hooks that the features of this installation fill."""
+    """Return the hooks that work without a running node, as set by the installed features."""
     hooks = HomeHooks()
     for module in each("hooks"):
         if hasattr(module, "fill"):

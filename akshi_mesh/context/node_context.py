@@ -38,7 +38,7 @@ from sync.storage.database import Database
 from sync.tasks.pools import tag_of
 from sync.tasks.store import TaskStore
 
-AGENT_GENERATION = 0  # the number of an agent's key; a rotation would increase it
+AGENT_GENERATION = 0  # the version of an agent's key; key rotation would increment it
 NONCE_BYTES = 16
 
 P = ParamSpec("P")
@@ -59,7 +59,7 @@ class NodeContext(ABC):
     mesh: SyncEngine
     links: Links
     http: Fetcher
-    ports: Ports  # what agents can reach; a feature sets the port that it implements
+    ports: Ports  # the services available to agents; each feature sets the port it implements
 
     def __init__(self, home: Home, config: Config, database: Database, key: SigningKey) -> None:
         self.home = home
@@ -91,16 +91,17 @@ class NodeContext(ABC):
             self.add_agent(spec)
 
         self.hooks = NodeHooks()
-        # Features add to these; the node uses the first five in this order when it starts.
+        # Features append to these lists. At startup, the node runs the first five in this order.
         self.starts: list[Callable[[], None]] = []  # called before the node accepts requests
         self.early_runs: list[Run] = []  # services that run before the engine starts any task
         self.runs: list[Run] = []  # other services that run as long as the node
         self.listening: list[Run] = []  # services that begin when the node listens for peers
         self.gateways: list[Run] = []  # services that get the API as their argument
         self.observers: list[LinkObserver] = []  # services that send messages when links change
-        self.agent_added: list[Callable[[str], None]] = []  # or changed; called with its name
-        self.agent_stopped: list[Callable[[str], None]] = []  # called with its name
-        self.client_removed: list[Callable[[str], None]] = []  # called with its name
+        # Called with an agent's name when it is added or changed.
+        self.agent_added: list[Callable[[str], None]] = []
+        self.agent_stopped: list[Callable[[str], None]] = []  # called with the agent's name
+        self.client_removed: list[Callable[[str], None]] = []  # called with the client's name
         # Called with the peer and the task id when a task's content is erased.
         self.task_erased: list[Callable[[bytes, bytes], Awaitable[None]]] = []
         self.warnings: list[Callable[[], Iterable[str]]] = []  # lines for `akshi-node status`
@@ -120,7 +121,7 @@ class NodeContext(ABC):
             use(config)
 
     def add_agent(self, spec: AgentSpec) -> None:
-        """Give a new agent its key, or replace the rules of a known one."""
+        """Register a new agent and derive its key, or replace an existing agent's spec."""
         if spec.name not in self.agent_keys:
             key = self.agent_keys[spec.name] = self.agent_key(spec.name)
             self.authors[key.public_key] = Author(key, network=self.network, nonce=self.nonce)

@@ -29,7 +29,7 @@ ResultT = TypeVar("ResultT")
 
 
 class StoppedNode:
-    """The parts of a stopped node for its features. Each is read at its first use.
+    """Gives features access to a stopped node's state, loading each part on first use.
 
     Args:
         home: the home directory of the node.
@@ -48,7 +48,7 @@ class StoppedNode:
         self._services: dict[str, Any] = {}
 
     def service(self, feature: str) -> Any:
-        """Return the service of a feature; it is constructed once."""
+        """Return a feature's service, constructing it on first use."""
         if feature not in self._services:
             self._services[feature] = load(feature, "service").build_offline(self)
         return self._services[feature]

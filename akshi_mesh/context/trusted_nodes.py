@@ -26,7 +26,7 @@ class KnownMember(NamedTuple):
 
 
 class Members(Protocol):
-    """The memberships that a node keeps; `features/trust/members.py` implements this."""
+    """The fleet memberships that a node stores. Implemented in `features/trust/members.py`."""
 
     @property
     def own(self) -> Membership | None:
@@ -103,7 +103,7 @@ class TrustedNodes(Protocol):
         """Return True if the trust file has a valid entry for a node; a grant does not count."""
 
     def is_own_device(self, public_key: bytes) -> bool:
-        """Return True if a valid entry of the trust file names a node as an own device."""
+        """Return whether a valid trust file entry marks the node as one of the owner's devices."""
 
     def command_for(self, public_key: bytes, agent: str | None = None) -> str:
         """Return the `trust add` command for a node, to which a hint appends permission options."""

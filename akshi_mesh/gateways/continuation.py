@@ -54,7 +54,7 @@ async def continued(
 async def _repeated(
     api: Api, caller: Caller, target: str, earlier: Sequence[ChatMessage], prefix: str
 ) -> tuple[str, Turn] | None:
-    """Return the conversation whose messages are exactly the `earlier` ones."""
+    """Find the stored conversation whose history equals `earlier`."""
     asked = digest_of(earlier[:-1])
     for conversation in await api.call(
         caller, operations.conversations, target, limit=CONVERSATIONS_MAX

@@ -124,7 +124,7 @@ class McpServer:
         self._report = report
         self._cleaned = cleaned
 
-    def public(self, path: str, request: Request) -> Response | None:  # noqa: ARG002 - as every protocol
+    def public(self, path: str, request: Request) -> Response | None:  # noqa: ARG002 - interface
         """Return None, because every request needs a token."""
         return None
 

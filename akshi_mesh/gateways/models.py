@@ -91,7 +91,7 @@ class ModelServer:
         self._turns = defaultdict[str, trio.Semaphore](partial(trio.Semaphore, 1))
         self._long = defaultdict[str, trio.Semaphore](partial(trio.Semaphore, LONG_REQUESTS_MAX))
 
-    def public(self, path: str, request: Request) -> Response | None:  # noqa: ARG002 - as every protocol
+    def public(self, path: str, request: Request) -> Response | None:  # noqa: ARG002 - interface
         """Return None, because every request needs a token."""
         return None
 

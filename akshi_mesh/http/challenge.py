@@ -22,7 +22,7 @@ from sandbox.formats import guest_json
 from sandbox.rules.budget import PAYEE_CHARS_MAX, Money, check_rail
 
 PAYMENT_REQUIRED = 402
-OPAQUE_CHARS_MAX = 8_192  # a macaroon with its caveats, an x402 requirement
+OPAQUE_CHARS_MAX = 8_192  # fits a macaroon with its caveats, or an x402 requirement
 ECHO_CHARS_MAX = 49_152  # x402's resource and extensions; in base64 they fill the header limit
 PROOF_CHARS_MAX = 32_768  # a payment rail's proof, which need not repeat the echoed fields
 OFFERS_MAX = 16  # payment options that are read
@@ -40,8 +40,8 @@ _PREIMAGE = re.compile(r"[0-9a-f]{64}")
 _TOKEN = re.compile(r"[!-~]+")  # a header value: printable ASCII without a space
 # Millionths of a satoshi in one unit of the invoice: 1 bitcoin has 10**8 satoshi.
 _MICRO_SAT = {"": 10**14, "m": 10**11, "u": 10**8, "n": 10**5, "p": 10**2}
-_ECHOED: Final = ("resource", "extensions")  # the payload of x402's second version repeats them
-_AMOUNTS: Final = frozenset({"maxAmountRequired", "amount"})  # of x402's first and second version
+_ECHOED: Final = ("resource", "extensions")  # fields that an x402 v2 payload echoes back
+_AMOUNTS: Final = frozenset({"maxAmountRequired", "amount"})  # the field names in x402 v1 and v2
 _TERMS: Final = ("asset", "currency", "network", "payTo", "recipient", "scheme", *_AMOUNTS)
 _SPELLED: Final = {name.casefold(): name for name in _TERMS}
 # Millionths of the currency in one base unit of a Payment challenge.
@@ -96,7 +96,7 @@ class Challenge:
 
 
 class PaymentsPort(Protocol):
-    """The functions of the wallet that an HTTP client needs."""
+    """The wallet operations that the HTTP client needs."""
 
     def may_pay(self, agent: str) -> bool:
         """Return whether `agent` has a budget; otherwise challenges are ignored."""
@@ -118,9 +118,9 @@ def read(status: int, headers: Iterable[tuple[str, str]], body: bytes) -> Challe
 
 
 def read_all(status: int, headers: Iterable[tuple[str, str]], body: bytes) -> list[Challenge]:
-    """Return the options of the first challenge that has supported ones. Never raises.
+    """Return the supported payment options of the first challenge that has any. Never raises.
 
-    They are in the server's order, but those of test networks come last.
+    The server's order is preserved, except that test networks come last.
     """
     if status != PAYMENT_REQUIRED:
         return []
@@ -147,7 +147,7 @@ def _offers_in_headers(headers: Iterable[tuple[str, str]]) -> Iterator["_RawChal
 
 
 def _parameters(value: str, at: int) -> dict[str, str]:
-    """Return the parameters from `at`; duplicates are dropped, so that they count as missing."""
+    """Parse the parameters from offset `at`. Duplicated parameters are treated as missing."""
     found: dict[str, str] = {}
     twice: set[str] = set()
     while (match := _PARAMETER.match(value, at)) is not None:
@@ -272,7 +272,7 @@ def _echoing(challenge: Challenge, proof: str) -> str:
 
 
 def proof_header(challenge: Challenge, proof: str) -> tuple[str, str]:
-    """Return name and value of the header that shows `proof` for `challenge`.
+    """Return the (name, value) of the header that presents `proof` for `challenge`.
 
     Raises:
         MalformedInput: the proof is invalid for this scheme.

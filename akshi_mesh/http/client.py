@@ -48,10 +48,10 @@ PIECE_BYTES: Final = 65_536  # A body chunk is returned as soon as it reaches th
 READ_BYTES: Final = 16_384  # one TLS record
 # Limit for response headers and chunked trailers, as in Node.js. h11 parses them in one step, which
 # takes at most 16 ms.
-HEAD_BYTES_MAX: Final = 65_536  # an x402 challenge has the schemas of its resource in a header
-HEADERS_MAX: Final = 256  # each is searched for secrets
+HEAD_BYTES_MAX: Final = 65_536  # large, because x402 challenges put JSON schemas in a header
+HEADERS_MAX: Final = 256  # bounded, because each header is scanned for secrets
 HINTS_MAX: Final = 8  # informational (1xx) responses before the final one
-TUNNEL_S: Final = 2 * CONNECT_S  # a proxy looks the name up, and connects
+TUNNEL_S: Final = 2 * CONNECT_S  # the proxy has to resolve the name and then connect
 MEMBERS_MAX: Final = 256  # gzip members per body; each one costs a copy of its last chunk
 
 _NO_ANSWER = "the response is not HTTP, or incomplete"
@@ -68,7 +68,7 @@ class _NoTunnel(RequestFailed):
 
 
 class RequestContext:
-    """The state of a request: a function that can stop it, and whether bytes may have been sent.
+    """Tracks whether a request is still allowed, and whether any of it may have been sent.
 
     `still_allowed` returns a reason to stop, or None. It is called right before bytes are sent, and
     before and after each wait for more.
@@ -81,13 +81,13 @@ class RequestContext:
         self.has_left = False
 
     def check(self) -> None:
-        """Raise `RequestFailed` if there is a reason to stop."""
+        """Raise `RequestFailed` if the request is no longer allowed."""
         why = self.still_allowed()
         if why is not None:
             raise RequestFailed(f"stopped: {why}", code=FaultCode.CANCELLED)
 
     def about_to_send(self) -> None:
-        """Check, and note that bytes may be sent from now on."""
+        """Check that the request is still allowed, and mark it as possibly sent."""
         self.check()
         self.has_left = True
 
@@ -482,7 +482,7 @@ def unusable(why: str) -> RequestFailed:
 
 
 def _framed(method: str, url: Url, headers: Headers, length: int) -> list[tuple[str, str]]:
-    """Return `headers` with the headers for framing and routing, without duplicates."""
+    """Return `headers` plus the framing and routing headers, without duplicates."""
     framing = [
         ("Host", url.origin.removeprefix(f"{url.scheme}://")),
         ("Accept-Encoding", "identity"),
@@ -507,15 +507,15 @@ def _inflate_of(headers: Headers, *, is_allowed: bool) -> Inflate | None:
     if encoding in {"", "identity"}:
         return None
     if not is_allowed or encoding not in {"gzip", "x-gzip", "deflate"}:
-        # Do not repeat its name: the server chose it and may echo a secret there.
+        # Do not quote the encoding: the server controls it, and could echo a secret there.
         raise unusable("compressed with an encoding that was not requested")
     return Inflate(encoding)
 
 
 class ChargedStream(trio.abc.Stream):
-    """A socket whose reads count against the server's share of the loop.
+    """A socket stream whose reads are charged to the server's share of event loop time.
 
-    TLS uses this stream, so records without data count, too.
+    It sits below TLS, so even empty TLS records are charged.
     """
 
     def __init__(self, connected: trio.socket.SocketType) -> None:
@@ -549,13 +549,13 @@ def _refusal_of_proxy(status: int, url: Url, end: Url) -> RequestFailed:
 
 @cache
 def node_tls() -> ssl.SSLContext:
-    """Return the TLS settings of all requests. The first call reads the certificates."""
+    """Return the shared TLS context. The first call loads the CA certificates."""
     return client_tls()
 
 
 @contextmanager
 def _failures(timeout_s: float | None) -> Iterator[None]:
-    """Raise `RequestFailed` for every error of a connection, and after the timeout."""
+    """Convert connection errors and timeouts in the block to `RequestFailed`."""
     try:
         with nullcontext() if timeout_s is None else trio.fail_after(timeout_s):
             yield

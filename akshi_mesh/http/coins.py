@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 from sandbox.rules.budget import MICRO, Money
 
 TEST: Final = "TEST"
-# The network's name and its CAIP-2 id, the currency, its decimals, the contract in lower case.
+# Columns: network name, CAIP-2 ID, currency, decimals, lower-case contract address.
 _TABLE: Final = """
 base             eip155:8453     USDC     6  0x833589fcd6edb6e08f4c7c32d4f71b54bda02913
 base-sepolia     eip155:84532    TESTUSDC 6  0x036cbd53842c5426634e7929541ec2318f3dcf7e
@@ -51,7 +51,7 @@ solana-testnet solana:4uhcVJyU9pJkvQyS88uRDiswHXSCkY3z TESTUSDC 6 4zmmc9srt5ri5x
 
 
 class Coin(NamedTuple):
-    """One coin on one network."""
+    """A payment token on one blockchain network."""
 
     network: str
     network_id: str

@@ -14,7 +14,7 @@ from sandbox.rules.endpoint import Address, Url, why_not_public
 
 CONNECT_S: Final = 10.0  # for each address; a reachable one needs at most three round trips
 NEXT_ADDRESS_S: Final = 0.25  # the head start of each address over the next; RFC 8305 §5
-ADDRESSES_MAX: Final = 8  # addresses of one name that are tried
+ADDRESSES_MAX: Final = 8  # addresses tried per host name
 THREADS_MAX: Final = 8  # a lookup may hang for half a minute, and must not delay other work
 
 Lookup = Callable[[str], Awaitable[Sequence[str]]]
@@ -44,7 +44,7 @@ def _getaddrinfo(host: str) -> Sequence[str]:
 
 
 async def addresses_of(host: str, *, lookup: Lookup, is_private: bool) -> Sequence[Address]:
-    """Return the addresses of `host` that may be reached.
+    """Resolve `host`, and check that connecting to its addresses is allowed.
 
     Raises:
         RequestFailed: there is no address; or one is not public, and `is_private` does not

@@ -45,13 +45,13 @@ from sandbox.rules.endpoint import EndpointRule, Url
 from sandbox.rules.secrets import SCAN_BYTES, Redactor
 
 BODY_BYTES_MAX: Final = 1 << 20
-ANSWER_BYTES_MAX: Final = 1 << 20  # the limit of a host call
-STREAM_BYTES_MAX: Final = 8 << 30  # of a download; the largest wheels have 3 GB
-HOPS_MAX: Final = 5  # redirects of one request
+ANSWER_BYTES_MAX: Final = 1 << 20  # the size limit of a host call
+STREAM_BYTES_MAX: Final = 8 << 30  # per download; the largest wheels are 3 GB
+HOPS_MAX: Final = 5  # redirects per request
 
 _REDIRECTS = frozenset({301, 302, 303, 307, 308})
 _BODILESS = frozenset({204, 304})
-# Headers that are sent on to another origin; any other header could be a credential.
+# Headers that survive a cross-origin redirect. Any other header could be a credential.
 _HARMLESS = frozenset({"accept", "accept-language", "content-type", "user-agent"})
 
 
@@ -74,7 +74,7 @@ class _Answer:
     status: int
     raw: Headers
     body: tuple[bytes, ...]
-    streamed_bytes: int | None = None  # if the body went to the sink of the request
+    streamed_bytes: int | None = None  # set if the body was streamed to the request's sink
 
 
 class Fetcher:
@@ -208,7 +208,7 @@ class Fetcher:
                 sending.body,
                 context=context,
                 bytes_max=BODY_BYTES_MAX if request.sink is None else STREAM_BYTES_MAX,
-                inflates=request.sink is None,  # one piece could grow a thousandfold
+                inflates=request.sink is None,  # a streamed chunk could inflate a thousandfold
             )
             status = response.status
             raw = response.headers
@@ -238,7 +238,7 @@ class Fetcher:
         return size
 
     def _headers(self, request: OutboundRequest, sending: _Sending) -> Headers:
-        """Return the headers to send. Secrets and proofs replace headers of the guest."""
+        """Return the headers to send. Secrets and payment proofs override the guest's headers."""
         if not sending.is_first:
             return sending.headers
         injections = self._secrets.injections(request.agent, sending.url, sending.method)
@@ -254,7 +254,7 @@ class Fetcher:
         return self.payments.proof(request.agent, payment, request.url.origin)
 
     async def _redacted_response(self, request: OutboundRequest, url: Url, answer: _Answer) -> str:
-        # Create it now, so that it also finds a secret that changed while we connected.
+        # Create the redactor only now, to cover secrets that changed while we were connecting.
         redactor = self._secrets.redactor(request.agent, request.url, url)
         body = await without_secrets(redactor, b"".join(answer.body))
         headers = _clean_headers(redactor, answer.raw)
@@ -303,9 +303,10 @@ def _clean_headers(redactor: Redactor, raw: Headers) -> dict[str, str]:
 
 
 async def without_secrets(redactor: Redactor, data: bytes) -> bytes:
-    """Return `data` without secrets. Call this in a task that is charged to a `LoopShare`.
+    """Redact secrets from `data`.
 
-    A server can repeat the secret that it gets, and each copy costs time.
+    Call this in a task that is charged to a `LoopShare`: a server can echo a secret many times, and
+    each occurrence costs CPU time.
     """
     clean = []
     for start in range(0, len(data), SCAN_BYTES):

@@ -18,7 +18,7 @@ import httptools
 
 Headers = Sequence[tuple[bytes, bytes]]
 
-HEAD_BYTES_MAX: Final = 65_536  # also of trailers, and of the extensions of a chunk
+HEAD_BYTES_MAX: Final = 65_536  # also limits trailers and chunk extensions
 HEADERS_MAX: Final = 256  # browsers send 20
 _PIECE_BYTES: Final = 8_192  # Bytes parsed per step: at most 400 messages, or about a millisecond.
 _VERSIONS: Final = ("1.1", "1.0")
@@ -72,7 +72,7 @@ class MessageReader:
         self._unparsed = bytearray()
         self._events: deque[Head | bytes | End] = deque()
         self._failure: MalformedHttp | None = None
-        self._idle_bytes = 0  # parsed since the last event
+        self._idle_bytes = 0  # bytes parsed since the last event
         self._target = b""
         self._headers: list[tuple[bytes, bytes]] = []
         self._body: list[bytes] = []
@@ -85,7 +85,7 @@ class MessageReader:
 
     @property
     def has_more(self) -> bool:
-        """Return True if `next` may find something without further bytes."""
+        """Whether `next` may return an event without more input."""
         return bool(self._events or self._unparsed)
 
     def feed(self, data: bytes) -> None:
@@ -150,7 +150,7 @@ class MessageReader:
         self._unparsed[:0] = write_head(line, kept) + rest
 
     def _end_part(self) -> None:
-        if self._body:  # a sender chooses the number of chunks, so they are joined
+        if self._body:  # merge chunks, so that the sender cannot flood us with events
             self._events.append(b"".join(self._body))
             self._body.clear()
 

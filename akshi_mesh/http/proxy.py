@@ -72,7 +72,7 @@ _in_use: Proxy | None = None
 
 
 def use_proxy(proxy: Proxy | None) -> None:
-    """Make all further connections of this process through `proxy`, or directly."""
+    """Route this process's future connections through `proxy`, or directly if it is None."""
     global _in_use
     _in_use = proxy
 

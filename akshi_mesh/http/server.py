@@ -43,17 +43,15 @@ from sandbox.pacing.spans import continuing
 UMASK: Final = 0o177  # the socket has mode 0600 from the start
 READ_BYTES: Final = 65_536
 BACKLOG: Final = 100
-FULL_PAUSE_S: Final = 0.1  # before the next attempt if no file descriptor is free
-HEAD_S: Final = 10.0  # the time for a client to send the head of its request
+FULL_PAUSE_S: Final = 0.1  # delay before accepting again after running out of descriptors
+HEAD_S: Final = 10.0  # timeout for receiving the request line and headers
 IDLE_S: Final = 75.0  # keep-alive timeout; longer than that of common clients
 CONNECTIONS_MAX: Final = 512  # each needs a file descriptor, and so do the links to peers
 REST_S: Final = 2.0  # timeout for sending a rejection, and for draining the request
 TAKEN_S: Final = 3.0  # timeout for sending a short response to an unauthenticated client
-WHOLE_BODY: Final = "akshi.body"  # the key of the body in a scope, if it came with the head
-_WAITING: Final = (
-    "akshi.waiting"  # the key of `_ConnectionSlots.waiting` for the connection of a scope
-)
-_PROCESSING: Final = "akshi.processing"  # the key of `_Connection.say_processing` in a scope
+WHOLE_BODY: Final = "akshi.body"  # ASGI scope key: the body, if it arrived with the headers
+_WAITING: Final = "akshi.waiting"  # ASGI scope key: the connection's `_ConnectionSlots.waiting`
+_PROCESSING: Final = "akshi.processing"  # ASGI scope key: `_Connection.say_processing`
 _BY_PROXIES: Final = ("forwarded", "via", "x-forwarded-for", "x-forwarded-proto", "x-real-ip")
 _STATUS_LINES: Final = {
     status: f"HTTP/1.1 {status.value} {status.phrase}".encode() for status in HTTPStatus
@@ -100,7 +98,7 @@ async def answer_requests(
             await slots.acquire()
             try:
                 connected, _ = listener.accept()
-            except BlockingIOError:  # the client has gone already
+            except BlockingIOError:  # the client already disconnected
                 slots.release()
                 continue
             except OSError as full:
@@ -114,7 +112,7 @@ async def answer_requests(
 
 async def answer_stranger(response: Response, request: Request, send: Send) -> None:
     """Send a short response to an unauthenticated client, giving up if it does not read."""
-    waiting = request.scope.get(_WAITING, trio.move_on_after)  # another ASGI server has no slots
+    waiting = request.scope.get(_WAITING, trio.move_on_after)  # other ASGI servers do not set it
     with waiting(TAKEN_S):
         await response(request.scope, request.receive, send)
 
@@ -203,7 +201,7 @@ async def _answer(
         with connected:
             connected.setblocking(False)
             # Otherwise the second segment of a response waits 40 ms for the client's delayed ACK.
-            with suppress(OSError):  # a unix socket
+            with suppress(OSError):  # fails on Unix sockets
                 connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, True)
             await _serve_connection(app, connected, connection(connected), slots)
     except Exception:  # A bug closes only this connection (ADR 0032).
@@ -281,7 +279,7 @@ class _ResponseWriter:
         self.keeps_alive = request is not None and request.keeps_alive and request.version == "1.1"
         self._has_body = request is None or request.method != b"HEAD"
         self._is_chunked = False
-        self._left: int | None = None  # bytes of a body whose length was announced
+        self._left: int | None = None  # body bytes remaining, if Content-Length was sent
 
     @property
     def is_stream(self) -> bool:
@@ -297,7 +295,7 @@ class _ResponseWriter:
             self._has_body = False
         elif length is not None:
             self._left = int(length)
-        elif self.keeps_alive:  # else the body ends with the connection
+        elif self.keeps_alive:  # otherwise, closing the connection ends the body
             self._is_chunked = True
             headers.append((b"transfer-encoding", b"chunked"))
         if not self.keeps_alive:
@@ -308,7 +306,7 @@ class _ResponseWriter:
         return head
 
     def part(self, body: bytes, *, is_last: bool) -> bytes:
-        """Return the bytes of the next part of the body."""
+        """Frame the next chunk of the body for sending."""
         if not self._has_body:
             return b""
         if self._left is not None:
@@ -338,14 +336,14 @@ class _Connection:
 
     @property
     def may_go_on(self) -> bool:
-        """Return True if the last request is over, and the client may send another one."""
+        """Whether the previous request is complete and the connection can be reused."""
         writer = self._writer
         return writer.is_complete and writer.keeps_alive and not (self.is_over or self.is_in_body)
 
     async def request(self) -> Scope | None:
         """Return the next request, or None if the client closes the connection first."""
         self._writer = _ResponseWriter(None)
-        if self._reader.has_more:  # a client may send thousands without waiting for an answer
+        if self._reader.has_more:  # yield, because a client may pipeline thousands of requests
             await trio.lowlevel.checkpoint()
             await settle()
         head = await self._event()
@@ -418,7 +416,7 @@ class _Connection:
             await self._part()
 
     async def _part(self) -> bytes:
-        """Return the next part of the body, or nothing at its end. Raises MalformedHttp."""
+        """Return the next body chunk, or empty bytes at the end. Raises MalformedHttp."""
         event = await self._event()
         if isinstance(event, bytes):
             return event
@@ -513,7 +511,7 @@ class _TlsConnection(_Connection):
                 await super()._write(self._to_send.read())
                 self._received.write(await super()._read())
                 continue
-            except ssl.SSLError:  # also a client without TLS
+            except ssl.SSLError:  # includes clients that do not speak TLS
                 await super()._write(self._to_send.read())
             self.is_over = True
         return b""

@@ -16,7 +16,7 @@ from sandbox.formats.plain_text import truncate
 
 MEDIA_TYPE: Final = "text/x-diff"
 BYTES_MAX: Final = 192 << 10  # more than anyone would review in a chat
-NAMES_MAX: Final = 20  # in one warning
+NAMES_MAX: Final = 20  # file names per warning
 NAME_CHARS_MAX: Final = 200
 _GIT: Final = "diff --git "
 _HEADER: Final = re.compile(rb"^diff --git [^\n]{0,1000}", re.MULTILINE)

@@ -49,9 +49,9 @@ class ImageGuard:
         self._shown: list[str] = []  # already emitted text of the current paragraph
         self._held: list[str] = []
         self._last = ""  # last character; a newline if only whitespace follows one
-        self._used: set[str] = set()  # labels that a definition would make an image
+        self._used: set[str] = set()  # reference labels that would become images if defined
         self._defined: set[str] = set()
-        self._must_end = False  # the paragraph has shown a `![`, which more text could complete
+        self._must_end = False  # an emitted `![` could still become an image
         self._is_exhausted = False
         self._cost = 0
 
@@ -129,7 +129,7 @@ class ImageGuard:
         completing = [
             end for end in ends if paragraph.next_of(end)[0] == "(" or labels[end] in self._defined
         ]
-        noted = 0  # of `ends`
+        noted = 0  # how many of `ends` were processed
         for image in _IMAGE.finditer(text):
             start = image.start() + 1
             stop = paragraph.reach_of(start)

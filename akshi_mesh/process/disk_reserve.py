@@ -54,7 +54,7 @@ class DiskReserve:
 
     @contextlib.contextmanager
     def lent(self) -> Iterator[None]:
-        """Free the space for the block, then reserve the remaining space again."""
+        """Release the reserved disk space during the block, then reclaim as much as possible."""
         with _LENDING:
             held = self.held_bytes
             with contextlib.suppress(OSError):

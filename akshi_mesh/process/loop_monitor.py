@@ -35,7 +35,7 @@ import trio
 from akshi_mesh.api.shapes import HeldInfo, LoopInfo
 from sandbox.pacing.rate import LineLimit
 
-HELD_S: Final = 0.05  # a turn this long is reported
+HELD_S: Final = 0.05  # an event loop step (turn) this long is reported
 HANGS_S: Final = 2.0  # a turn this long is reported before it ends, since it may never end
 LINES_AT_ONCE: Final = 10
 LINES_PER_S: Final = 0.1
@@ -115,7 +115,7 @@ class LoopMonitor(trio.abc.Instrument):
         """Finish timing the last iteration, which is not followed by an I/O wait."""
         self.before_io_wait(0.0)
 
-    def after_io_wait(self, timeout: float) -> None:  # noqa: ARG002 - trio's shape
+    def after_io_wait(self, timeout: float) -> None:  # noqa: ARG002 - interface
         """Start timing an event loop iteration."""
         now_s = time.perf_counter()
         if self._work_s > _BASELINE_WORK_S or now_s - self._baseline_s > _BASELINE_AGE_S:
@@ -130,7 +130,7 @@ class LoopMonitor(trio.abc.Instrument):
             self._after_pause = now_s - self._awake_since_s < _PAUSE_S
             self._alarm.start()
 
-    def before_io_wait(self, timeout: float) -> None:  # noqa: ARG002 - trio's shape
+    def before_io_wait(self, timeout: float) -> None:  # noqa: ARG002 - interface
         """Finish timing an event loop iteration, and report it if it was slow."""
         began_s = self._began_s
         self._began_s = None

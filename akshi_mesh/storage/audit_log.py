@@ -112,7 +112,7 @@ class AuditLog:
     draw: Callable[[int], bytes]
     wall_ms: Callable[[], int]
     reserve: "DiskReserve | None" = None
-    cleaned: Callable[[str], str] = str  # removes secrets from a text
+    cleaned: Callable[[str], str] = str  # redacts secrets from a string
 
     def note(
         self,

@@ -567,5 +567,5 @@ class HandshakeTimestamps:
         return self._read(peer, "accepted")
 
     def _read(self, peer: bytes, column: str) -> int:
-        found = self._database.value(f"SELECT {column} FROM stamps WHERE peer = ?", (peer,))  # noqa: S608 - our own two names
+        found = self._database.value(f"SELECT {column} FROM stamps WHERE peer = ?", (peer,))  # noqa: S608 - trusted SQL
         return int(found or 0)

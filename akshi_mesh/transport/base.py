@@ -139,10 +139,10 @@ class GrantExchange(Protocol):
 class NoGrants:
     """A `GrantExchange` for a node without grants."""
 
-    def chain_for(self, peer: bytes) -> bytes:  # noqa: ARG002 - the protocol's name
+    def chain_for(self, peer: bytes) -> bytes:  # noqa: ARG002 - interface
         return b""
 
-    def why_not(self, peer: bytes, chain: bytes) -> str | None:  # noqa: ARG002 - as above
+    def why_not(self, peer: bytes, chain: bytes) -> str | None:  # noqa: ARG002 - interface
         return "this node takes no grants"
 
     def take(self, peer: bytes, chain: bytes) -> None:
@@ -177,10 +177,10 @@ class NoMembers:
     def own_chain(self) -> bytes:
         return b""
 
-    def shows_to(self, peer: bytes) -> bool:  # noqa: ARG002 - the protocol's name
+    def shows_to(self, peer: bytes) -> bool:  # noqa: ARG002 - interface
         return False
 
-    def why_not(self, peer: bytes, chain: bytes) -> str | None:  # noqa: ARG002 - as above
+    def why_not(self, peer: bytes, chain: bytes) -> str | None:  # noqa: ARG002 - interface
         return "this node trusts no fleet"
 
     take = why_not
@@ -202,10 +202,10 @@ class InvitationExchange(Protocol):
 class NoInvitations:
     """An `InvitationExchange` for a node without invitations."""
 
-    def secret_for(self, peer: bytes) -> bytes:  # noqa: ARG002 - the protocol's name
+    def secret_for(self, peer: bytes) -> bytes:  # noqa: ARG002 - interface
         return b""
 
-    def why_not(self, peer: bytes, invitation: bytes) -> str | None:  # noqa: ARG002 - as above
+    def why_not(self, peer: bytes, invitation: bytes) -> str | None:  # noqa: ARG002 - interface
         return "this node takes no invitations"
 
     def take(self, peer: bytes, invitation: bytes) -> None:

@@ -93,7 +93,7 @@ def key_of_name(name: str) -> bytes | None:
 
 
 class LinkSubject(NamedTuple):
-    """The subject of one direction of a circuit."""
+    """The NATS subject for one direction of a circuit (a connection through a broker)."""
 
     receiver: str
     sender: str
@@ -101,7 +101,7 @@ class LinkSubject(NamedTuple):
 
     @classmethod
     def parse(cls, text: str) -> Self | None:
-        """Return the parts of `text`, or None if it is another subject."""
+        """Parse a NATS subject, or return None if it does not belong to a circuit."""
         found = _SUBJECT.fullmatch(text)
         return cls(*found.groups()) if found else None
 
@@ -110,7 +110,7 @@ class LinkSubject(NamedTuple):
 
     @property
     def back(self) -> str:
-        """The subject of the other direction."""
+        """The NATS subject for the opposite direction."""
         return str(LinkSubject(self.sender, self.receiver, self.circuit))
 
 

@@ -23,7 +23,7 @@ from sandbox.pacing.signal import Signal
 
 PROBE_S: Final = 2.0  # probe interval while there is a duplicate; otherwise it backs off
 PROBE_S_MAX: Final = 60.0  # keep probing, because a broker partition can heal without notice
-UNANSWERED_MAX: Final = 5  # probes, after which the copy counts as gone
+UNANSWERED_MAX: Final = 5  # unanswered probes before the duplicate node is considered gone
 ANSWERS_PER_S: Final = 50
 _PART_BYTES: Final = 16  # size of a run ID, nonce or MAC
 _PROBE = b"?"

@@ -22,8 +22,8 @@ from akshi_mesh.transport.reconnect_policy import JitterSource
 from akshi_mesh.transport.relay import Relay, RelayStream
 from identity.keys import Did
 
-DIRECT_S: Final = 2.0  # the time limit for all addresses of a peer, if there is another way
-RELAYS_TRIED: Final = 3  # neighbours in one dial
+DIRECT_S: Final = 2.0  # timeout for all direct addresses, if a relayed path is available
+RELAYS_TRIED: Final = 3  # relaying peers tried per dial
 
 MakeTransport = Callable[[Authenticator], Transport]
 

@@ -68,7 +68,8 @@ VERSIONS: Final = (1, 1)  # the lowest and the highest version of this node
 MESSAGE_BYTES_MAX: Final = 512  # both messages are below 300 bytes, without a chain
 MESSAGE_1_BYTES_MAX: Final = MESSAGE_BYTES_MAX + CHAIN_BYTES_MAX  # message 1 with a grant
 MESSAGE_2_BYTES_MAX: Final = MESSAGE_BYTES_MAX + membership.CHAIN_BYTES_MAX
-# e, s with its tag, and the payload without a grant or an invitation with its tag.
+# The sizes of Noise `e`, `s` with its tag, the payload's tag, and a payload that has no grant or
+# invitation.
 _PLAIN_MESSAGE_1_BYTES_MAX: Final = 32 + 48 + 16 + 64
 VERSION_MAX: Final = 0xFFFF
 _Version = Annotated[int, Between(0, VERSION_MAX)]
@@ -503,7 +504,7 @@ class Responder:
             _check_proof(initiation.proof, so_far)
         if (
             initiation.key not in trusted_keys
-        ):  # an untrusted key, or the twin −A of a trusted key A
+        ):  # an untrusted key, or the negation −A of a trusted key A
             may_look = may_look and initiation.key != self._me
             is_admitted = may_look and (
                 (bool(initiation.grant) and is_granted(initiation.key, initiation.grant))

@@ -41,7 +41,7 @@ from sandbox.runtimes.native.side_program import running_side, side_policy
 log = structlog.get_logger()
 
 OPEN_S: Final = 8.0  # QUIC handshake timeout; a relay does not report absent peers
-DIALS_MAX: Final = 16  # at the same time; others wait
+DIALS_MAX: Final = 16  # concurrent dials; others wait
 STREAMS_MAX: Final = 128  # the process has 256 descriptors
 SILENT_S: Final = 60.0  # then the helper is restarted; it sends a heartbeat every 5 to 10 s
 END_S: Final = 0.5  # time for the helper to close its connections cleanly

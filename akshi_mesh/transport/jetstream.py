@@ -89,9 +89,9 @@ async def make_stream(session: BrokerSession, *, replicas: int = 1, api: str = A
         except MailRefused as refusal:
             code = refusal.code
             if code == TOO_MANY_CONSUMERS and "max_consumers" in config:
-                del config["max_consumers"]  # the account's own limit holds
+                del config["max_consumers"]  # fall back to the account's limit
             elif code == _NO_ROOM and config["max_bytes"] == STREAM_BYTES_MAX:
-                config["max_bytes"] = -1  # likewise
+                config["max_bytes"] = -1  # fall back to the account's limit
             elif code in (_NO_ROOM, *_NEEDS_SMALLER) and (size := next(smaller, None)):
                 config["max_bytes"] = size
             else:

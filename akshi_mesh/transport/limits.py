@@ -11,7 +11,7 @@ from typing import Final
 
 from sandbox.pacing.rate import TokenBucket
 
-THROUGH: Final = "through "  # before the DID of the relaying peer, or the URL of a broker
+THROUGH: Final = "through "  # prefix for a relaying peer's DID or a broker's URL
 HALF_OPEN_MAX: Final = 64  # then the busiest source's oldest connection is closed
 HALF_OPEN_PER_SOURCE_MAX: Final = 4
 ARRIVALS_PER_S_MAX: Final = 20
@@ -19,7 +19,7 @@ SOURCES_MAX: Final = 1_024  # beyond this, the least recent source is forgotten
 NAMED_EVERY_S: Final = 600.0
 LINES_PER_MINUTE_MAX: Final = 10
 NAMED_PER_MINUTE_MAX: Final = 60  # untrusted callers identified; each costs a Diffie-Hellman
-LINES_OF_A_SOURCE_MAX: Final = 4  # in a minute
+LINES_OF_A_SOURCE_MAX: Final = 4  # log lines per source per minute
 NAMES_MAX: Final = 1_024
 GRANT_LOOKS_PER_S_MAX: Final = 50  # each costs a Diffie-Hellman and up to four verifications
 GRANT_LOOKS_PER_SOURCE_MAX: Final = 4  # burst, then one per second; not for loopback
@@ -66,7 +66,7 @@ class SourceBudgets:
         return len(self._buckets)
 
     def take(self, source: str, now: float) -> bool:
-        """Take a token of `source`; return False if it has none."""
+        """Consume a rate limit token for `source`. Return False if none is left."""
         bucket = self._buckets.pop(source, None)
         if bucket is None:
             bucket = TokenBucket(burst=self._burst, per_s=self._per_s, now_s=now)
@@ -117,7 +117,7 @@ class HalfOpen:
         return Admitted(self._last_ticket, dropped)
 
     def message_1_arrived(self, ticket: int) -> None:
-        """Record that message 1 of a trusted key has arrived."""
+        """Record that the first handshake message arrived from a trusted key."""
         if ticket in self._open:
             self._open[ticket].has_message_1 = True
 

@@ -55,7 +55,7 @@ WRITE_S: Final = 10.0  # the time after which a peer that reads nothing is dropp
 LIFE_S: Final = 24 * 3600.0
 BYE_S: Final = 0.2
 NOW_AGAIN_S: Final = 0.000_1  # messages within this time share a record
-# Delivered in one call. Then other tasks run, so that credit is sent in between.
+# Bytes delivered per call. Other tasks run between calls, so that credit can be sent.
 _TURN_BYTES: Final = 16_384
 # The CPU time for one delivery. If it takes longer, the next deliveries are smaller. Messages in
 # one delivery share a transaction, so a peer that has work for this node gets the longer time.
@@ -120,7 +120,7 @@ class Link:
         self._pinged = False
         self._pinged_at: float | None = None  # when the outstanding ping was sent
         self._bytes_at_ping = 0  # `bytes_received` at that time
-        self._silence_s = 0.0  # the longest since that ping
+        self._silence_s = 0.0  # the longest idle period since that ping
         self._measure_at = -math.inf
         self._round_trips: deque[float] = deque(maxlen=PINGS_KEPT)
         self.is_broken = self.has_stalled = False

@@ -86,7 +86,8 @@ from sandbox.pacing.signal import Signal
 from sandbox.pacing.ticks import wait_tick
 from sync.hook import Hook
 
-UPGRADE_EVERY_S: Final = 600.0  # between two attempts to replace a relayed link by a direct one
+# Interval between attempts to replace a relayed link with a direct one.
+UPGRADE_EVERY_S: Final = 600.0
 TICK_S: Final = 1.0
 STOPPING: Final = "the node is stopping"
 WIDE_AT_BROKERS_MAX: Final = 4  # links; nats-server drops a client with 64 MB pending
@@ -111,7 +112,7 @@ class _LiveLink:
     used_at: float  # time of the last message other than maintenance traffic
     is_wide_at_broker: bool = False
     over_iroh: IrohStream | None = None
-    has_wide_circuits: bool = False  # as its hello says
+    has_wide_circuits: bool = False  # advertised in the peer's hello
 
     @property
     def via(self) -> bytes | None:
@@ -214,7 +215,7 @@ class Links:
         self._live: dict[int, _LiveLink] = {}  # by number; for a moment, a peer may have two
         self._current: dict[bytes, _LiveLink] = {}  # the link that each peer uses
         self._dials: dict[bytes, _OngoingDial] = {}
-        self._failures: dict[bytes, DialFailed] = {}  # the last one of each peer, for `links`
+        self._failures: dict[bytes, DialFailed] = {}  # each peer's last failure, for `links`
         self._down_since: dict[bytes, float] = {}  # peers without a link
         self._stalls = Stalls()
         self._loop_shares: dict[bytes, LoopShare] = {}  # by quota owner, so new keys add no share
@@ -447,7 +448,7 @@ class Links:
         self._share_of(peer).charge(used_ms)
 
     def pass_on(self, *, allowed: bool) -> None:
-        """Change whether peers may open connections to each other through this node."""
+        """Enable or disable relaying connections between peers."""
         self._relay.passes_on = allowed
 
     def is_linked(self, peer: bytes) -> bool:
@@ -741,7 +742,9 @@ class Links:
         return self.is_neighbour(peer) and self.send(peer, message_type, body)
 
     def _report_neighbours(self) -> None:
-        """Tell the policy when the first direct link or broker comes, or the last one goes."""
+        """Notify the reconnect policy when the first direct link or broker appears or the last is
+        lost.
+        """
         exist = bool(self.brokers.urls) or any(map(self.is_neighbour, self._current))
         if exist != self.has_neighbours:
             self.has_neighbours = exist

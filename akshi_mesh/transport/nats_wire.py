@@ -18,7 +18,7 @@ from akshi_mesh.transport.broker_access import BrokerAccess
 from akshi_mesh.transport.errors import BrokerLost
 
 CHUNK_BYTES: Final = 32_768
-LINE_BYTES_MAX: Final = 65_536  # INFO of a large cluster has a few thousand
+LINE_BYTES_MAX: Final = 65_536  # a large cluster's INFO line is a few thousand bytes
 UNSENT_BYTES_MAX: Final = 32 << 20  # above this, the broker is not reading, so disconnect
 # This thread competes with the node's event loop for the GIL. After an initial burst, it is limited
 # to this fraction of a CPU, whatever the broker sends.
@@ -124,7 +124,7 @@ class NatsWire(Transport):
         uri: Any,
         ssl_context: ssl.SSLContext,
         buffer_size: int,  # noqa: ARG002 - nats-py's name
-        connect_timeout: int,  # noqa: ARG002 - as above
+        connect_timeout: int,  # noqa: ARG002 - interface
     ) -> None:
         self._unread = b""  # discard plaintext, so it cannot be injected into the TLS stream
         await self._writer.start_tls(ssl_context, server_hostname=uri)

@@ -34,7 +34,7 @@ DIALS_PER_S_MAX: Final = 10  # for all missing peers; with more than 20, the pau
 DIALS_AT_ONCE_MAX: Final = 64  # if more are due, as at a start, the others follow in groups
 GROUP_EVERY_S: Final = 0.5
 CROWD: Final = 256  # wanted peers without a link
-CROWD_DIALS_PER_S: Final = 1.0  # for all of them: about 0.1 % of a core
+CROWD_DIALS_PER_S: Final = 1.0  # shared by all those peers: about 0.1% of a core
 CROWD_RETRIES: Final = 6  # fast retries after a link closes, covering at least 3 s
 # A needed peer's backoff is capped at this fraction of how long it has been needed.
 NEEDED_PAUSE_PART: Final = 0.1
@@ -185,8 +185,8 @@ class _Peer:
     is_wanted: bool = False  # if False, the peer is dropped with its link unless needed
     needed_since: float | None = None
     rests_until: float = -math.inf  # even new work does not trigger a dial before this
-    had_link: bool = False  # in any run of the node
-    has_lost_link: bool = False  # in this run
+    had_link: bool = False  # ever, including before a restart
+    has_lost_link: bool = False  # since the node started
     is_dialling: bool = False
     failures: int = 0  # failed dials and short links, since the last link that lasted
     dial_at: float = math.inf
@@ -209,7 +209,7 @@ class ReconnectPolicy:
         self._random = random
         self._peers: dict[bytes, _Peer] = {}
         self._away: set[bytes] = set()  # wanted, and without a link
-        # A heap of the planned dials. One is out of date if its peer has another `dial_at`.
+        # A heap of scheduled dials. An entry is stale if it differs from its peer's `dial_at`.
         self._plan: list[tuple[float, int, bytes]] = []
         self._order = itertools.count()
         self._has_neighbours = False

@@ -19,7 +19,7 @@ OPENINGS_BURST: Final = 30  # links that one peer may open at once
 OPENINGS_PER_S: Final = 1.0
 LINKS_MAX: Final = 1_024
 SHARED_S: Final = 600.0  # the time after which a second node with the same key may be gone
-RUNS_KEPT: Final = 8  # epochs of each peer
+RUNS_KEPT: Final = 8  # epochs remembered per peer
 
 
 class RefusalPolicy:

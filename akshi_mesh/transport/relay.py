@@ -29,11 +29,11 @@ from sandbox.pacing.rate import TokenBucket
 from sandbox.pacing.signal import Signal
 
 CIRCUIT_BYTES: Final = 16
-DATA_BYTES_MAX: Final = 16_384  # in one message
+DATA_BYTES_MAX: Final = 16_384  # payload per message
 # Two windows of a link and the largest record: without WIDEN, no correct node has more in flight.
 WAITING_BYTES_MAX: Final = 4 * 65_536
 WIDE_BYTES_MAX: Final = WAITING_BYTES_MAX + WIDE_WINDOW_BYTES  # the same with WIDEN
-POOL_BYTES_MAX: Final = 8 * WIDE_WINDOW_BYTES  # of all circuits, beyond WAITING_BYTES_MAX of each
+POOL_BYTES_MAX: Final = 8 * WIDE_WINDOW_BYTES  # shared by circuits that exceed WAITING_BYTES_MAX
 # The limit on sync bytes in flight through a relay without a buffer pool. The rest of its buffer is
 # for tasks and record overhead.
 NARROW_FLIGHT_BYTES: Final = 176 << 10
@@ -205,7 +205,7 @@ class Relay:
         self._clock_s = clock_s
         self._ends: dict[tuple[bytes, bytes], RelayStream] = {}
         self._passages: dict[tuple[bytes, bytes], bytes] = {}  # (sender, circuit) to receiver
-        # By (sender, circuit): the sponsor of the node that opened this relayed circuit.
+        # (sender, circuit) -> the quota owner of the node that opened this relayed circuit.
         self._opened: dict[tuple[bytes, bytes], bytes] = {}
         self._openings: dict[tuple[bytes, bytes], TokenBucket] = {}  # by sponsor and target
         self._waiting: dict[bytes, dict[bytes, _Waiting]] = {}  # by neighbour and circuit

@@ -43,7 +43,7 @@ _MISSING: Final = (errno.EADDRNOTAVAIL, errno.ENODEV)
 # kernel, so a busy node does not trigger it.
 UNACKNOWLEDGED_S: Final = 8
 SMALL_SEGMENT_BYTES: Final = 1_200  # with its headers, it fits the smallest MTU of IPv6
-SMALL_FOR_S: Final = 600.0  # after a link has broken, dials to its address ask for such segments
+SMALL_FOR_S: Final = 600.0  # how long to use small segments for an address after its link broke
 
 
 class TcpTransport:

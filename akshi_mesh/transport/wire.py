@@ -65,7 +65,7 @@ CREDIT_BYTES: Final = 5
 REASON_BYTES_MAX: Final = 200
 
 LENGTH_BYTES: Final = 2
-RECORD_BYTES_MAX: Final = 65_519  # of plaintext: Noise allows 65,535 with the tag
+RECORD_BYTES_MAX: Final = 65_519  # plaintext size; Noise allows 65,535 including the tag
 # The size of a record without the space for a REKEY message.
 PAYLOAD_BYTES_MAX: Final = RECORD_BYTES_MAX - HEADER_BYTES
 # More than a correct sender needs. The limit keeps the cost of reading a record below 2 ms.
@@ -84,7 +84,7 @@ QUEUE_BYTES_MAX: Final = 65_536  # per lane; about one full record
 # extra packet costs a tenth of a short task. The remaining window still fits the largest message,
 # so a sender cannot deadlock.
 CREDIT_THRESHOLD_BYTES: Final = 4_000
-SENT_BODY_BYTES_MAX: Final = 61_440  # of a message that a node sends; an envelope has no more
+SENT_BODY_BYTES_MAX: Final = 61_440  # the largest outgoing message body; fits any envelope
 TURN_MESSAGES_MAX: Final = 256  # messages in one delivery, even if they are small
 
 _HEADER = struct.Struct(">BH")
@@ -344,7 +344,7 @@ class SendQueue:
         return self._handled[lane] >= CREDIT_THRESHOLD_BYTES
 
     def widen(self, round_trip_s: float | None) -> None:
-        """Note that the peer has widened its window for sync."""
+        """Record that the peer enlarged its flow control window for the sync lane."""
         self.pace = self.pace or Pace(bytes_min=WINDOW_BYTES, round_trip_s=round_trip_s)
 
     def wants_ping(self, now: float, *, is_pinging: bool) -> bool:
@@ -432,7 +432,7 @@ class ReceiveQueue:
         self._windows = [WINDOW_BYTES] * LANES
 
     def widen(self) -> bool:
-        """Widen the window for sync; return False if it was wide already."""
+        """Enlarge the sync lane's flow control window. Return False if it already was."""
         before = self._windows[SYNC_LANE]
         self._windows[SYNC_LANE] = WIDE_WINDOW_BYTES
         return before < WIDE_WINDOW_BYTES

@@ -209,7 +209,7 @@ class Agent:
         self._conversations = ConversationTurns()
         self._worker_leases: dict[bytes, WorkerLease] = {}
         self._overlapping: set[bytes] = set()  # accepted tasks that released their slot
-        self._unstored: set[bytes] = set()  # tasks within `storing`
+        self._unstored: set[bytes] = set()  # tasks inside a `storing` block
         self._admitted: dict[bytes, bool] = {}  # accepted task -> whether it was cancelled
         self._waits: dict[bytes, trio.CancelScope] = {}  # tasks waiting for a slot or workspace
         self._expected_s = AHEAD_S  # moving average of task run times
@@ -245,7 +245,7 @@ class Agent:
             self._pool.close()
 
     async def _check_files(self) -> None:
-        """Hold the agent before it is prepared if its files are not the approved ones."""
+        """Pause the agent before preparing it if its files differ from the approved ones."""
         if self._is_paused:
             return
         try:

@@ -13,7 +13,8 @@ from typing import Final
 from sandbox.capabilities.base import Effect
 from sandbox.gate import Request
 
-PROMPTED: Final = hashlib.sha256(b"akshi: the agent has the prompt").digest()  # the mark's request
+# The request hash under which the mark is stored.
+PROMPTED: Final = hashlib.sha256(b"akshi: the agent has the prompt").digest()
 RESUMES_MAX: Final = 3  # prevents a crash loop if a job brings down its machine
 ACTED: Final = b"x"
 STOPPED: Final = b"s"  # sync/tasks/running.py overwrites every resumable mark with this

@@ -165,7 +165,9 @@ class WorkerPool:
         self._used.notify()
 
     async def lease(self, whose: str) -> Lease:
-        """Return a worker that has served only `whose`, a warm one if possible.
+        """Lease a worker for the originator `whose`, reusing a warm one if possible.
+
+        Originators share workers only if the agent has `share_originators`.
 
         Raises:
             AgentUnavailable: the agent has stopped.

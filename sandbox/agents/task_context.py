@@ -352,7 +352,7 @@ class TaskContext:
         self.agent = self._rules.agent
         self.task = task
         self.ports = agent_context.host_context.ports
-        self.module_cid = agent_context.module_cid  # of this attempt, even after a reload
+        self.module_cid = agent_context.module_cid  # fixed for this attempt, even after a reload
         self.is_cancelled = False
         self.sent: dict[str, str] = {}
         self.agent_context = agent_context

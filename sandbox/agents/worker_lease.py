@@ -171,7 +171,7 @@ class WorkerLease:
         self._is_killed = False
         self._is_behind = False  # the process was released, and no new one has caught up yet
         self._since_s = trio.current_time()
-        self._lingering: trio.CancelScope | None = None  # while the guest waits
+        self._lingering: trio.CancelScope | None = None  # set while the guest waits
         self._changed = Signal()
         self._node.processes += 1
         attempt.context.worker_lease = self

@@ -453,7 +453,7 @@ class HostCall:
 
     @property
     def risk_fields(self) -> tuple[str, ...]:
-        """The risk table keys that apply to this call.
+        """The keys used to look up this call's risk tier in the `[risk]` table.
 
         A key identifies an argument, not its value, except for small fixed sets such as HTTP
         methods. Each guest-chosen name, such as a header or tool argument, gets its own key, so
@@ -517,7 +517,7 @@ class HostCall:
         """Update the task's state after the call returns. This also runs during replay."""
 
 
-def no_flow(self: HostCall, agent: AgentSpec, context: CallContext) -> Flow:  # noqa: ARG001 - a method
+def no_flow(self: HostCall, agent: AgentSpec, context: CallContext) -> Flow:  # noqa: ARG001 - interface
     """Implement `flow` for a function that reads no data and only sends to the task's sender."""
     return NO_FLOW
 

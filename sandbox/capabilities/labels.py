@@ -91,6 +91,6 @@ class LabelPort(Protocol):
 
 
 def labels_of(context: CallContext) -> LabelPort:
-    """Return the port, for a call of an agent with labels."""
+    """Return the `LabelPort`. Only call this for an agent that uses labels."""
     assert context.ports.labels is not None, "a node that has agents has labels"
     return context.ports.labels

@@ -220,7 +220,7 @@ class ShowTools(HostCall):
     def target(self) -> str:
         return self.asked.server
 
-    def decide(self, agent: AgentSpec, state: NodeState) -> Allow | Deny:  # noqa: ARG002 - as its base
+    def decide(self, agent: AgentSpec, state: NodeState) -> Allow | Deny:  # noqa: ARG002 - interface
         if self.asked.server == ALL_SERVERS:
             return Allow(ALL_SERVERS)
         return _decide(agent, self.asked.server, None)
@@ -230,7 +230,7 @@ class ShowTools(HostCall):
             return Use(Capability.MCP, is_any=True)
         return HostCall.use(self, target, state)
 
-    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
+    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - interface
         async def list_tools() -> str:
             return await _tools(context).list_tools(
                 context.task.agent, self.asked, still_allowed=context.still_allowed
@@ -266,7 +266,7 @@ class UseTool(HostCall):
         keys = {key for path in self.asked.fields for key in _KEY.findall(path)}
         return (f"mcp.tool.{self.target}", *sorted(f"mcp.arguments.{key}" for key in keys))
 
-    def decide(self, agent: AgentSpec, state: NodeState) -> Allow | Deny:  # noqa: ARG002 - as its base
+    def decide(self, agent: AgentSpec, state: NodeState) -> Allow | Deny:  # noqa: ARG002 - interface
         return _decide(agent, self.asked.server, self.asked.tool)
 
     def preview(self, agent: str, ports: "Ports") -> CallPreview:
@@ -322,7 +322,7 @@ class UseTool(HostCall):
         )
         return Flow(source, exit, reads=name, writes="" if is_reading else name)
 
-    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
+    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - interface
         async def call_tool() -> str:
             return await _tools(context).call_tool(
                 context.task.agent, self.asked, still_allowed=context.still_allowed

@@ -145,7 +145,7 @@ class SpendPort(Protocol):
         """Return the remaining budget of the agent for today, as JSON."""
 
     def lose(self, *, task_id: bytes, number: int) -> None:
-        """Keep the reservation counted, because the outcome of the call is unknown."""
+        """Keep counting the reservation as spent, because the call's outcome is unknown."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,7 +14,7 @@ from identity import strict_json
 from identity.errors import Malformed
 from sandbox.errors import MalformedInput
 
-DEPTH_MAX = 32  # for guests; A2A messages need 5
+DEPTH_MAX = 32  # nesting limit for guest JSON; A2A messages need 5
 VALUES_MAX = 65_536  # for servers: 25 ms to read, and the same to write
 PARTS_MAX = 64  # per message
 IDS_MAX = 256  # tasks to wait for at the same time

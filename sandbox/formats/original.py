@@ -25,7 +25,7 @@ class PassedRequest:
         size: An upper bound on the input tokens.
         cache_percent: The cache write price, as a percentage of input. 0 without breakpoints.
         texts: All keys, values and base64 images, for secret scanning.
-        fields: The risk table keys.
+        fields: The keys used to look up the request's risk tier in the `[risk]` table.
         shown: The text to show in an approval request.
         sha256: The hash of the body, with each image replaced by its own hash.
         is_long: Processing the whole body would block the event loop.

@@ -53,7 +53,7 @@ class PinnedPages:
     def __init__(self, unexplained: int) -> None:
         self._lowest = self._last = unexplained
         self._packets = 0
-        self._suspected = 0  # the growth while the program sent packets
+        self._suspected = 0  # memory growth while the program was sending packets
 
     def is_over(self, bytes_max: int, *, unexplained: int, packets: int, available: int) -> bool:
         """Return whether the program seems to pin over `bytes_max`, or memory is running out."""

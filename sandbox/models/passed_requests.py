@@ -449,7 +449,10 @@ def _unknown(given: Json) -> Json:
 
 
 def _refuse_own_state(text: object) -> None:
-    """Refuse passthrough of reasoning state that the node itself encoded during translation."""
+    """Reject reasoning state that this node generated, because no provider can decode it.
+
+    The node generates such state when it translates between model APIs.
+    """
     if isinstance(text, str) and text.startswith(STATE):
         raise MalformedInput(
             "this reasoning state was created by the node, and cannot be passed to a provider"

@@ -189,7 +189,11 @@ def _retry_delay_s(error: dict[str, Any]) -> float | None:
 
 
 def _param(given: str, words: str) -> str:
-    """Return the known parameter in a path such as `tools[0].function.strict`, or in `words`."""
+    """Return the request parameter that a provider's error refers to, or "" if unknown.
+
+    `given` is a path such as `tools[0].function.strict`. If it is empty, the error message `words`
+    is searched.
+    """
     if found := _PARAMS.search(given.replace("reasoning.effort", "reasoning_effort") or words):
         return found[0]
     first = given.partition(".")[0].partition("[")[0]

@@ -212,7 +212,7 @@ def _anthropic_tools(prompt: Prompt) -> dict[str, Any]:
 
 
 def _fits_anthropic(schema: object) -> bool:
-    """Return whether Anthropic accepts the schema: it rejects open objects and min/max bounds."""
+    """Return whether Anthropic accepts the schema: it rejects open objects and `_BOUNDS` keys."""
     if not isinstance(schema, dict):
         return not isinstance(schema, list) or all(map(_fits_anthropic, schema))
     is_open = schema.get("type") == "object" and schema.get("additionalProperties") is not False

@@ -17,7 +17,7 @@ from sandbox.models.protocol import Json
 
 PROVIDER: Final = "provider"  # OpenRouter
 GEO: Final = "inference_geo"  # Anthropic
-GEO_PERCENT: Final = 110  # of the usual price
+GEO_PERCENT: Final = 110  # percentage of the standard price
 NAMES_MAX: Final = 128  # providers per list
 _VALUES_MAX: Final = 1_024  # values to search within a request's unknown fields
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9 ._/-]{0,63}")

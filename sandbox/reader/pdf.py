@@ -22,7 +22,7 @@ from sandbox.reader.pdf_notes import has_drawn_notes, notes_on
 PAGE_CHARS_MAX: Final = 100_000  # a page of a newspaper has 30,000
 BROKEN_PAGE: Final = Remark("it is broken, or too complex", "print the file as a new PDF")
 _FEW_CHARS: Final = 400  # with more text than a stamp or footer, images are illustrations
-_PICTURE_SHARE: Final = 0.15  # of the page
+_PICTURE_SHARE: Final = 0.15  # fraction of the page
 _DRAWN_PATHS_MIN: Final = 200  # suggests text that was converted to outlines
 _DOTS_PER_INCH: Final = 300
 _PIXELS_MAX: Final = 16_000_000  # A3 at nearly that resolution

@@ -23,7 +23,8 @@ _LEFTWARDS: Final = re.compile(
 )
 _SCATTERED: Final = re.compile(r"(?<!\S)[^\W\d]{1,4}(?: [^\W\d]{1,5}(?![^\W\d])){3,40}")
 _SPACED_EMS: Final = 0.2  # the widest letter spacing that we distinguish from a space
-_LIGATURES: Final = re.compile("[\ufb00-\ufdff\ufe70-\ufefc\u2e80-\u2fdf]+")  # and radicals
+# Matches ligatures and CJK radicals.
+_LIGATURES: Final = re.compile("[\ufb00-\ufdff\ufe70-\ufefc\u2e80-\u2fdf]+")
 _LEADER: Final = re.compile(r"(?:\. ?){5,}")  # dot leaders would cost a token per dot
 # A real hyphen at a line break: "Baden-Baden".
 _HYPHEN: Final = re.compile(r"\ufffe(?=[A-ZÄÖÜ0-9])")

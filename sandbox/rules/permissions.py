@@ -81,7 +81,7 @@ class Use:
     is_payment: bool = False
 
     def __str__(self) -> str:
-        """Return the value of `--cap` that would allow this call and little more."""
+        """Return a narrow `--cap` value that would allow this call."""
         # Use only the origin of a URL: its path may contain anything.
         target = self.target if self.url is None else self.url.origin.removeprefix("https://")
         return f"{self.capability.value}:{target}" if target else self.capability.value

@@ -100,7 +100,7 @@ class Watch:
 
     @classmethod
     def over(cls, name: str, *texts: bytes, is_guessable: bool = False) -> Self:
-        """Return a watch for `texts`, which are ASCII and too long to occur by chance.
+        """Build search patterns for `texts`, which must be ASCII and too long to occur by chance.
 
         Cost: about 50 us for a text of 40 bytes.
         """
@@ -110,7 +110,7 @@ class Watch:
 
 @dataclass(frozen=True, slots=True)
 class SecretHit:
-    """An occurrence of the value of `watch`, from byte `start` to `end` of a text."""
+    """A match of the secret `watch`, from byte offset `start` to `end`."""
 
     start: int
     end: int
@@ -186,7 +186,7 @@ class Search:
             yield SecretHit(hit.start + 2 * before, hit.end + 2 * (before + within), hit.watch)
 
     def found(self, *texts: bytes) -> list[Watch]:
-        """Return each watch that occurs in `texts`, with any mixture of percent-encoding."""
+        """Return the watched secrets that occur in `texts`, even if partly percent-encoded."""
         if self._ends is None:
             return []
         views = [*texts, *(_unquoted(text) for text in texts if b"%" in text)]

@@ -30,7 +30,7 @@ class GuestCalls:
         self._channel = channel
         self._task = task
         self._count = 0
-        self._started: set[int] = set()  # until they are taken
+        self._started: set[int] = set()  # calls whose result the guest has not collected
         self._arrived: dict[int, str | Fault] = {}  # includes results sent ahead during replay
         self._named: set[int] = set()  # reported by `task.next`
 

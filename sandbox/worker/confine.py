@@ -31,7 +31,7 @@ _OOM_SCORE_MAX: Final = "1000"  # the maximum oom_score_adj; raising it needs no
 class Jail(Enum):
     """The confinement profile, which determines a process's permissions besides its channel."""
 
-    WORKER = auto()  # nothing
+    WORKER = auto()  # no other permissions
     TEMPLATE = auto()  # fork when the zygote requests it
     THREADS = auto()  # start threads; there is no seccomp filter, so only for trusted input
 
@@ -159,12 +159,11 @@ def open_files(most: int) -> None:
 
 
 def lower_priority(nice: int = BEHIND) -> None:
-    """Lower the CPU priority of this process and of all its children.
+    """Lower the CPU priority of this process and its children, and prefer them for OOM kills.
 
-    This only matters on a busy machine. Linux may first divide the CPUs among sessions, so the
-    leader of a session also lowers the priority of the session.
-
-    When memory runs out, the kernel kills the largest of these processes instead of the node.
+    Linux's autogroup scheduling divides CPU time among sessions first, so a session leader also
+    lowers its session's priority. When memory runs out, the kernel kills the largest of these
+    processes instead of the node.
     """
     os.nice(nice)
     if libc.LINUX:

@@ -31,7 +31,10 @@ def jail_for_compiling(wasm: bytes) -> confine.Jail:
 
 
 class PythonRuntime:
-    """The loaded CPython component, and the descriptors that back its memory."""
+    """The CPython WebAssembly component that runs Python agents.
+
+    `descriptors` are the file descriptors that wasmtime opened while loading it.
+    """
 
     def __init__(self) -> None:
         self.descriptors: frozenset[int] = frozenset()

@@ -259,9 +259,9 @@ class ZygoteProcess:
 
 
 def _end_group(group: int, *, last: int) -> int:
-    """Reap the last known process of a template's group, and return its status.
+    """Reap the last known process in a template's process group, and return its status.
 
-    Any other process in the group is a fork that has hidden from us, or has died before we knew it.
+    Any other process in the group is a fork that evaded tracking, or died before it was tracked.
     """
     os.killpg(group, signal.SIGKILL)  # the ID cannot be reused until `last` is reaped
     _, status = os.waitpid(last, 0)

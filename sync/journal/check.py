@@ -303,7 +303,7 @@ def _subtrees(
 
 
 def _cut(database: SqlConnection, log: Log, holes: Sequence[Hole], edge: Frontier) -> None:
-    """Delete the entries of a log after `edge`."""
+    """Truncate a log to the entries covered by the frontier `edge`."""
     database.execute("DELETE FROM journal_entries WHERE log = ? AND seq >= ?", (log.row, edge.size))
     database.execute(
         "DELETE FROM journal_checkpoints WHERE log = ? AND size > ?", (log.row, edge.size)
@@ -313,7 +313,7 @@ def _cut(database: SqlConnection, log: Log, holes: Sequence[Hole], edge: Frontie
     database.execute("DELETE FROM journal_subtrees WHERE log = ?", (log.row,))
     for number, head in _subtrees(database, log, holes, edge.size):
         database.execute("INSERT INTO journal_subtrees VALUES (?, ?, ?)", (log.row, number, head))
-    # The current run must not continue a log whose end was deleted: that would be a fork.
+    # This process must not append to a truncated log, because that would fork it.
     database.execute(
         "UPDATE journal_logs SET size = ?1, frontier = ?2, root = ?3, run = NULL,"
         " removed = min(removed, ?1), removed_bytes = 0,"

@@ -98,10 +98,10 @@ SOON_S: Final = 0.2  # delay before reconciling after a full link drains
 SOON_ROW_S: Final = 0.001
 HOLES_ASKED_MAX: Final = 32  # gaps requested per reconciliation
 STAGED_BYTES_MAX: Final = 16 << 20  # staged entries per task
-RELEASED_MAX: Final = 128  # entries of ended tasks that one flush signs: 5 to 10 ms (measured)
+RELEASED_MAX: Final = 128  # staged entries signed per flush: 5 to 10 ms (measured)
 RELEASED_BYTES_MAX: Final = 192 * 1024  # the same limit in bytes
 
-_Unsealed = tuple[int, bytes]  # the time and the bytes of an entry
+_Unsealed = tuple[int, bytes]  # (timestamp, encoded entry)
 
 
 class JournalWriter:
@@ -133,7 +133,7 @@ class JournalWriter:
         # False only when the database was checked and had nothing to sign, so that unrelated
         # transactions need not check again.
         self.may_have_unsealed = True
-        self.has_more = False  # entries of ended tasks need another flush
+        self.has_more = False  # finished tasks still have entries for the next flush
         self._quota_mb = quota_mb
         self._staged_bytes = Quota(STAGED_BYTES_MAX, store.staged_bytes)
         self._written_bytes = Quota(
@@ -269,7 +269,7 @@ class JournalWriter:
                 yield log, message
 
     def _release(self, now: Moment) -> None:
-        """Append the next staged entries of ended tasks, within the limits of one flush."""
+        """Append the next batch of entries that finished tasks staged, up to the flush limits."""
         released = self._store.release(entries_max=RELEASED_MAX, bytes_max=RELEASED_BYTES_MAX)
         self.has_more = len(released.entries) > 0 and not released.is_all
         for task_id, staged in released.entries:
@@ -301,8 +301,7 @@ class JournalWriter:
             return log
         name = LogName(journal, author, self._run)
         if self._store.log(name.id) is not None:
-            # The log of this run was forked by someone else with our key: continue under another
-            # epoch.
+            # Another holder of our key forked the current log, so continue under a new epoch.
             name = LogName(journal, author, self._random.randbytes(EPOCH_BYTES))
         return self._store.create(name, self._store.last_head(journal, author), self._run)
 
@@ -582,7 +581,7 @@ class JournalEngine(JournalWriter):
         link.names_owed = not link.may_look(link.rows + len(names))
         if link.names_owed:
             return []
-        # The peer may have a new policy: offer again the authors that it refused, with their
+        # The peer's policy may have changed, so offer the authors that it refused again, with their
         # attestations.
         link.refused.clear()
         link.attested.clear()
@@ -641,7 +640,8 @@ class JournalEngine(JournalWriter):
             else:
                 pushed = link.pushed.get(log.id, math.inf)
                 if have.bounds is None and pushed <= row.size <= log.size:
-                    self._sharing.set_eager(link, log, is_eager=False)  # PRUNE: another was faster
+                    # PRUNE: the peer got these entries from another node first.
+                    self._sharing.set_eager(link, log, is_eager=False)
                 effects += self._compare(link, log, row, now)
         return effects + self._ask(now)
 

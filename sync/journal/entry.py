@@ -39,8 +39,8 @@ KEY_BYTES: Final = 32
 TASK_ID_BYTES: Final = 32
 LOG_ID_BYTES: Final = 16
 EPOCHS_PER_AUTHOR_MAX: Final = 4_096
-LOGS_PER_NODE_MAX: Final = 16_384  # logs of one node and its agents; each needs about 6 KB of disk
-SIZE_MAX: Final = 1 << 40  # entries of one log; a row id holds the log and the sequence number
+LOGS_PER_NODE_MAX: Final = 16_384  # per node, including its agents; each takes about 6 KB of disk
+SIZE_MAX: Final = 1 << 40  # entries per log; a row ID packs the log and the sequence number
 # The most entries that one checkpoint may add. They all fit in one message, so a node never has to
 # buffer unverified entries.
 BATCH_ENTRIES_MAX: Final = 256
@@ -247,12 +247,12 @@ class Cursor:
 
 
 def time_at(wall_ms: int) -> int:
-    """Return the first hybrid time of the millisecond `wall_ms`."""
+    """Return the earliest hybrid logical clock timestamp in the millisecond `wall_ms`."""
     return max(0, wall_ms) << COUNTER_BITS
 
 
 def wall_of(time: int) -> int:
-    """Return the milliseconds in a hybrid time."""
+    """Return the wall-clock milliseconds of a hybrid logical clock timestamp."""
     return time >> COUNTER_BITS
 
 
@@ -275,7 +275,7 @@ class HybridClock:
         self._last = max(self._last, max((time for time in times if time <= due), default=0))
 
     def tick(self, wall_ms: int) -> int:
-        """Return the time for the next entry."""
+        """Advance the clock, and return the timestamp for the next entry."""
         # Our own clock was set back by more than the tolerance. Start from the wall clock: the view
         # would hold back every entry with the old time.
         if self._last > due_until(wall_ms):
@@ -404,7 +404,7 @@ class ForkProof:
 
     head: Checkpoint
     index: int
-    frontier: Frontier | None  # of the `index` entries before it; None if not known
+    frontier: Frontier | None  # covers the `index` entries before the fork; None if unknown
     rootless: bool  # the previous logs differ, so no entry is known to be common
     previous: Previous | None
     raw: bytes

@@ -51,7 +51,7 @@ Outcome: TypeAlias = Probe | ForkLocated | UnsignedEntries | None
 
 
 class ForkSearch:
-    """The running searches, one for each peer and log."""
+    """Tracks the searches for the entry at which a log forked, one per peer and log."""
 
     def __init__(self, store: JournalStore, *, network: str) -> None:
         self._store = store

@@ -55,17 +55,17 @@ class MemberPolicy(Protocol):
 class NoFleets:
     """The `MemberPolicy` of a node that knows no fleet."""
 
-    def chain_of(self, node: bytes) -> bytes:  # noqa: ARG002 - the protocol's name
+    def chain_of(self, node: bytes) -> bytes:  # noqa: ARG002 - interface
         return b""
 
-    def open(self, chain: bytes, node: bytes) -> Membership | None:  # noqa: ARG002 - as above
+    def open(self, chain: bytes, node: bytes) -> Membership | None:  # noqa: ARG002 - interface
         return None
 
-    def may_write(self, membership: Membership, journal: str) -> bool:  # noqa: ARG002 - as above
+    def may_write(self, membership: Membership, journal: str) -> bool:  # noqa: ARG002 - interface
         return False
 
-    def is_keeper(self, peer: bytes, journal: str) -> bool:  # noqa: ARG002 - as above
+    def is_keeper(self, peer: bytes, journal: str) -> bool:  # noqa: ARG002 - interface
         return False
 
-    def only_writes(self, peer: bytes, journal: str) -> bool:  # noqa: ARG002 - as above
+    def only_writes(self, peer: bytes, journal: str) -> bool:  # noqa: ARG002 - interface
         return False

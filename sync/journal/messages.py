@@ -41,20 +41,20 @@ NAMES_MAX: Final = 128  # journals shared with one peer; any others are not shar
 TAG_BYTES: Final = 8
 SIZE_BYTES: Final = 8
 ROW_BYTES: Final = LOG_ID_BYTES + SIZE_BYTES + TAG_BYTES
-ROWS_MAX: Final = 1_000  # rows of one message
+ROWS_MAX: Final = 1_000  # rows per message
 SIGNED_BYTES_MAX: Final = 8 * 1024  # a checkpoint or a fork proof
-# small enough that the largest batch, a proof and an attestation fit one message
+# Small enough for the largest batch, a proof and an attestation to fit in one message.
 ATTESTATION_BYTES_MAX: Final = 2 * 1024
 
 
 @dataclass(frozen=True, slots=True, order=True)
 class Row:
-    """The size of a log, and a tag of its content."""
+    """A summary of one log for reconciliation: its size and a fingerprint of its content."""
 
     log: bytes
     size: int
     tag: bytes
-    # Made once: each comparison needs it for up to 16,384 logs of each node.
+    # Precomputed, because each comparison needs it for up to 16,384 logs per node.
     packed: bytes = field(init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:
@@ -217,7 +217,7 @@ class Refuse(Record):
 
 
 Message: TypeAlias = Names | Digest | Have | Want | Entries | Probe | Leaf | Refuse
-# The index is the number on the wire.
+# A message type's position in this tuple is its wire code.
 _KINDS: Final = (Names, Digest, Have, Want, Entries, Probe, Leaf, Refuse)
 
 
@@ -299,7 +299,7 @@ class PolicyChanged:
 
 @dataclass(frozen=True, slots=True)
 class SendSync:
-    """Send a SYNC message; if the message is lost, reconciliation makes up for it."""
+    """Send a SYNC message. If it is lost, the next reconciliation recovers."""
 
     peer: bytes
     body: bytes

@@ -25,8 +25,8 @@ Plumtree's messages map to ordinary journal messages, which `engine.py` handles:
 from collections.abc import Collection
 from typing import Final
 
-BRANCHES: Final = 4  # children of a node; with at most this many peers, all are eager
-PUSH_MAX: Final = 12  # eager peers for one entry; peers that ask for more entries have to wait
+BRANCHES: Final = 4  # children per node; with this many peers or fewer, all get pushes
+PUSH_MAX: Final = 12  # peers that an entry is pushed to; any others have to wait
 LEARNED_MAX: Final = 8_192  # the table of corrections is cleared at this size
 
 Writer = tuple[str, bytes]  # a journal and one of its authors
@@ -63,7 +63,7 @@ class PushTree:
         self._learned[peer, writer] = is_eager
 
     def forget(self) -> None:
-        """Drop all corrections, because a link has opened or closed."""
+        """Reset the learned eager/lazy overrides, because a link opened or closed."""
         self._learned.clear()
 
     def _near(self, peers: Collection[bytes]) -> list[bytes]:

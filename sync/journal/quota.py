@@ -39,7 +39,7 @@ class Quota:
         self._claimed: dict[bytes, int] = {}
 
     def claim(self, owner: bytes, amount: int) -> bool:
-        """Add `amount` for `owner`; return False, and add nothing, if it does not fit."""
+        """Charge `amount` to `owner`'s quota. Return False and charge nothing if it is too much."""
         used = self._claimed.get(owner)
         if used is None or used + amount > self._limit:
             used = self._count(owner)

@@ -1,4 +1,4 @@
-"""Share journals with each connected peer, within its budgets.
+"""Share journals with each connected peer, within per-peer work limits.
 
 Two nodes compare a digest of all shared logs. If it differs, they compare one row for each log. New
 entries are sent along a tree (`push_tree.py`) immediately.
@@ -35,7 +35,7 @@ KNOWN_MAX: Final = 8_192  # log sizes cached per peer; the cache is cleared when
 REFUSED_MAX: Final = 4_096  # authors that a peer refuses; past this, the oldest is offered again
 BUDGET_S: Final = 5.0  # half a reconciliation period, so that each period has a full budget
 SERVED_MAX: Final = 4  # how often the same batch may be sent to a peer per BUDGET_S
-PROBES_MAX: Final = 128  # leaves sent to one peer in BUDGET_S
+PROBES_MAX: Final = 128  # leaves sent per peer in each BUDGET_S period
 # The rows that one peer can make us read or compare in BUDGET_S (12 µs each); always enough to read
 # all rows four times. Later messages are ignored, as if they were lost.
 LOOKED_MAX: Final = 16_384
@@ -111,7 +111,7 @@ class Sharing:
         return link.send_effect(messages.Names(link.mine, only_own))
 
     def rows(self, link: "JournalLink") -> list[Row]:
-        """Return a row for each log that this link may carry, in order of log id."""
+        """Return a summary row for each log shared over this link, sorted by log ID."""
         rows = self.rows_within(link, FIRST_LOG, LAST_LOG)
         link.rows = len(rows)
         return rows
@@ -172,7 +172,7 @@ class Sharing:
         )
 
     def is_level(self, link: "JournalLink", journal: str) -> bool:
-        """Return whether the last digests were equal, and covered our own logs of `journal`."""
+        """Return whether the peer is in sync with us, including our own logs of `journal`."""
         refused = (author for name, author in link.refused if name == journal)
         return (
             link.is_level
@@ -303,7 +303,7 @@ class LinkBudget:
     repeated: dict[Writer, None] = field(default_factory=dict)
 
     def may_serve(self, log: bytes, start: int) -> bool:
-        """Count a request for this stretch; return False if the peer asks for it too often."""
+        """Count a request for this range. Return False if the peer requests it too often."""
         if len(self.served) >= KNOWN_MAX:
             return False
         count = self.served[log, start] = self.served.get((log, start), 0) + 1
@@ -325,7 +325,7 @@ class JournalLink:
 
     # Which journals are shared.
     theirs: frozenset[str] | None = None  # None until the peer sent its names
-    names_owed: bool = False  # the peer's names arrived when its budget was used up
+    names_owed: bool = False  # the peer's `Names` arrived while it was over budget
     rows: int = 0  # number of rows at the last full comparison
     # Journals for which this node or the peer is write-only. Only that side's logs are synced.
     only_mine: frozenset[str] = frozenset()
@@ -333,9 +333,9 @@ class JournalLink:
     is_level: bool = False  # a matching digest arrived since `LevelAsked`
 
     # Author admission. The dicts are insertion-ordered sets, so the oldest key can be evicted.
-    refused: dict[Writer, None] = field(default_factory=dict)  # by the peer
+    refused: dict[Writer, None] = field(default_factory=dict)  # writers that the peer refused
     refusals_sent: dict[Writer, None] = field(default_factory=dict)
-    asked: dict[Writer, None] = field(default_factory=dict)  # for their attestation
+    asked: dict[Writer, None] = field(default_factory=dict)  # attestation requested
     attested: set[bytes] = field(default_factory=set)  # authors whose attestation we sent
     # Whether the peer reads attestations signed by the agent's key; otherwise it gets none.
     reads_mutual: bool = True
@@ -344,14 +344,14 @@ class JournalLink:
     reads_holes: bool = False  # supports entries that start after a gap
     asked_holes: int = 0  # the ID of the last gap requested from the peer
 
-    answered: dict[bytes, int] = field(default_factory=dict)  # the end of our last answer, by log
+    answered: dict[bytes, int] = field(default_factory=dict)  # log -> end of our last response
 
-    # Push and announcement, by log.
+    # Push and announcement state, keyed by log ID.
     known: dict[bytes, int] = field(default_factory=dict)  # entries that the peer has
     pushed: dict[bytes, int] = field(default_factory=dict)  # the size after our last push
-    news: set[bytes] = field(default_factory=set)  # to announce at `announce_at`
+    news: set[bytes] = field(default_factory=set)  # logs to announce at `announce_at`
     announce_at: float = math.inf
-    announced: set[bytes] = field(default_factory=set)  # until the peer asks for them
+    announced: set[bytes] = field(default_factory=set)  # announced logs, not yet requested
 
     @property
     def shared(self) -> frozenset[str]:

@@ -9,7 +9,7 @@ Each gap stores the Merkle frontiers at both ends, so later entries can still be
 Every method runs in the caller's transaction. The engine caches the log states that nodes compare,
 and `changed_states` keeps that cache correct, even after a rollback.
 """
-# ruff: noqa: S608 - what is put into the statements is a constant of this file
+# ruff: noqa: S608 - only this file's constants are interpolated into SQL
 
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence, Set
@@ -113,7 +113,7 @@ JOURNALS_SCHEMA: Final = (
         nonce BLOB NOT NULL, originator TEXT NOT NULL, tag TEXT NOT NULL, text TEXT NOT NULL,
         PRIMARY KEY (task, number)
     ) STRICT, WITHOUT ROWID""",
-    # Tasks that succeeded, in order: the next flushes turn their staged entries into entries.
+    # Successful tasks, in order. Later flushes append their staged entries to the journal.
     "CREATE TABLE IF NOT EXISTS journal_committed (number INTEGER PRIMARY KEY,"
     " task BLOB NOT NULL UNIQUE) STRICT",
 )
@@ -240,7 +240,7 @@ class JournalStore:
         self.database = self._db = database
         self._network = network
         self.changed: set[bytes] = set()  # logs that the next `changed_states` returns
-        self._uncommitted: set[bytes] = set()  # returned logs that a rollback may change again
+        self._uncommitted: set[bytes] = set()  # logs already reported that a rollback may revert
         self._commits = 0  # the database's commit count when they were returned
 
     # --- logs ---------------------------------------------------------------------------------
@@ -492,7 +492,7 @@ class JournalStore:
         held = self.checkpoint_over(log, 0)
         proof = self.proof(log)
         signed = [] if held is None else [held]
-        if proof is not None:  # a log may be known by its proof alone
+        if proof is not None:  # the fork proof may be all that we have of this log
             signed.append(ForkProof.parse(proof, network=self._network).head)
         return next((other for other in signed if other.previous != head.previous), None)
 
@@ -520,7 +520,7 @@ class JournalStore:
         if len(hashes) != last - first:
             raise DatabaseDamaged(f"journal {log.name.journal}", "a stored hash is missing")
         rest = self._leaves(log, last * SUBTREE, end)
-        # A single last node moves up without hashing, as in any tree of RFC 6962.
+        # An unpaired last node moves up a level unhashed, as in RFC 6962.
         return root([*hashes, root(rest)] if rest else hashes)
 
     def _subtree_over_hole(self, log: Log, base: Frontier, start: int, end: int) -> bytes:
@@ -700,7 +700,7 @@ class JournalStore:
         return row is None or proof.rank < (row[0], not row[1], bool(row[2]))
 
     def freeze(self, log: Log, proof: ForkProof) -> Log:
-        """Store a better fork proof, and freeze the log at its index."""
+        """Store `proof`, replacing any earlier fork proof, and freeze the log at the fork."""
         size = log.size
         edge = log.frontier
         total = log.total_bytes
@@ -750,7 +750,7 @@ class JournalStore:
         if proof.frontier is None or proof.index < log.whole_from:
             return False
         if proof.index > log.size:
-            return True  # as far as we know; the rest is checked on arrival
+            return True  # assume so; the missing entries are checked when they arrive
         peaks = tuple(
             self.subtree(log, start, start + count) for start, count in peak_ranges(proof.index)
         )
@@ -928,7 +928,7 @@ class JournalStore:
         return [nonce for (nonce,) in rows] if rows and self._db.changes() else []
 
     def release(self, *, entries_max: int, bytes_max: int) -> Released:
-        """Remove and return the first committed entries, at least one if there are any."""
+        """Remove and return the oldest staged entries of committed tasks, at least one if any."""
         entries: list[tuple[bytes, Staged]] = []
         size = 0
         for (task_id,) in self._db.rows("SELECT task FROM journal_committed ORDER BY number"):

@@ -142,7 +142,7 @@ class JournalView:
         return [_seen(row) for row in rows]
 
     def writers(self, journal: str, *, limit: int) -> list[tuple[bytes, int, int]]:
-        """Return (author, shown entries, hidden entries) for the authors with the most entries."""
+        """Return (author, visible count, hidden count) for the authors with the most entries."""
         rows = self._db.rows(
             "SELECT author, sum(max(0, visible - missing)), sum(size - max(visible, missing))"
             " FROM journal_logs"

@@ -19,21 +19,21 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
 
-# Logs wanted at the same time; the others wait for the next reconciliation.
+# The maximum number of logs being fetched. Others wait for the next reconciliation.
 WANTS_MAX: Final = 4_096
-# Wanted logs that one peer may hold, so that it cannot crowd out other peers.
+# The same limit per peer, so that one peer cannot crowd out the others.
 OF_A_PEER_MAX: Final = 1_024
 SKIPPED_MAX: Final = 65_536  # all logs of four nodes, about 6 MB; past this, the set is cleared
-ASKED_MAX: Final = 8  # logs that one peer is asked for at a time
+ASKED_MAX: Final = 8  # concurrent log requests per peer
 WIDE_ASKED_MAX: Final = 32  # the limit for a fast peer that supports pipelining
 AHEAD_MAX: Final = 48  # pipelined requests per peer; their responses fill a link's window
 RECENT_S: Final = 1.0
-RETRY_S: Final = 5.0  # an estimate for one answer of 48 KiB over a slow connection
+RETRY_S: Final = 5.0  # estimated time for a 48 KiB response over a slow connection
 
 
 @dataclass(slots=True)
 class _Want:
-    holders: dict[bytes, int] = field(default_factory=dict)  # their number of entries, by peer
+    holders: dict[bytes, int] = field(default_factory=dict)  # peer -> entries that it has
     asked: bytes | None = None  # the peer with the open request
     retry_at: float = math.inf  # when that request is considered lost
     until: int = 0  # the size of the log at that peer, when it was asked
@@ -41,14 +41,14 @@ class _Want:
 
 
 class Wants:
-    """Chooses the log and the peer of the next requests; it sends nothing."""
+    """Decides which logs to request from which peers. It does no I/O."""
 
     def __init__(self) -> None:
         self._wants: dict[bytes, _Want] = {}  # by log
         self._idle: dict[bytes, None] = {}  # logs without an open request, the longest idle first
         self._in_flight: Counter[bytes] = Counter()  # the number of open requests, by peer
         self._held_by: Counter[bytes] = Counter()  # the number of wanted logs, by holder
-        # Linked peers that have answered a request with nothing; others are asked first.
+        # Connected peers that sent an empty response. Other peers are tried first.
         self._unreliable: set[bytes] = set()
         self._skipped: set[bytes] = set()  # logs that exceed a quota
         self._ahead: Counter[bytes] = Counter()  # the sum of `_Want.ahead`, by peer
@@ -71,8 +71,9 @@ class Wants:
         if (want is None or peer not in want.holders) and slots >= OF_A_PEER_MAX:
             return
         if want is None:
-            # Many keys together must not fill the table. So a peer gets a slot only while it holds
-            # fewer than are free, and the last slot goes to a peer that holds none.
+            # An attacker with many keys must not be able to fill the table. A peer gets a slot only
+            # while it holds fewer than remain free, so the last slot goes to a peer that holds
+            # none.
             if slots >= WANTS_MAX - len(self._wants):
                 return
             want = self._wants[log] = _Want()
@@ -81,7 +82,7 @@ class Wants:
             self._held_by[peer] += 1
         want.holders[peer] = max(size, want.holders.get(peer, 0))
         if want.asked in self._unreliable and peer not in self._unreliable:
-            self._end_request(log, want)  # ask the new one instead
+            self._end_request(log, want)  # request it from the new peer instead
 
     def is_asked(self, log: bytes, peer: bytes) -> bool:
         """Return whether `peer` has an open request for `log`."""
@@ -221,7 +222,7 @@ class Wants:
         _decrement(self._held_by, peer)
 
     def _end_request(self, log: bytes, want: _Want) -> None:
-        """Make `log` idle again, or forget it if no holder is left."""
+        """End the open request for `log`, and stop tracking the log if no peer has it."""
         if want.asked is not None:
             _decrement(self._in_flight, want.asked)
             _decrement(self._ahead, want.asked, want.ahead)

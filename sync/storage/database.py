@@ -60,11 +60,11 @@ CACHE_KIB = 8_192  # bounds memory growth on a node with many waiting tasks
 STATEMENTS_CACHED = 400
 # Above this size, a checkpoint restarts the WAL even while the node is writing.
 WAL_BYTES_MAX = 64 * 1024 * 1024
-WAL_BYTES_KEPT = 8 * 1024 * 1024  # a longer log is truncated when the node is idle
+WAL_BYTES_KEPT = 8 * 1024 * 1024  # a larger WAL is truncated when the node is idle
 _RESTARTS_TRIED = 4  # WAL restart attempts per checkpoint; a writer or reader can block one
 
-# Each pragma is set alone and read back: a call with several statements only runs as far as its
-# rows are fetched, and SQLite ignores unknown pragmas.
+# Set and read back each pragma separately: a multi-statement call only runs as far as its rows are
+# fetched, and SQLite silently ignores unknown pragmas.
 _COMMON_PRAGMAS: tuple[tuple[str, str | int, str | int], ...] = (
     ("temp_store", "MEMORY", 2),
     ("cache_size", -CACHE_KIB, -CACHE_KIB),
@@ -76,7 +76,7 @@ _COMMON_PRAGMAS: tuple[tuple[str, str | int, str | int], ...] = (
 _FILE_PRAGMAS: tuple[tuple[str, str | int, str | int], ...] = (
     ("journal_mode", "WAL", "wal"),
     ("wal_autocheckpoint", 0, 0),
-    # A writer truncates the log to this size when it starts over, which takes 1 ms for each MiB.
+    # A writer truncates the WAL to this size when it restarts it, at a cost of 1 ms per MiB.
     ("journal_size_limit", 2 * WAL_BYTES_MAX, 2 * WAL_BYTES_MAX),
     ("mmap_size", 0, 0),  # reads of mapped pages would skip the checksum
     ("fullfsync", 1, 1),  # matches `flush_to_disk` on macOS; no effect elsewhere
@@ -371,7 +371,7 @@ class Database:
             )
         try:
             if self._depth and not self._has_begun:
-                self._has_begun = True  # even if this fails, no further statement may follow
+                self._has_begun = True  # set first, so that a failed BEGIN blocks later statements
                 self._connection.execute("BEGIN IMMEDIATE")
             return cast(Rows, self._connection.execute(sql, params))
         except apsw.Error as error:
@@ -422,7 +422,7 @@ class Database:
             connection.deserialize("main", self.image())
             _configure(connection, MEMORY, (("query_only", "ON", 1),))
             return Database(connection, MEMORY, "normal")
-        # Its tables were checked when it was opened.
+        # The schema was already checked when this connection was opened.
         return Database.read_only(self._path, as_found=True)
 
     def stop_when(self, stops: Callable[[], bool]) -> None:
@@ -608,8 +608,8 @@ class Database:
         if not self.in_memory:
             try:
                 self._sync_directory()
-                # SQLite's locks belong to the database and its "-shm", so closing this descriptor
-                # later releases none of them.
+                # SQLite only locks the database and its "-shm" file, so closing this descriptor
+                # later does not release any of its locks.
                 self._log = os.open(self._path + "-wal", os.O_RDWR | os.O_CLOEXEC)
             except OSError as error:
                 raise store_error(self._path, error) from error
@@ -767,7 +767,7 @@ def _configure(
         is_at_rest = bool(connection.open_flags & apsw.SQLITE_OPEN_URI)
         for name, value, want in _COMMON_PRAGMAS + (_FILE_PRAGMAS if on_disk else ()) + more:
             if name == "journal_mode" and is_at_rest:
-                continue  # a read-only disk has no log
+                continue  # a read-only disk has no WAL
             connection.execute(f"PRAGMA {name} = {value}").fetchall()
             got = connection.execute(f"PRAGMA {name}").fetchone()
             assert got == (want,), f"pragma {name} is {got}, not {want}"

@@ -21,7 +21,7 @@ from sync.errors import DatabaseDamaged
 if TYPE_CHECKING:
     from sync.storage.database import Database
 
-PAGES_A_STEP: Final = 4_096  # copied at a time
+PAGES_A_STEP: Final = 4_096  # pages copied per backup step
 
 # Records the expected tables, to distinguish a lost table from one that was never created.
 _TABLES: Final = """CREATE TABLE IF NOT EXISTS store_tables (

@@ -72,12 +72,12 @@ MESSAGES_MAX: Final = 200  # per conversation; older messages are deleted
 CONVERSATION_BYTES_MAX: Final = 512 << 10  # a whole history fits in one host call response
 ACCOUNT_BYTES_MAX: Final = 32 << 20  # per peer or API client; the oldest are evicted
 ROW_BYTES: Final = 256  # overhead counted for each message
-KEPT_MS: Final = 90 * DAY_MS  # after the last message
+KEPT_MS: Final = 90 * DAY_MS  # retention, counted from the last message
 OF_DEVICES: Final = "of devices"  # the account for conversations from the owner's other nodes
 TASK_ID: Final = re.compile(r"[0-9a-f]{64}")  # the context id of an unnamed conversation
 _SCANNED_AT_ONCE: Final = 256
 _RESCAN_MS: Final = 3_600_000  # how often `purge` reconsiders the conversations that it has kept
-_PURGED_AT_ONCE: Final = 16  # conversations; up to 8 MB
+_PURGED_AT_ONCE: Final = 16  # conversations per purge; up to 8 MB
 
 
 class Side(enum.IntEnum):
@@ -185,7 +185,7 @@ class Conversation(NamedTuple):
     peer: bytes
     agent: str
     context_id: str
-    title: str = ""  # the start of its first text
+    title: str = ""  # the start of the first message's text
     updated_ms: int = 0
 
 

@@ -129,7 +129,7 @@ class TaskEngine:
         self._sweep_at = -math.inf
         self._purge_at = -math.inf
         self._unpark_at = math.inf
-        self._new_tasks = 0  # since the last purge
+        self._new_tasks = 0  # tasks added since the last purge
 
     # --- the machine ----------------------------------------------------------------------------
 

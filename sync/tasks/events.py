@@ -281,7 +281,7 @@ SHARE_OF_AGENTS: Final = 7 / 8
 
 @dataclass(frozen=True, slots=True)
 class TaskLimits:
-    """Limits and timeouts for task delivery. The comments say what happens when each is reached."""
+    """Limits and timeouts for task delivery."""
 
     # At the sender.
     outbox_rows_max: int = 10_000  # per peer; then SubmitRefused
@@ -290,7 +290,7 @@ class TaskLimits:
     mail_life_ms: int = 7 * DAY_MS  # the default for mail; a peer may sleep all weekend
     life_ms_max: int = 30 * DAY_MS  # longer lifetimes are refused
     result_grace_ms: int = 3600 * 1000  # after expiry; then the result is reported as unknown
-    # How long `task get` finds ended tasks; then they are deleted.
+    # Retention of finished tasks, which `task get` can show until they are deleted.
     finished_kept_ms: int = 7 * DAY_MS
     finished_rows_max: int = 100_000  # beyond this, the oldest are deleted early
     # At the receiver.
@@ -303,7 +303,7 @@ class TaskLimits:
     kept_bytes_max: int = 64 * 1024 * 1024
     result_kept_ms: int = 7 * DAY_MS  # how long an unacknowledged result is retransmitted
     # On the network.
-    window: int = 128  # unanswered envelopes to one peer; more wait in the database
+    window: int = 128  # unacknowledged envelopes per peer; the rest wait in the database
     retry_s: float = 1.0  # pause before the first retry; doubles, with jitter
     retry_s_max: float = 60.0
     post_again_ms: int = 3600 * 1000  # delay before the first resend by mail; then backs off
@@ -311,7 +311,7 @@ class TaskLimits:
     receipt_delay_s: float = 0.03
     progress_pause_s: float = 0.1  # minimum interval between updates; the latest wins
     progress_characters_max: int = 4_000  # longer messages are truncated
-    sweep_s: float = 60.0  # maximum pause between two checks for expired tasks
+    sweep_s: float = 60.0  # maximum interval between checks for expired tasks
 
 
 class TaskPolicy(Protocol):
@@ -361,4 +361,4 @@ class TaskObserver:
         """Handle a receipt that this node signed for envelopes of a peer."""
 
     def result_missed(self, task: SentTask) -> None:
-        """Handle a task that the peer accepted but never answered."""
+        """Handle a task that the peer accepted but never returned a result for."""

@@ -3,7 +3,7 @@
 Peers control how many tasks exist and how large their results are. So each page scans a bounded
 number of rows, and the caller yields to the event loop between pages.
 """
-# ruff: noqa: S608 - what is put into the statements is a constant of this file
+# ruff: noqa: S608 - only this file's constants are interpolated into SQL
 
 from collections.abc import Collection
 from dataclasses import dataclass
@@ -38,7 +38,8 @@ _SENT_WANTED: Final = _WANTED.format(state=f"iif(ended_ms IS NULL, '{OPEN}', {SE
 _RECEIVED_WANTED: Final = _WANTED.format(
     state=f"iif(finished_ms IS NULL, '{OPEN}', {FINISHED_STATE})"
 )
-_UPDATED: Final = "coalesce(ended_ms, max(created_ms, progress_ms))"  # as in the index
+# Must match the indexed expression.
+_UPDATED: Final = "coalesce(ended_ms, max(created_ms, progress_ms))"
 CLIENT_ROWS: Final = 64  # rows scanned per page; takes 5 ms with 46 KB results
 # Rows scanned per page, which takes about 1 ms.
 WINDOW_ROWS: Final = 250

@@ -43,12 +43,12 @@ MESSAGE_ID_CHARACTERS_MAX = 128
 TAG_CHARACTERS_MAX = 32
 HOPS_MAX = 4
 HOP_CHARACTERS_MAX = 160  # a 56-character DID, a slash, a 64-character name, and slack
-RECEIPTS_MAX = 128  # in one envelope; more go into the next
+RECEIPTS_MAX = 128  # receipts per envelope; the rest go in the next one
 REASON_CHARACTERS_MAX = 300
 PARTS_MAX = 64
-NAME_CHARACTERS_MAX = 128  # of ids
+NAME_CHARACTERS_MAX = 128  # maximum length of an ID
 TITLE_CHARACTERS_MAX = 120  # the title is kept after the message is deleted
-DEPTH_MAX = 32  # arrays and objects within `data` and `metadata`
+DEPTH_MAX = 32  # nesting depth of `data` and `metadata`
 _TRACEPARENT = re.compile(
     r'(,"metadata":\{|,)"traceparent":"(00-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2})"\}\}\Z'
 )
@@ -66,9 +66,9 @@ class Disposition(enum.IntEnum):
     ACCEPTED = 0  # stored; a result will follow
     DUPLICATE = 1  # stored before, not finished yet
     DONE = 2  # no further action: the result or cancel was received, or the task has finished
-    BUSY = 3  # not now; send it again later
-    REFUSED = 4  # never; the reason tells why
-    CONFLICT = 5  # another task of the sender has this message id
+    BUSY = 3  # temporarily refused; retry later
+    REFUSED = 4  # permanently refused, with a reason
+    CONFLICT = 5  # the sender already used this message ID for another task
     EXPIRED = 6  # the envelope came too late
     UNKNOWN = 7  # the envelope is about a task that this node does not know
 
@@ -78,7 +78,7 @@ class Disposition(enum.IntEnum):
 REFUSED_RIGHT = "no right "
 # Prefix of the reason if the clocks of the two nodes differ by more than the allowed skew.
 CLOCK_AHEAD = "clock: "
-# The text of the PROGRESS about a task that waits for `task resume`.
+# The PROGRESS text for a task that is paused until `task resume`.
 HELD = "it was interrupted, and waits for a person"
 
 
@@ -357,13 +357,13 @@ def check_update(text: str, task_id: str) -> TaskState:
 
 
 def state_of(text: str) -> TaskState:
-    """Return the state in a checked Task or update."""
+    """Return the state of an already validated A2A Task or status update."""
     found = _STATE_FIRST.match(text)  # avoids parsing up to 60 KB
     return _STATES[found[1] if found else json.loads(text)["status"]["state"]]
 
 
 def status_text(text: str) -> str:
-    """Return the plain text in the status of a checked Task or update, or an empty string."""
+    """Return the status text of a validated A2A Task or status update, or an empty string."""
     message = json.loads(text)["status"].get("message")
     if message is None:
         return ""
@@ -503,7 +503,7 @@ def user_message(
 
 def with_traceparent(message: str, traceparent: str) -> str:
     """Add a W3C `traceparent` to the metadata of a Message built by `user_message`."""
-    if message.endswith("}}"):  # its metadata is its last field
+    if message.endswith("}}"):  # `metadata` is the message's last field
         return f'{message[:-2]},"traceparent":"{traceparent}"}}}}'
     return f'{message[:-1]},"metadata":{{"traceparent":"{traceparent}"}}}}'
 
@@ -612,6 +612,6 @@ def timestamp(wall_ms: int) -> str:
     return f"{_to_the_second(seconds)}.{ms:03d}Z"
 
 
-@functools.lru_cache(maxsize=4)  # a thousand results may share a second
+@functools.lru_cache(maxsize=4)  # many results fall within the same second
 def _to_the_second(seconds: int) -> str:
     return f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%dT%H:%M:%S}"

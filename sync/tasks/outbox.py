@@ -31,7 +31,7 @@ from sync.tasks.messages import (
 from sync.tasks.rows import Outgoing
 from sync.tasks.store import TaskStore
 
-_READ_ROWS = 32  # rows of the outbox that are read at a time
+_READ_ROWS = 32  # outbox rows per read
 # How far the stored clock may lag, so that it is written at most once a second.
 _CLOCK_STEP_MS = 1_000
 
@@ -211,7 +211,7 @@ class _Attempt:
     retry_at: float = 0.0
     failures: int = 0
     in_flight: bool = True
-    reason: str = ""  # the peer's reason for not accepting it now
+    reason: str = ""  # why the peer deferred it
 
 
 @dataclass(slots=True)
@@ -238,7 +238,7 @@ class Delivery:
         self._limits = limits
         self._random = random
         self._links: dict[bytes, _Link] = {}
-        # The retries as (time, peer, row of the outbox, id).
+        # Scheduled retries, as (time, peer, outbox row, envelope ID).
         self._heap: list[tuple[float, bytes, int, bytes]] = []
 
     @property
@@ -248,7 +248,7 @@ class Delivery:
             attempt = self._attempt(peer, id_)
             if attempt is not None and attempt.retry_at == at:
                 return at
-            heapq.heappop(self._heap)  # it was answered or rescheduled since
+            heapq.heappop(self._heap)  # stale: already acknowledged or rescheduled
         return math.inf
 
     # --- links ----------------------------------------------------------------------------------
@@ -341,12 +341,12 @@ class Delivery:
         return None if attempt is None else attempt.number
 
     def attempts(self, peer: bytes, id_: bytes) -> int:
-        """Return how often the envelope was sent over this link."""
+        """Return how many times the envelope was sent over this link."""
         attempt = self._attempt(peer, id_)
         return 0 if attempt is None else attempt.failures + 1
 
     def reason(self, peer: bytes, id_: bytes) -> str:
-        """Return the peer's reason for not accepting the envelope now, or an empty string."""
+        """Return why the peer deferred the envelope, or an empty string."""
         attempt = self._attempt(peer, id_)
         return "" if attempt is None else attempt.reason
 
@@ -519,9 +519,9 @@ class TaskClock:
         return latest_ms(now.wall_ms, self._high_ms)
 
     def settled_ms(self, now: Moment) -> int:
-        """Return the time for expiring waiting tasks and for deleting ended ones.
+        """Return a conservative current time, for expiring and deleting tasks.
 
-        Neither can be undone, so a clock that is ahead for a moment must not cause it.
+        Neither can be undone, so a brief forward jump of the clock must not trigger them.
         """
         clock_ms = self.ms(now)
         return clock_ms if self._settled_ms is None else min(clock_ms, self._settled_ms())

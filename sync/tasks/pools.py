@@ -7,7 +7,7 @@ A *pool* is the set of nodes with a given tag. Until a task is assigned, the poo
 place of a peer's key in its row and in the counters. The sender's conversations use the pool's key
 permanently.
 """
-# ruff: noqa: S608 - what is put into the statements is a constant of this file
+# ruff: noqa: S608 - only this file's constants are interpolated into SQL
 
 from typing import Final, NamedTuple
 

@@ -31,7 +31,7 @@ class _Text:
     peer: bytes
     text: str = ""
     is_broken: bool = False  # a later attempt produced different text
-    sent: int = 0  # characters
+    sent: int = 0  # characters sent so far
     next_at: float = -math.inf
 
 

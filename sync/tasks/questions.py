@@ -161,7 +161,7 @@ class Asking(_QuestionSide):
     def ask(
         self, task_id: bytes, call: int, parts: str, now: Moment, label: LabelBits | None = None
     ) -> list[Effect]:
-        """Send a question, unless this host call has done so. See `TaskEngine.ask`."""
+        """Send a question, unless this host call already sent it. See `TaskEngine.ask`."""
         task = self._store.received.get(task_id)
         if task is None or task.finished_ms is not None:
             raise SubmitRefused("the task has ended")
@@ -350,7 +350,7 @@ class Replying(_QuestionSide):
         if known is not None and known.id == id_:
             return [] if known.reply is None else self._put(task, known, now)
         if known is None and latest is not None and latest.number > body.number:
-            return []  # a later question has overtaken it
+            return []  # superseded by a later question
         self._withdraw(task)
         self._table.drop_from(task_id, body.number)
         self._table.put(task_id, StoredQuestion(body.number, id_, None, None, body.message, None))

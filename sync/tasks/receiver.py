@@ -95,20 +95,20 @@ class TaskReceiver:
         self._short_bytes = limits.kept_bytes_max // limits.received_rows_max
         self._ready_agents: set[str] = set()
         self._removed: dict[str, Failed] = {}  # the outcome for each removed agent's tasks
-        # Each running task with its agent and the number of commits at its start. If that
-        # transaction failed, the attempt never began.
+        # Running task -> (agent, commit count when it started). If that transaction failed, the
+        # attempt never started.
         self._running: dict[bytes, tuple[str, int]] = {}
         # Entries removed from `_running` in the latest transaction, and the commit count before it.
         # A rollback restores them, because their outcomes will be reported again.
         self._ended: dict[bytes, tuple[str, int]] = {}
         self._ended_at = 0
         self._first: dict[str, bytes | None] = {}  # by agent: the task to replay first
-        self._held_tasks: set[bytes] = set()  # tasks that wait for the operator
+        self._held_tasks: set[bytes] = set()  # tasks paused until the operator resumes them
         self._posted: dict[bytes, str] = {}  # mailed tasks awaiting `MailRead`, with their agents
         # The last row that was started, by agent and queue, so that each start need not read the
         # earlier rows again.
         self._started_rows: dict[str, dict[Queue, int]] = {}
-        # Untrusted peers, and the last row whose storage was freed.
+        # Peer that is no longer trusted -> the last row whose storage was freed.
         self._to_free: dict[bytes, int] = {}
         # The round-robin position at each level of a `_Turn`, keyed by agent and the levels above.
         self._last_turn: dict[tuple[str, tuple[object, ...]], Any] = {}
@@ -513,8 +513,7 @@ class TaskReceiver:
         elif known.finished_ms is not None:
             disposition = Disposition.DONE
             if known.outbox is None:
-                # The peer acknowledged the result but has lost it, by restoring a backup or in a
-                # power cut.
+                # The peer acknowledged the result, but then lost it in a restore or a power loss.
                 effects = self._offer_again(known, now)
         else:
             effects = self.asking.ask_again(known, now) + self.tell_if_held(known.id, now)
@@ -764,7 +763,8 @@ class TaskReceiver:
         )
         self._outbox.observer.result_offered(task, row, body, messages.state_of(result))
         if self._outbox.delivery.number(task.peer, row.id) is not None:
-            self._outbox.receipts.forget(task.peer, task.id, now.mono_s)  # the result implies it
+            # The result also acknowledges the task, so the receipt is redundant.
+            self._outbox.receipts.forget(task.peer, task.id, now.mono_s)
         return row, effects
 
 

@@ -27,7 +27,7 @@ class SentTask(NamedTuple):
     message_id: str
     context_id: str | None
     body_hash: bytes
-    origin_task: bytes | None  # the host call that created it, if an agent did: see `Origin`
+    origin_task: bytes | None  # the parent task, if an agent sent this one: see `Origin`
     origin_call: int | None
     created_ms: int
     expires_ms: int
@@ -38,13 +38,13 @@ class SentTask(NamedTuple):
     ended_ms: int | None = None
     answered: bool = False  # the result came from the peer, not from a local timeout or cancel
     cancel: bool = False  # the peer was asked to stop
-    cancel_outbox: int | None = None  # the row of that request, until it is answered
+    cancel_outbox: int | None = None  # the cancellation's outbox row, until acknowledged
     reason: str = ""
     result: str | None = None  # A2A Task, JSON
     progress: str | None = None  # A2A TaskStatusUpdateEvent, JSON
     progress_ms: int = 0
     progress_count: int = 0  # updates so far; only the latest is kept
-    title: str = ""  # the start of its text
+    title: str = ""  # the start of the task's text
     client: str | None = None  # the API client that sent it, if any
     pool: bytes | None = None  # the pool's key, for a pool task
 
@@ -78,7 +78,7 @@ class SentTask(NamedTuple):
         return TaskState.WORKING if is_acknowledged else TaskState.SUBMITTED
 
 
-# `SentTask.state` in SQL.
+# The SQL equivalent of `SentTask.state`.
 SENT_STATE = (
     "coalesce(json_extract(coalesce(result, progress), '$.status.state'),"
     f" iif(counted = {DeliveryStatus.ACKNOWLEDGED},"
@@ -145,7 +145,7 @@ class ReceivedTask(NamedTuple):
         return None if self.result is None else state_of(self.result)
 
 
-# `ReceivedTask.final_state` in SQL, for a task that has ended.
+# The SQL equivalent of `ReceivedTask.final_state`, for a finished task.
 FINISHED_STATE = f"coalesce(json_extract(result, '$.status.state'), '{TaskState.REJECTED}')"
 
 
@@ -172,11 +172,11 @@ class PeerTotals(NamedTuple):
     queued: int = 0  # a cached count for the limits; `DeliveryTotals` counts the rows
     queued_bytes: int = 0
     received: int = 0  # rows kept for replay protection
-    owed: int = 0  # results and cancels that the peer has not acknowledged
+    owed: int = 0  # results and cancellations that the peer has not acknowledged
     owed_bytes: int = 0
     purged_through_ms: int = 0
     epoch: bytes | None = None
-    kept_bytes: int = 0  # bytes of the stored results of its finished tasks
+    kept_bytes: int = 0  # total size of the results stored for this peer
 
 
 def write_provenance(chain: tuple[str, ...], scope: Scope | None) -> str:

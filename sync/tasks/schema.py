@@ -59,7 +59,7 @@ SCHEMA = (
     CREATE INDEX IF NOT EXISTS tasks_sent_made
         ON tasks_sent (origin_task) WHERE origin_task IS NOT NULL
     """,
-    # In the order in which A2A lists them.
+    # Matches the order in which A2A lists tasks.
     """
     CREATE INDEX IF NOT EXISTS tasks_sent_of_client
         ON tasks_sent (client, coalesce(ended_ms, max(created_ms, progress_ms)), number)

@@ -153,7 +153,7 @@ class TaskSender:
         in our database.
         """
         commits = self._store.commits
-        if commits <= self._offered_at:  # not yet, or in a transaction that failed
+        if commits <= self._offered_at:  # not offered yet, or that transaction failed
             for peer in self._store.peers():
                 self._store.outbox.offer_kept(peer)
             self._offered_at = commits
@@ -301,7 +301,8 @@ class TaskSender:
         """Handle the peer's receipt for a task or cancellation."""
         if outgoing.kind is Kind.CANCEL:
             self._outbox.drop(outgoing.peer, outgoing.number)
-            if self._store.sent.get_for(outgoing.task_id, outgoing.peer):  # else it has moved
+            # The task is not found if it moved to another pool member.
+            if self._store.sent.get_for(outgoing.task_id, outgoing.peer):
                 self._store.sent.set_cancel(outgoing.task_id, None)
             return []
         task = self._store.sent.get(outgoing.task_id)
@@ -458,7 +459,7 @@ class TaskSender:
         row, effects = self._outbox.put(
             Kind.CANCEL, CANCEL_BODY, peer=peer, now=now, until_ms=until_ms, about=task_id
         )
-        if self._store.sent.get_for(task_id, peer):  # else it has moved
+        if self._store.sent.get_for(task_id, peer):  # not found if it moved to another member
             self._store.sent.set_cancel(task_id, row.number)
         return effects
 
@@ -593,7 +594,7 @@ class TaskSender:
 
 
 def _require_movable(order: NewTask) -> None:
-    """Refuse `at_least_once` where no other node could do the task."""
+    """Refuse `at_least_once` for a task that cannot be retried on another node."""
     if order.at_least_once and not tag_of(order.peer):
         why = "only a task sent to a pool can be retried on another node"
         raise SubmitRefused(why, hint="send it to @TAG/AGENT, or leave out --at-least-once")
@@ -620,5 +621,5 @@ def _with_client_data(order: NewTask, bare: str, room: int) -> str:
         history.append(earlier)
     metadata = {**(order.metadata or {}), **dialogue.carried(own_id, history[::-1])}
     message = dialogue.with_metadata(bare, metadata)
-    messages.check_message(message)  # the history nests deeper here
+    messages.check_message(message)  # embedding the history increases its nesting depth
     return message

@@ -37,7 +37,7 @@ class TaskState(enum.StrEnum):
 
     # Each line: name in A2A, number, is_final, label, severity.
 
-    # Stored, and waiting for a link, or for a free slot of its agent.
+    # Stored, and waiting for a link or for the agent to have a free slot.
     SUBMITTED = "TASK_STATE_SUBMITTED", 1, False, "in progress", "normal"
     WORKING = "TASK_STATE_WORKING", 2, False, "in progress", "normal"
     COMPLETED = "TASK_STATE_COMPLETED", 3, True, "done", "normal"
@@ -46,9 +46,9 @@ class TaskState(enum.StrEnum):
     CANCELED = "TASK_STATE_CANCELED", 5, True, "cancelled", "warning"
     # The receiver will not start it.
     REJECTED = "TASK_STATE_REJECTED", 7, True, "refused", "error"
-    # The agent has asked the sender, and waits for the reply.
+    # The agent asked the sender a question, and is waiting for the reply.
     INPUT_REQUIRED = "TASK_STATE_INPUT_REQUIRED", 6, False, "needs a reply", "warning"
-    # This node never enters this one, but a peer may report it as progress.
+    # This node never enters this state, but a peer may report it as progress.
     AUTH_REQUIRED = "TASK_STATE_AUTH_REQUIRED", 8, False, "in progress", "normal"
 
     number: int
@@ -82,7 +82,7 @@ RECEIVER_TRANSITIONS: Final[Mapping[TaskState | None, set[TaskState]]] = {
         # The sender lacks permission, or reused a message ID. The refusal is stored, because it
         # must stand even if the permission is granted later.
         TaskState.REJECTED,
-        # The same message has ended as another task, whose result is copied.
+        # Another task with the same message already finished, and its result is copied.
         TaskState.COMPLETED,
         TaskState.FAILED,
         TaskState.CANCELED,
@@ -100,23 +100,23 @@ RECEIVER_TRANSITIONS: Final[Mapping[TaskState | None, set[TaskState]]] = {
         TaskState.FAILED,
     },
     TaskState.WORKING: {
-        # The attempt ended. A cancel only asks it to end, so the task may still complete.
+        # The attempt ended. Cancellation is only a request, so the task may still complete.
         TaskState.COMPLETED,
         TaskState.FAILED,
         TaskState.CANCELED,
         # The attempt was lost or the node restarted (WORKING exists only in memory). The next
         # attempt replays the recorded host calls, so no side effect is repeated.
         TaskState.SUBMITTED,
-        # Its agent has asked the sender.
+        # The agent asked the sender a question.
         TaskState.INPUT_REQUIRED,
     },
-    # The question is stored, so this state lasts with or without an attempt.
+    # The question is stored, so this state persists even if no attempt is running.
     TaskState.INPUT_REQUIRED: {
         # The reply arrived. The task continues if an attempt is waiting, and is queued otherwise.
         TaskState.WORKING,
         TaskState.SUBMITTED,
-        # Its sender cancelled it, or no reply came before it expired. The agent may then still
-        # answer.
+        # The sender cancelled the task, or it expired without a reply. The agent may still return a
+        # result.
         TaskState.CANCELED,
         TaskState.FAILED,
         TaskState.COMPLETED,
@@ -139,7 +139,7 @@ class DeliveryStatus(enum.IntEnum):
 
 
 class SenderPhase(enum.Enum):
-    """The phases of a sent task. Each value has the three columns that store this phase."""
+    """The phases of a sent task. Each value holds the three column values that encode it."""
 
     # Each line: status, is_ended, is_answered.
 
@@ -161,42 +161,42 @@ class SenderEvent(enum.Enum):
     """An event that can change a sent task's phase. A "busy" receipt is not one."""
 
     ACCEPTED = enum.auto()  # a receipt says that the peer has the task
-    REFUSED = enum.auto()  # a receipt says that the peer will never take it
-    UNDELIVERABLE = enum.auto()  # it arrived too late, or is dated by a clock that was ahead
+    REFUSED = enum.auto()  # the peer refused the task permanently
+    UNDELIVERABLE = enum.auto()  # it arrived too late, or our clock was ahead when it was signed
     CANCELLED = enum.auto()  # cancelled locally; the peer is always notified
     TIMED_OUT = enum.auto()  # expired, plus the grace period if it was acknowledged
     ANSWERED = enum.auto()  # the peer's result has arrived
 
 
-# `TaskSender` looks up every change here. A pair that is missing cannot happen.
+# `TaskSender` looks up every transition here. Unlisted (phase, event) pairs cannot occur.
 SENDER_TRANSITIONS: Final[Mapping[SenderPhase, Mapping[SenderEvent, SenderPhase]]] = {
     SenderPhase.QUEUED: {
         SenderEvent.ACCEPTED: SenderPhase.ACKNOWLEDGED,
         SenderEvent.REFUSED: SenderPhase.REFUSED,
         SenderEvent.UNDELIVERABLE: SenderPhase.EXPIRED,
-        # The peer may be away for days, so the task ends at once.
+        # The peer may be offline for days, so the task ends immediately.
         SenderEvent.CANCELLED: SenderPhase.EXPIRED,
         SenderEvent.TIMED_OUT: SenderPhase.EXPIRED,
         # A fast agent's result doubles as the acknowledgment.
         SenderEvent.ANSWERED: SenderPhase.ANSWERED,
     },
     SenderPhase.ACKNOWLEDGED: {
-        # After a restart of either node the task is sent again, and any receipt may come: the peer
-        # may have lost the task in a power cut.
+        # The task is resent after either node restarts. Any receipt is then possible, because the
+        # peer may have lost the task in a power loss.
         SenderEvent.ACCEPTED: SenderPhase.ACKNOWLEDGED,
         SenderEvent.REFUSED: SenderPhase.REFUSED,
         SenderEvent.UNDELIVERABLE: SenderPhase.EXPIRED,
-        # Only the peer knows whether the cancel comes in time; its result tells.
+        # Only the peer knows whether the cancellation arrived in time, so wait for its result.
         SenderEvent.CANCELLED: SenderPhase.ACKNOWLEDGED,
         SenderEvent.TIMED_OUT: SenderPhase.UNANSWERED,
         SenderEvent.ANSWERED: SenderPhase.ANSWERED,
     },
-    # The peer may have done the task after all. Its result replaces the one that the sender wrote:
-    # this is the only way in which a final `TaskState` changes.
+    # The peer may have run the task after all. Its result replaces the one that the sender
+    # generated. This is the only case in which a final `TaskState` changes.
     SenderPhase.EXPIRED: {SenderEvent.ANSWERED: SenderPhase.ANSWERED},
     SenderPhase.REFUSED: {SenderEvent.ANSWERED: SenderPhase.ANSWERED},
     SenderPhase.UNANSWERED: {SenderEvent.ANSWERED: SenderPhase.ANSWERED},
-    # The first result counts; a repeated one is only acknowledged.
+    # The first result wins. Duplicates are only acknowledged.
     SenderPhase.ANSWERED: {},
 }
 

@@ -48,10 +48,10 @@ STATUSES: Final = ("running", "completed", "failed")
 TEXT_BYTES_MAX: Final = 1_000  # titles keep their start, and outputs keep their end
 STEPS_MAX: Final = 500  # per task; the oldest are deleted
 PEER_STEPS_MAX: Final = 10_000  # per peer, at most 22 MB; the oldest are deleted
-UPDATE_STEPS_MAX: Final = 100  # in one update
+UPDATE_STEPS_MAX: Final = 100  # steps per status update
 _NUMBER_MAX: Final = (1 << 31) - 1
 _CUT: Final = "…"
-KEY: Final = "steps"  # in the metadata of an update
+KEY: Final = "steps"  # the metadata key in a status update
 
 
 @dataclass(frozen=True, slots=True)

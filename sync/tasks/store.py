@@ -8,7 +8,7 @@ in the caller's transaction.
 Recent rows and queue lengths are cached, and per-peer counters are written once per commit, so only
 one `TaskStore` may write to these tables. A rollback clears the caches.
 """
-# ruff: noqa: S608 - what is put into the statements is a constant of this file
+# ruff: noqa: S608 - only this file's constants are interpolated into SQL
 
 import hashlib
 import json
@@ -81,7 +81,7 @@ class TaskStore:
         self.received = ReceivedTable(database, self.parked)
         self.outbox = OutboxTable(database)
         self.running = running.RunningTasks(database)
-        # The questions of the tasks that this node sent, and those that its own agents have asked.
+        # Questions about tasks that this node sent, and questions that its own agents asked.
         self.questions = conversations.QuestionTable(database, conversations.Side.SENDER)
         self.asked = conversations.QuestionTable(database, conversations.Side.RECEIVER)
         self.conversations = conversations.ConversationTable(database)
@@ -90,7 +90,7 @@ class TaskStore:
         self.recent_progress = progress.RecentProgress()
         self._accounts: dict[bytes, dict[str, Any]] = {}  # the fields of `PeerTotals`
         self._unwritten: set[bytes] = set()  # peers whose accounts this transaction has changed
-        self._sponsors: set[bytes] | None = None  # trusted peers, so they are few
+        self._sponsors: set[bytes] | None = None  # small, because only trusted peers own a quota
         database.before_commit.append(self._write_accounts)
         database.after_rollback.append(self._forget_accounts)
 

@@ -30,7 +30,7 @@ class TaskView(NamedTuple):
 
     id: bytes
     role: Role
-    peer: bytes  # the peer that does the task, or that sent it
+    peer: bytes  # the peer that runs the task, or that sent it
     agent: str
     message_id: str | None
     state: TaskState
@@ -41,14 +41,14 @@ class TaskView(NamedTuple):
     progress: str | None  # the latest A2A TaskStatusUpdateEvent, as JSON
     result: str | None  # the final A2A Task, as JSON
     is_by_peer: bool = False  # the reason comes from the peer, not from this node
-    title: str = ""  # the start of its text
+    title: str = ""  # the start of the task's text
     context_id: str = ""  # the A2A context ID; defaults to the task ID
     client: str | None = None  # the API client that sent it, if any
     updated_ms: int = 0
-    delivery: DeliveryStatus | None = None  # of a sent task
+    delivery: DeliveryStatus | None = None  # only for sent tasks
     progress_count: int = 0
     pool: bytes | None = None  # the pool's key, which is also `peer` until it is assigned
-    is_cancel_asked: bool = False  # of a sent task
+    is_cancel_asked: bool = False  # only for sent tasks
 
     @property
     def is_placing(self) -> bool:
@@ -181,7 +181,7 @@ class TaskViews:
         return self._outbox.mail.posting(view.peer, view.id)[0] if is_queued else 0
 
     def question(self, view: TaskView) -> StoredQuestion | None:
-        """Return the question that waits for a reply, or None."""
+        """Return the task's unanswered question, or None."""
         if view.state is not TaskState.INPUT_REQUIRED:
             return None
         table = self._store.questions if view.role == "sent" else self._store.asked

@@ -81,7 +81,7 @@ class Plan:
 
     @property
     def is_gentle(self) -> bool:
-        """Whether the plan has only faults that cannot prevent a task from completing."""
+        """Whether the plan has no wrong clocks, lost trust, short-lived tasks or data loss."""
         return not (self.wrong_clocks or self.distrusts or self.short_lived or self.loses_data)
 
     @property

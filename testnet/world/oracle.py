@@ -56,7 +56,7 @@ class Oracle:
         # Effects that a restore removed and that may therefore be repeated, by site index.
         self.redone: defaultdict[int, Counter[str]] = defaultdict(Counter)
         self.asked: Counter[str] = Counter()  # requests to external servers, by URL
-        self.forgotten: set[bytes] = set()  # tasks that their sender's disk has lost
+        self.forgotten: set[bytes] = set()  # tasks that their sender lost from its database
         self.replies_taken: dict[tuple[bytes, str], str] = {}  # by task and question
         self._replies: set[tuple[bytes, str]] = set()  # (task ID, reply) for each user reply.
         self._labels: dict[bytes, str] = {}

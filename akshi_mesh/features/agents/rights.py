@@ -260,7 +260,7 @@ class ConfiguredAgents:
 
 
 def _beside(config: Config, agent: AgentSpec) -> object:
-    """Return the settings of an agent that other services use."""
+    """Return the agent's settings that other services use, such as MCP servers and secrets."""
     spec = next((spec for spec in config.agents if spec.name == agent.name), None)
     return (
         spec.mcp_servers if spec else (),

@@ -62,7 +62,7 @@ CREATE TABLE IF NOT EXISTS agent_modules (
 """,
     # The file or directory that each agent name last ran from.
     "CREATE TABLE IF NOT EXISTS agent_paths (agent TEXT PRIMARY KEY, path BLOB NOT NULL) STRICT",
-    # The `shared_digest` of the Python runtime with which agents ran last.
+    # The `shared_digest` of the Python runtime that agents last ran with.
     "CREATE TABLE IF NOT EXISTS python_runtimes (digest BLOB PRIMARY KEY) STRICT",
     RECORDS,
     # The WebAssembly features enabled for each agent's component, separated by spaces.
@@ -137,7 +137,8 @@ def problems_offline(path: Path, agents: Sequence[AgentSpec]) -> dict[str, Modul
                 approved = dict(database.rows("SELECT agent, cid FROM agent_modules"))
             paths = {spec.name: spec.path for spec in agents}
             for name, change in AgentRecords(database, Home(path.parent)).changes().items():
-                for version in (change.old, change.new):  # the next start approves it
+                # The next start approves the configured one.
+                for version in (change.old, change.new):
                     if version and version.path == paths.get(name):
                         approved[name] = version.cid
         finally:
@@ -162,7 +163,7 @@ class ApprovedComponents:
         self.database.create(_OWN_TABLES)
 
     def changed(self, spec: AgentSpec, cid: str) -> ModuleProblem | None:
-        """Return None if `cid` is approved or the first component, else the problem."""
+        """Return why the code `cid` may not run, or None if it is approved or the agent's first."""
         return module_problem(spec, cid, approved=self.approved(spec.name))
 
     def problem(self, spec: AgentSpec, cid: str) -> ModuleProblem | None:
@@ -333,7 +334,7 @@ class AgentService(StoppedAgents):
     run_agent: Callable[[AgentSpec], Awaitable[None]]  # starts a new or reconfigured agent
     cleaned: Callable[[str], str]  # redacts secrets from a string
     lacks: Callable[[AgentSpec], list[Lack]] = lambda _: []  # returns missing prerequisites
-    early_call: Callable[[str], str] = lambda _: ""  # as `WasmRuntime.early_call`
+    early_call: Callable[[str], str] = lambda _: ""  # see `WasmRuntime.early_call`
     reading: Callable[[str], str] = lambda _: ""  # returns document indexing progress
 
     def __post_init__(self) -> None:

@@ -37,7 +37,8 @@ class DeviceRules:
     may_choose: Callable[[bytes], bool]  # whether it also understands choices
     rule_for: Callable[[str], Awaitable[AlwaysRule]]
     choices_for: Callable[[str], Awaitable[list[AlwaysRule]]]
-    allow: Callable[[bytes, ApprovalAnswer, AlwaysRule], Awaitable[None]]  # writes, votes, reloads
+    # Writes the rule, casts the vote and reloads the agent.
+    allow: Callable[[bytes, ApprovalAnswer, AlwaysRule], Awaitable[None]]
     offered: Callable[[], None]  # called when another request is ready to send
     refuse: Callable[[bytes, str, str], None]  # tells a peer why its answer was rejected
 
@@ -74,7 +75,9 @@ class DeviceRules:
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Make offers and write rules, until cancelled."""
+        """Offer "always allow" rules to own devices and write the accepted ones, until
+        cancelled.
+        """
         task_status.started()
         while True:
             changed = self._has_work.watch()

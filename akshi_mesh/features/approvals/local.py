@@ -621,7 +621,7 @@ class LocalApprovals:
         if approval.state is not ApprovalState.PENDING:
             # Waking inside the transaction means that a crash cannot separate it from the decision.
             self.wake(approval.subject.nonce)
-            self._changed.notify()  # the queue may move
+            self._changed.notify()  # a queued request may now proceed
         return approval
 
     def _asker(self, subject: Subject) -> str:

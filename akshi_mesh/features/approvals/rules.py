@@ -234,7 +234,7 @@ def _allow_by_labels(edit: ConfigEdit, agent: str, lines: list[str]) -> AlwaysRu
 
 
 def _with_lines(edit: ConfigEdit, agent: str, lines: Sequence[str]) -> AlwaysRule:
-    """Return the change that `lines` would make in [agents.labels]."""
+    """Return the change to [agents.labels] that adds the allow rules `lines`."""
     section = edit.get((*edit.agent(agent), LABELS))
     if section is None:
         raise Denied(f"agent {agent} no longer has labels; answer this request once")

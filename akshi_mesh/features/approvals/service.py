@@ -426,7 +426,7 @@ class ApprovalService:
             rule_for=lambda id: self.rule_for(f"self/{id}"),
             choices_for=lambda id: self.choices_for(f"self/{id}"),
             allow=self._allow_for_device,
-            offered=lambda: self._notifier.send_owed(),  # noqa: PLW0108 - it is made next
+            offered=lambda: self._notifier.send_owed(),  # noqa: PLW0108 - late binding
             refuse=lambda peer, id, why: self._notifier.refuse(peer, id, why),  # noqa: PLW0108
         )
         self._notifier: OperatorNotifier = OperatorNotifier(
@@ -606,7 +606,7 @@ class ApprovalService:
         self._notifier.link_down(peer)
 
     def link_room(self, peer: bytes) -> None:
-        """Continue to send to a peer whose link was full."""
+        """Resume sending to a peer whose send queue was full."""
         self._notifier.link_room(peer)
         self.remote.send_answers(peer)
 

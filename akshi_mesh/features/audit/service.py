@@ -150,7 +150,7 @@ class AuditService(AuditLog, StoredAudit):
     peer_of: Callable[[str], bytes | None]  # returns the key of a DID or a name; None for this node
     reach: Callable[[bytes], Awaitable[None]] | None = None  # tries to link to a member of a fleet
     calls: CallsExchange = field(init=False)  # `build` sets it
-    last_check: AuditCheck | None = None  # since the node started
+    last_check: AuditCheck | None = None  # the latest verification since the node started
 
     def __post_init__(self) -> None:
         self.database.create(TABLES)

@@ -18,7 +18,7 @@ from sandbox.audit import AuditEvent, AuditRecord
 from sync.keep import Keep
 
 ROW_BYTES: Final = 64  # per-row overhead: sequence number, leaf hash, salt and header
-COUNTED_A_TURN: Final = 8_192  # records
+COUNTED_A_TURN: Final = 8_192  # records counted per step
 REMOVED_A_TURN: Final = 4 * TILE_WIDTH
 
 
@@ -43,7 +43,7 @@ class SizeLimit:
     def __post_init__(self) -> None:
         self._reader = AuditReader(self.log.database)
         self._bytes = self._counted = 0  # `_bytes` covers the records up to `_counted`
-        self._pruned = -1  # `pruned_through` when they were counted
+        self._pruned = -1  # the value of `pruned_through` at the last count
 
     def warnings(self) -> Iterator[str]:
         """Yield a warning if the log is too large and cannot shrink until it is exported."""

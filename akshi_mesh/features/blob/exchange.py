@@ -104,7 +104,7 @@ class BlobExchange:
         await self._background.run(task_status=task_status)
 
     def holds_back(self, peer: bytes, opened: Envelope) -> bool:
-        """Return True if the engine must not see this verified envelope yet."""
+        """Return whether this verified envelope must wait until its blobs are fetched."""
         if opened.kind is Kind.CANCEL and peer in self._fetches:
             self._fetches[peer].waiting.pop(opened.in_reply_to or b"", None)
         if _SCHEME not in opened.body or peer == self.me:

@@ -52,7 +52,7 @@ HOLDERS_MAX: Final = 1_024  # per blob; all are scanned without yielding
 FRESH_S: Final = 600.0  # how long an unreferenced blob is retained after its last chunk
 OVERLAP_BYTES: Final = 32 << 10  # more than the longest encoding of a secret
 REMOVED_AT_ONCE: Final = 16  # chunks deleted per event loop step
-# NULL if no task holds the blob; true if one of them, or its peer, still needs it.
+# NULL if no task references the blob. True if such a task, or its peer, still needs it.
 _NEEDS: Final = """
     SELECT max(needs) FROM (
         SELECT ended_ms IS NULL AS needs

@@ -44,7 +44,7 @@ KEYS: Final = (
     ("Ctrl-C", "cancel the answer"),
     ("//", "start a message with /"),
 )
-LISTED_MAX: Final = 20  # conversations
+LISTED_MAX: Final = 20  # conversations per listing
 REMEMBERED_MAX: Final = 5  # conversations loaded into the input history
 REPEATED_MAX: Final = 10  # messages shown when resuming a conversation
 DIFF_LINES_MAX: Final = 200  # patch lines shown
@@ -63,7 +63,7 @@ class TerminalChat:
         self._save = save
         self._name = ""  # the conversation's name, generated with the first message
         self._patch: dict[str, Any] = {}  # the patch that was shown last
-        self._files: list[Path] = []  # for the next message
+        self._files: list[Path] = []  # attachments for the next message
         self._turn: ChatTurn | None = None  # the unfinished turn, if any
         self._with_files: TaskInfo | None = None
 

@@ -62,7 +62,7 @@ class Keyboard:
         clear_typeahead(prompt.input)
 
         async def close_with_question() -> None:
-            while is_open is None or await asyncio.to_thread(is_open):  # noqa: ASYNC110 - it asks the node
+            while is_open is None or await asyncio.to_thread(is_open):  # noqa: ASYNC110 - polls the node
                 await asyncio.sleep(POLL_S)
             if not prompt.app.is_done:
                 prompt.app.exit(result="")

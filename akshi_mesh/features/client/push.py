@@ -128,7 +128,7 @@ class PushStore:
 
     def _found(self, table: str, where: str, *values: str | int) -> Iterator[tuple[str, Push]]:
         rows = self._database.rows(
-            f"SELECT client, sealed FROM {table} WHERE {where} ORDER BY id",  # noqa: S608 - our own text
+            f"SELECT client, sealed FROM {table} WHERE {where} ORDER BY id",  # noqa: S608 - trusted SQL
             values,
         )
         for client, sealed in rows:
@@ -149,14 +149,14 @@ class PushStore:
         """Delete all of a client's webhooks."""
         with self._database.transaction():
             for table in _TABLES:
-                self._database.execute(f"DELETE FROM {table} WHERE client = ?", (client,))  # noqa: S608 - our own text
+                self._database.execute(f"DELETE FROM {table} WHERE client = ?", (client,))  # noqa: S608 - trusted SQL
 
     def _delete(self, client: str, task_id: str, push_id: str) -> bool:
         """Delete a webhook, and return whether it existed."""
         deleted = 0
         for table in _TABLES:
             self._database.execute(
-                f"DELETE FROM {table} WHERE client = ? AND task_id = ? AND id = ?",  # noqa: S608 - our own text
+                f"DELETE FROM {table} WHERE client = ? AND task_id = ? AND id = ?",  # noqa: S608 - trusted SQL
                 (client, task_id, push_id),
             )
             deleted += self._database.changes()

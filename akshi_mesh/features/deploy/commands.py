@@ -20,7 +20,7 @@ from akshi_mesh.features.deploy.operations import (
 from sandbox.formats.hints import run_on
 
 POLL_S: Final = 0.2
-NAMED_MAX: Final = 5  # nodes in one hint
+NAMED_MAX: Final = 5  # nodes listed per hint
 _PURPOSES: Final = {
     "waiting": "to approve",
     "removed": "to delete its data",

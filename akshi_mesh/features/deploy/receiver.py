@@ -30,7 +30,7 @@ NOT_FOR_YOU: Final = (
 )
 OUTDATED: Final = "the node has a newer deployment of this agent; deploy again to replace it"
 NO_ROOM: Final = "too many deployments are pending on the node"
-PAUSE_S: Final = 0.05  # between two rounds of reports
+PAUSE_S: Final = 0.05  # delay between rounds of status reports
 ERROR_PAUSE_S: Final = 5.0
 ORDERS_BURST: Final = 64  # limits each sender's new orders, and the audited refusals of all others
 ORDERS_PER_S: Final = 0.1
@@ -82,7 +82,7 @@ class DeployReceiver:
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Work on orders, and report on them, until cancelled."""
+        """Execute deploy commands and report their status, until cancelled."""
         self._untold.update(place for place, row in self.orders.rows.items() if row.is_at_work)
         async with trio.open_nursery() as nursery:
             task_status.started()

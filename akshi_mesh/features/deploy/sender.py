@@ -35,7 +35,7 @@ WAITING_S: Final = 600.0  # resend interval for an order that awaits approval
 SLOW_S: Final = 300.0  # after this, a canary no longer blocks the other nodes
 HELLO_S: Final = 5.0  # time for a new link's hello to show whether the peer supports deployments
 POLL_S: Final = 0.25
-PAUSE_S: Final = 0.05  # reports within this time share one step
+PAUSE_S: Final = 0.05  # reports within this interval are handled together
 DIALS_MAX: Final = 64  # offline nodes dialed at a time, in rotation
 DIAL_TURN_S: Final = 30.0
 REFRESH_S: Final = 2.0
@@ -161,7 +161,7 @@ class DeploySender:
             await self._tidy(rollout)
 
     async def refresh(self, agents: Sequence[str]) -> None:
-        """Ask the nodes for the state of their orders, and wait briefly."""
+        """Ask the nodes for the status of their deployments, and wait briefly for replies."""
         rollouts = [self.rollouts[agent] for agent in agents]
         unheard = {
             (rollout.agent, peer)

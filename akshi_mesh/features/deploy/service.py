@@ -56,7 +56,7 @@ class StoppedDeploy:
     rights: DeployRights
 
     def rights_changed(self) -> None:
-        """Do nothing: waiting orders are reviewed when the node starts."""
+        """Do nothing: pending deploy commands are reviewed when the node starts."""
 
 
 @dataclass(eq=False, repr=False)

@@ -18,7 +18,7 @@ from identity.blobs import PIECE_BYTES
 WINDOW_BYTES: Final = 40 * PIECE_BYTES  # roughly a link's flow control window
 AGAIN_S: Final = 5.0
 SILENCE_S: Final = 120.0
-FETCH_S: Final = 3_600.0  # the largest package at 10 KB/s
+FETCH_S: Final = 3_600.0  # enough for the largest package at 10 KB/s
 Send = Callable[[bytes, DeployMessage], bool]  # returns False if the link is full or down
 
 

@@ -13,7 +13,7 @@ from sandbox.formats.a2a.profile import Profile
 from sandbox.rules.names import NAME_PATTERN
 
 DIRECTORY: Final = 0x34  # message type
-QUESTION: Final = b"\x01"  # the first byte of its body
+QUESTION: Final = b"\x01"  # the first byte of a query's body
 ANSWER: Final = b"\x02"
 AGENTS_MAX: Final = 256
 ENTRIES_BYTES_MAX: Final = 24 << 10  # bounds how long parsing blocks the event loop

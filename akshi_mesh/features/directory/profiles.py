@@ -40,7 +40,7 @@ CREATE TABLE IF NOT EXISTS agent_cards (
 FILE_FRESH_S: Final = 2.0
 CARD_FRESH_S: Final = 300.0  # matches the cache lifetime of this node's own cards
 CARD_RETRY_S: Final = 15.0
-CARD_S: Final = 10.0  # for one request
+CARD_S: Final = 10.0  # timeout for fetching an agent card
 CARD_CHARS_MAX: Final = 128 << 10
 WAIT_S: Final = 1.5  # then the cached profile is used; shorter than a peer's timeout
 

@@ -24,7 +24,7 @@ from sandbox.worker import confine
 SERVICE: Final = "_akshi._tcp.local."
 NETWORK: Final = "network"
 ANSWER_MS: Final = 1_500  # timeout for one lookup
-HOSTS_MAX: Final = 8  # in one answer
+HOSTS_MAX: Final = 8  # hosts per response
 MEMORY_BYTES_MAX: Final = 512 << 20  # address space; other hosts can fill a 10,000-record cache
 
 

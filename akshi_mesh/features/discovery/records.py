@@ -54,11 +54,11 @@ SOURCE: Final = "peers"  # the source label in the address book
 ADDRESSES_MAX: Final = 4  # dialing each can take 5 s
 TAG_BYTES: Final = 16
 TAGS_MAX: Final = 256  # peers per record or query
-HOST_LENGTH_MAX: Final = 45  # of an IPv6 address
+HOST_LENGTH_MAX: Final = 45  # the longest IPv6 address
 SEEN_MAX: Final = 2  # public addresses observed by peers: one per IP family
 GAP_MS: Final = 10_000  # minimum interval between an author's records; others are ignored
 RENEW_MS: Final = 24 * 3_600_000
-POLL_S: Final = 10.0  # between two polls for changes
+POLL_S: Final = 10.0  # interval between checks for address changes
 DIAL_PAUSE_S: Final = 30.0  # limits dials, because a record could point at a victim
 WAITING_MAX: Final = 256  # messages for a peer whose link is full; then the oldest is dropped
 _TAG: Final = b"akshi address"
@@ -190,7 +190,7 @@ class AddressRecords:
         self.restore()
         while self._is_on:
             for peer in {*self._readers(), *self._missed()} - self._shared.keys():
-                self._secret_with(peer)  # 0.1 ms
+                self._secret_with(peer)  # takes 0.1 ms
                 await trio.lowlevel.checkpoint()
             with contained("discovery.bug", exc_info=True):
                 self.poll()

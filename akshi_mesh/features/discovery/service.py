@@ -38,12 +38,12 @@ if TYPE_CHECKING:
 
 TABLES: Final = (TABLE,)
 LAN: Final = "akshi_mesh.features.discovery.lan"
-POLL_S: Final = 10.0  # between two rounds
+POLL_S: Final = 10.0  # interval between discovery rounds
 PAUSE_S: Final = 1.0  # minimum time between rounds, however often links drop
 TIMEOUT_S: Final = 20.0  # for one answer of `lan.py`, which usually takes up to 1.5 s
 END_S: Final = 2.0
 ANSWER_BYTES_MAX: Final = 65_536
-ASKED_MAX: Final = 32  # peers in one round
+ASKED_MAX: Final = 32  # peers looked up per round
 log = structlog.get_logger()
 
 

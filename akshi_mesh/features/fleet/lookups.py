@@ -33,7 +33,7 @@ QUESTIONS_MAX: Final = 1_024  # LRU cache size
 class _Lookup:
     members: Sequence[Member] = ()
     fresh_until: float = float("-inf")
-    failure: ControlError | None = None  # of the last attempt
+    failure: ControlError | None = None  # why the last attempt failed
     asking: trio.Lock = field(default_factory=trio.Lock)
 
 

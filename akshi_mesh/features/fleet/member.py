@@ -173,7 +173,7 @@ class FleetMember:
     async def look_up(
         self, *, tag: str = "", who: str = "", pages_max: int = PAGES_MAX
     ) -> list[MemberEntry]:
-        """Return the member `who`, those with `tag`, or all. Raises Denied, PeerSilent."""
+        """Look up fleet members by name or tag, or list them all. Raises Denied, PeerSilent."""
         assert not tag or is_tag(tag), "callers check it"
         request = RegistrarRequest(RequestKind.MEMBERS, self._host.me, name=who, tag=tag)
         registrar = self._registrar()

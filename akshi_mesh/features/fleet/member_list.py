@@ -177,13 +177,13 @@ class MemberList:
         self._put("fleet_revoked_logins", (login, until_s))
 
     def _members(self, where: str, *values: Any) -> list[MemberRow]:
-        rows = self._database.rows(f"SELECT * FROM fleet_roll WHERE {where}", values)  # noqa: S608 - our own text
+        rows = self._database.rows(f"SELECT * FROM fleet_roll WHERE {where}", values)  # noqa: S608 - trusted SQL
         return [MemberRow(*row) for row in rows]
 
     def _put(self, table: str, row: Iterable[Any]) -> None:
         values = tuple(row)
         marks = ", ".join("?" * len(values))
-        self._database.execute(f"INSERT OR REPLACE INTO {table} VALUES ({marks})", values)  # noqa: S608 - our own names
+        self._database.execute(f"INSERT OR REPLACE INTO {table} VALUES ({marks})", values)  # noqa: S608 - trusted SQL
 
 
 def end_open_lines(database: Database, now_ms: int) -> None:

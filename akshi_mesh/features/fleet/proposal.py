@@ -126,7 +126,7 @@ def _spend(proposal: Proposal) -> str | None:
 
 
 def _ceiling(proposal: Proposal) -> dict[str, Any]:
-    """Return the arguments of `deploy allow`."""
+    """Convert a proposal to the arguments of `deploy allow`."""
     names = {cap: cap.partition(":")[0] for cap in proposal.caps}
     return {
         "agents": sorted(proposal.agents),

@@ -25,7 +25,7 @@ from sandbox.formats.hints import RunOn, run_on
 from sandbox.pacing.backoff import Backoff
 
 ANSWER_S: Final = 6.0  # per path; the registrar waits for a new mailbox before it responds
-STARTING_S: Final = 4.0  # for a broker or a registrar that was just started to open its port
+STARTING_S: Final = 4.0  # time for a newly started broker or registrar to open its port
 PAUSE_FIRST_S: Final = 0.2
 PAUSE_MAX_S: Final = 2.0
 LOOK_AT_REGISTRAR: Final = (

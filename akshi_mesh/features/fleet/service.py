@@ -68,7 +68,7 @@ class FleetService:
         self.server: RegistrarServer | None = None
         self._host = host
         self._registrar: Registrar | None = None
-        self._error: ControlError | None = None  # of the last renewal
+        self._error: ControlError | None = None  # why the last renewal failed
 
     def registrar(self) -> Registrar | None:
         """Return the registrar, if this node is one."""

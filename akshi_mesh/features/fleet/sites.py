@@ -150,6 +150,9 @@ def _open_hub(host: FleetHost, hubs: Sequence[BrokerUrl]) -> tuple[str, ...]:
 
 
 def _login(registrar: Registrar, name: str) -> SigningKey:
-    """Return a site's first unrevoked login key, so that a recreated site gets a new key."""
+    """Return the key that a site's leaf node uses to log in to the broker.
+
+    Keys are derived in sequence and revoked ones are skipped, so a recreated site gets a new key.
+    """
     keys = (registrar.accounts.site_key(name, number) for number in itertools.count())
     return next(key for key in keys if not registrar.member_list.is_login_revoked(key.public_key))

@@ -246,7 +246,7 @@ class GrantStore:
                 )
 
     def withdraw_key(self, key: bytes) -> bool:
-        """Withdraw all grants to or through `key`; return False if there are none."""
+        """Revoke all grants issued to or delegated by `key`. Return False if there are none."""
         links = [link for grant in self._all() for link in grant.links if link.holder == key]
         if links:
             self.withdraw({link.id for link in links}, max(link.until_ms for link in links))
@@ -333,10 +333,10 @@ class StoredGrants:
         return _info(self._find_by_prefix(grant_id))
 
     def drop(self, grant_id: str) -> str:
-        """Delete a held grant; withdraw a given or shown one with all grants that derive from it.
+        """Delete or revoke a grant, and return a message that describes the result.
 
-        Returns:
-            A sentence about the result.
+        A grant that this node holds is deleted. One that it issued, or that a peer presented, is
+        revoked along with all grants derived from it.
         """
         kept = self._find_by_prefix(grant_id)
         side = kept.side
@@ -393,7 +393,7 @@ class GrantService(StoredGrants):
     clock_s: Callable[[], float] = time.monotonic
 
     def __post_init__(self) -> None:
-        self._shows: dict[bytes, TokenBucket] = {}  # by the holder to whom this node gave a grant
+        self._shows: dict[bytes, TokenBucket] = {}  # rate limits, by direct grantee
 
     # --- for handshakes ---------------------------------------------------------------------------
 
@@ -462,7 +462,7 @@ class GrantService(StoredGrants):
         until_ms: int,
         source: str | None,
     ) -> GrantInfo:
-        """Give `did` a grant for this node, or pass on a part of the grant from `source`.
+        """Grant `did` access to this node, or delegate part of the grant received from `source`.
 
         Raises:
             BadRequest: the grant would be valid for too long.
@@ -496,7 +496,7 @@ class GrantService(StoredGrants):
         return _info(StoredGrant("given", grant, None))
 
     def use(self, chain: bytes) -> GrantInfo:
-        """Store a grant for this node, to show it to its issuer.
+        """Store a grant issued to this node, to present when connecting to its issuer.
 
         Raises:
             IdentityError: the grant is invalid, expired or for another node.

@@ -111,7 +111,10 @@ class Breaker:
         self.last_failure: ActFailed | None = None
 
     def is_open(self, now_s: float) -> bool:
-        """Return True if no request may be sent now. After the pause, one trial request may."""
+        """Return whether the circuit breaker blocks requests.
+
+        One probe is allowed after a delay.
+        """
         if self._failures < FAILURES_MAX:
             return False
         if now_s < self._open_until:
@@ -129,7 +132,7 @@ class Breaker:
         return self._failures >= FAILURES_MAX
 
     def end_trial(self) -> None:
-        """Let the next request pass, because the trial has not failed."""
+        """Allow the next request, because the probe request did not fail."""
         self._open_until = 0.0
 
     def succeeded(self) -> None:
@@ -164,7 +167,10 @@ class RouteState:
 
 
 class Router:
-    """The node's `ModelPort`. If any route has a dialect, the caller must also run `side.run`."""
+    """Routes prompts to models (the node's `ModelPort`).
+
+    If any route has a dialect, the caller must also run `side.run`.
+    """
 
     def __init__(
         self, spec: RouterSpec, secrets: SecretsPort, side: SideProcess | None = None
@@ -295,7 +301,7 @@ class Router:
         return replace(other, why=f"{preferred.name} {why}")
 
     def _why_not(self, agent: str, profile: RouteProfile, preferred: Route) -> str | None:
-        """Return why a prompt should go to the fallback, or None."""
+        """Return why the fallback route should replace `preferred`, or None to keep `preferred`."""
         now_s = trio.current_time()
         name = preferred.name
         cost = preferred.ceiling

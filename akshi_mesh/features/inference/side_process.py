@@ -27,7 +27,7 @@ from sandbox.runtimes.native.side_program import running_side, side_policy
 log = structlog.get_logger()
 
 MEMORY_BYTES: Final = 1 << 30  # it needs 180 MB, and gets no images
-START_S: Final = 120.0  # to import the libraries: 3 s, but much more on a small, busy machine
+START_S: Final = 120.0  # importing the libraries takes 3 s, or far longer on a busy machine
 STALL_S: Final = 30.0  # without a PONG; the slowest known event takes one second
 PING_S: Final = 2.0  # the ping interval while prompts are in flight
 LINE_BYTES_MAX: Final = 4 * BYTES_MAX  # the total size of all frames for one prompt

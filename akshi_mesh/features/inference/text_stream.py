@@ -48,7 +48,7 @@ class TextStream:
         clean = []
         for data in in_utf8(text.removesuffix(self._half)):
             for redactor in self._redactors:
-                data = redactor.feed(data)  # noqa: PLW2901 - each works on the result of the last
+                data = redactor.feed(data)  # noqa: PLW2901 - the redactors are chained
             clean.append(self._decoder.decode(data))
             await settle()
         return "".join(clean)

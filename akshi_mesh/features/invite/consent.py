@@ -36,7 +36,7 @@ def public_relay(offset_s: int) -> BrokerUrl:
 
 
 def facts(url: BrokerUrl, *, accepts_no_jail: bool = False) -> list[str]:
-    """Return what an owner must know before this node uses the relay at `url`."""
+    """Return the notice to show the owner before this node uses the relay at `url`."""
     if url.address.host in PUBLIC_RELAYS:
         operator = (
             "it is run by n0, the makers of iroh, for development and hobby use, with rate "

@@ -113,7 +113,7 @@ def withdraw_open(database: Database) -> None:
 
 def _delete(database: Database, column: str, value: bytes) -> None:
     with database.transaction(fsync=True):
-        database.execute(f"DELETE FROM invitations WHERE {column} = ?", (value,))  # noqa: S608 - our own two names
+        database.execute(f"DELETE FROM invitations WHERE {column} = ?", (value,))  # noqa: S608 - trusted SQL
 
 
 class InviteService:
@@ -163,7 +163,7 @@ class InviteService:
         return self._secrets.get(peer, b"")
 
     def expects(self, peer: bytes) -> bool:
-        """Return True if an invitation is open, or `peer` may use one again."""
+        """Return whether a valid invitation exists that is unused, or that `peer` itself used."""
         found = self._rows(
             "WHERE until_ms > ? AND IFNULL(peer, ?2) = ?2", self._trust.now_ms(), peer
         )
@@ -504,7 +504,7 @@ class InviteService:
 
     def _rows(self, where: str = "", *values: Any) -> list[_Stored]:
         rows = self._database.rows(
-            "SELECT id, peer, used_ms, until_ms, name, rights, caps"  # noqa: S608 - our own text
+            "SELECT id, peer, used_ms, until_ms, name, rights, caps"  # noqa: S608 - trusted SQL
             f" FROM invitations {where}",
             values,
         )

@@ -57,7 +57,7 @@ class Ways:
 
     @contextmanager
     def adding(self, brokers: Sequence[BrokerUrl]) -> Iterator[None]:
-        """Use `brokers` in the block, and write them into runtime.toml if it ends well.
+        """Use `brokers` during the block, and save them to runtime.toml if it succeeds.
 
         Raises:
             Denied: the node would have too many brokers, or the file cannot be changed.

@@ -26,7 +26,7 @@ SHOWN_MAX: Final = 5  # authors listed by name; the rest are only counted
 def stored_notes(
     database: Database, journal: str, *, now_ms: int, name_of: Callable[[bytes], str]
 ) -> list[Note]:
-    """Return notes about missing entries that the database explains."""
+    """Explain why entries are missing, as far as the database shows."""
     forks = open_forks(database, journal)
     notes: list[Note] = []
     for _, author, index in forks[:SHOWN_MAX]:

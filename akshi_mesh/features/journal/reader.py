@@ -104,7 +104,7 @@ class JournalReader:
         return {"entries": entries, "after": after, "notes": notes}
 
     def notes(self, journal: str) -> list[Note]:
-        """Return notes about missing entries that the database explains."""
+        """Explain why entries are missing, as far as the database shows."""
         now_ms = self.now_ms
         return stored_notes(self.database, journal, now_ms=now_ms, name_of=self._writer)
 

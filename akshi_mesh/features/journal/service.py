@@ -67,11 +67,11 @@ class JournalService:
     clock: Callable[[], Moment]  # returns the current time
     name_of: Callable[[bytes], str]  # returns the name of a node, in any thread
     trusted: Callable[[], TrustStore] = TrustStore  # returns the trust file
-    keepers: "Keepers | None" = None  # of a running node
+    keepers: "Keepers | None" = None  # None if the node is stopped
     mesh: "SyncEngine | None" = None  # the engine of a running node, which writes entries
-    trust: TrustedNodes | None = None  # of a running node
-    trimmer: "JournalTrimmer | None" = None  # of a running node
-    agents: Collection[str] = ()  # of a running node; each has the journal with its name
+    trust: TrustedNodes | None = None  # None if the node is stopped
+    trimmer: "JournalTrimmer | None" = None  # None if the node is stopped
+    agents: Collection[str] = ()  # a running node's agents; each has a journal of the same name
     _last_search: tuple[object, SearchResult] = field(
         default=(None, SearchResult([], 0)), init=False
     )
@@ -363,7 +363,7 @@ class JournalService:
         return [{"text": f"entries may be missing: {error}", "hint": error.hint or ""}]
 
     def _shared_notes(self, journal: str, *, is_empty: bool) -> list[Note]:
-        """Return notes about missing entries that the links explain."""
+        """Explain why entries are missing, based on the state of connected peers."""
         if self.mesh is None:
             return []
         support = self.mesh.support

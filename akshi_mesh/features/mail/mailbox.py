@@ -27,7 +27,7 @@ from sandbox.pacing.rate import LoopShare
 
 BATCH: Final = 16  # messages per pull
 PULL_S: Final = 20  # how long the broker keeps a pull open
-PAUSE_FIRST_S: Final = 0.5  # after a refusal; it doubles
+PAUSE_FIRST_S: Final = 0.5  # initial backoff after a refusal; doubles each time
 PAUSE_MAX_S: Final = 10.0
 POLL_S: Final = 0.2  # interval for checking whether the mailbox is empty
 FRESH_S: Final = 1.0  # how long an "empty" result stays valid

@@ -31,7 +31,7 @@ from sync.support import Feature
 log = structlog.get_logger()
 
 GATHER_S: Final = 0.3  # batches a burst, and gives a direct link a chance to come up
-PAUSE_FIRST_S: Final = 1.0  # after a refusal; it doubles
+PAUSE_FIRST_S: Final = 1.0  # initial backoff after a refusal; doubles each time
 PAUSE_MAX_S: Final = 60.0
 POLL_S: Final = 300.0  # poll the wall clock, which keeps running during a suspend
 AT_ONCE: Final = 8  # peers being mailed concurrently

@@ -69,8 +69,8 @@ class MailService:
         self._to_me = f"{LETTERS}.{subject_name(self.mesh.me)}."
         self._mailboxes: list[Mailbox] = []
         self._watches: dict[BrokerUrl, ReadWatch] = defaultdict(ReadWatch)
-        self._wanted = trio.lowlevel.ParkingLot()  # of the tasks that serve `_watches`
-        self._held = trio.Event()  # tasks have come by mail
+        self._wanted = trio.lowlevel.ParkingLot()  # wakes the trio tasks that serve `_watches`
+        self._held = trio.Event()  # set when tasks arrive by mail
         self._all_read = trio.Event()
         self._lines = StrangerLogLimit()
         self.poster = Poster(

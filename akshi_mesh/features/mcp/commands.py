@@ -306,7 +306,7 @@ def install(
 
 
 def serve(
-    session: Session,  # noqa: ARG001 - as every command
+    session: Session,  # noqa: ARG001 - interface
     url: Annotated[str, Argument("URL", help="The node's MCP endpoint.")],
 ) -> None:
     """Bridge MCP between standard input and output and a node.

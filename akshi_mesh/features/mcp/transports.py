@@ -33,14 +33,14 @@ LINES_AT_ONCE: Final = 20  # burst of stderr lines to log, then one per second
 LAST_LINES_MAX: Final = 40  # enough to include the error above a Node stack trace
 LAST_WORDS_S: Final = 0.5  # time to drain stderr after stdout closes
 SHOWN_CHARS_MAX: Final = 300
-READ_CHARS_MAX: Final = 32 << 10  # of an error message; the longest encoding of a secret is shorter
+READ_CHARS_MAX: Final = 32 << 10  # per error message; exceeds the longest encoding of a secret
 LINE_BYTES_MAX: Final = RESULT_BYTES_MAX + (2 << 20)  # with room for escapes and unused fields
 MESSAGES_MAX: Final = 100  # in one line; only the oldest revisions allow more than one
-LOGGED_CHARS_MAX: Final = 500  # of a line on standard error
+LOGGED_CHARS_MAX: Final = 500  # per line of stderr
 ENDED_BY_ITSELF: Final = "exited unexpectedly"
 _READ_BYTES: Final = 16 << 10  # 0.3 ms to split into the shortest lines
 _STDERR_LINE_BYTES_MAX: Final = 64 << 10
-Ended = Callable[[str], None]  # with the reason
+Ended = Callable[[str], None]  # called with the reason
 Message = dict[str, Any]
 
 

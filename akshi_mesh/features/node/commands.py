@@ -163,7 +163,7 @@ def _status_rows(now: "NodeStatus") -> list[tuple[str, str]]:
         ("tasks  ", _counts(now["tasks"])),
         ("refused", refusals or "nothing"),
         ("loop   ", _describe_stalls(now["loop"])),
-        # A node that has not been restarted since an upgrade has no such key.
+        # The key is missing if the node is still running an older release.
         *([("disk   ", _disk(now["disk"]))] if now.get("disk") else []),
         *(
             [("log    ", f"{dropped} lines were dropped because stderr was blocked or unwritable")]

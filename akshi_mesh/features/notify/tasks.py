@@ -21,7 +21,7 @@ from sync.tasks.states import TaskState
 from sync.tasks.views import TaskView, TaskViews
 
 WATCHED_MAX: Final = 64  # the newest open tasks; polling them takes a few milliseconds
-CONTEXT_CHARS_MAX: Final = 200  # of a conversation's name in a link
+CONTEXT_CHARS_MAX: Final = 200  # maximum length of a conversation name in a link
 
 
 @dataclass(eq=False)

@@ -84,7 +84,7 @@ class PeersService:
         try:
             with self.database.transaction():
                 self.database.execute(
-                    f"INSERT INTO pending_peers ({_COLUMNS}) VALUES (?1, ?2, ?3, ?3, 1, 0)"  # noqa: S608 - our own names
+                    f"INSERT INTO pending_peers ({_COLUMNS}) VALUES (?1, ?2, ?3, ?3, 1, 0)"  # noqa: S608 - trusted SQL
                     " ON CONFLICT (peer) DO UPDATE SET source = ?2, last_ms = ?3,"
                     " knocks = knocks + 1",
                     (peer, source, now_ms),
@@ -164,7 +164,7 @@ class PeersService:
 
     def _rows(self) -> list[_Row]:
         rows: list[_Row] = self.database.rows(
-            f"SELECT {_COLUMNS} FROM pending_peers ORDER BY is_ignored, last_ms DESC, peer"  # noqa: S608 - our own names
+            f"SELECT {_COLUMNS} FROM pending_peers ORDER BY is_ignored, last_ms DESC, peer"  # noqa: S608 - trusted SQL
         )
         return [row for row in rows if not self.trust.store.is_on_file(row[0])]
 

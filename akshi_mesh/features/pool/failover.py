@@ -14,7 +14,7 @@ from typing import Final
 from sync.tasks.moving import MovableTable
 from sync.tasks.pools import OrderQueue
 
-POLL_S: Final = 1.0  # between two polls of the table
+POLL_S: Final = 1.0  # polling interval
 ASK_AFTER_S: Final = 3.0  # longer than the interval between regular capacity queries
 LOST_S: Final = 15.0
 RETURN_S: Final = 5.0  # grace period after all were silent, since we may have been offline
@@ -50,7 +50,7 @@ class Failover:
         self._anybody_s = now
         if member in self._heard_s:
             if now - self._heard_s[member] >= LOST_S:
-                self.lost = {}  # until the next poll
+                self.lost = {}  # the next poll recomputes it
             self._heard_s[member] = now
 
     def poll(self, now: float) -> Iterator[tuple[bytes, str]]:

@@ -60,7 +60,9 @@ class Offers:
         self._budget = TokenBucket(burst=ALL_CLAIMS_PER_S, per_s=ALL_CLAIMS_PER_S, now_s=0.0)
 
     async def find(self, tag: str, agent: str, count: int) -> set[bytes]:
-        """Make `count` offers at each broker, and return the keys that claim them."""
+        """Publish `count` work offers at each broker, and return the keys of nodes that claim
+        one.
+        """
         found: set[bytes] = set()
 
         async def offer(session: BrokerSession) -> None:

@@ -180,7 +180,7 @@ class Placer:
                 self.need(member)
 
     def _move(self, queue: OrderQueue, former: frozenset[bytes], task_ids: list[bytes]) -> None:
-        """Give the first of these tasks to a free member that has not had it."""
+        """Reassign the first of `task_ids` to an available pool member that is not in `former`."""
         others = [key for key in self._members(queue) if key not in former]
         member = self._choose(queue, others, len(task_ids)) if task_ids else None
         if member and task_ids and self.failover.may_move(now := trio.current_time()):

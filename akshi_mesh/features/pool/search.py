@@ -13,12 +13,12 @@ from akshi_mesh.transport.errors import DialFailed
 from sandbox.pacing.rate import TokenBucket
 from sync.tasks.pools import OrderQueue
 
-OFFERS_MAX: Final = 8  # at a time
-FROM_LIST_MAX: Final = 8  # dials at a time
+OFFERS_MAX: Final = 8  # concurrent offers
+FROM_LIST_MAX: Final = 8  # concurrent dials
 LINKED_ENOUGH: Final = 32  # with this many connected members, only claims trigger dials
 DIAL_S: Final = 10.0
 WAIT_S: Final = 1.0  # how long a search waits for dials; slower ones continue in the background
-REDIAL_S: Final = 10.0  # after a dial that has failed, or has found no member
+REDIAL_S: Final = 10.0  # delay after a dial that failed or did not reach a pool member
 TRIED_MAX: Final = 4_096  # keys; beyond this, all may be dialled again
 # Anyone on the broker can send a claim, so rate-limit the dials that claims trigger.
 CLAIMED_BURST: Final = 32

@@ -79,7 +79,7 @@ CREATE TABLE IF NOT EXISTS secret_revocations (
 ) STRICT, WITHOUT ROWID
 """,
 )
-ROWS_MAX: Final = 4_096  # 64 secrets times 64 agents; guess
+ROWS_MAX: Final = 4_096  # an estimate: 64 secrets for each of 64 agents
 FLUSH_S: Final = 1.0
 SEARCHED_BYTES: Final = 128 << 10  # per event loop step, which takes 1 to 5 ms
 OVERLAP_BYTES: Final = 32 << 10  # more than the longest encoding of a secret
@@ -101,7 +101,10 @@ def is_guessable(value: str) -> bool:
 
 
 def is_weak(value: str, formats: Sequence[str]) -> bool:
-    """Return whether `value`, or its password part in any of `formats`, is guessable."""
+    """Return whether the secret `value` is easy to guess.
+
+    If one of the header `formats` uses it for HTTP Basic authentication, the password is checked.
+    """
     return any(map(is_guessable, guessed_texts(value, formats or [PLAIN])))
 
 
@@ -435,7 +438,10 @@ class SecretUse:
 
 @dataclass(eq=False, repr=False)
 class Broker:
-    """The node's `SecretsPort`. Its `run` method flushes coalesced audit records."""
+    """Injects secrets into requests and detects leaks (the node's `SecretsPort`).
+
+    Its `run` method flushes coalesced audit records.
+    """
 
     known: KnownSecrets
     grants: SecretRevocations

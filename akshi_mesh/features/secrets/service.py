@@ -251,7 +251,7 @@ class SecretsService:
                     yield Lack(state="no-secret", why=why, hint=hint)
 
     def _known(self, name: str) -> tuple[SecretBinding, ...]:
-        """Return the endpoints for a secret that is set without an endpoint."""
+        """Return a secret's existing bindings, for use when it is set without an endpoint."""
         written = tuple(
             source.binding
             for source in self.sources

@@ -31,12 +31,12 @@ from sandbox.rules.endpoint import Url
 
 SECRETS_USER: Final = "telemetry"  # for `akshi-node secrets set NAME --agent telemetry`
 SPANS_MAX: Final = 4_096  # queue size; about 2 MB
-# Waiting spans of one trace, so that a busy agent cannot fill the queue.
+# Queued spans per trace, so that a busy agent cannot fill the queue.
 SPANS_OF_TRACE_MAX: Final = 512
 BATCH: Final = 512  # spans in one request
 SPANS_A_TURN: Final = 32  # serialized per event loop step, which takes 1 ms
 GATHER_S: Final = 2.0
-PAUSE_MAX_S: Final = 60.0  # between two attempts that fail
+PAUSE_MAX_S: Final = 60.0  # maximum backoff between failed exports
 ANSWER_S: Final = 10.0
 LAST_S: Final = 0.3  # time to flush at shutdown
 ANSWER_BYTES_MAX: Final = 65_536
@@ -65,7 +65,7 @@ class SpanExporter:
         self._secrets = secrets
         self._cleaned = cleaned
         self._waiting: deque[Span] = deque()
-        self._of_trace = Counter[str]()  # the waiting spans
+        self._of_trace = Counter[str]()  # queued spans per trace
         self._is_new = Signal()
         self._is_failing = False
         self._dropped = 0

@@ -42,7 +42,7 @@ FLEET: Final = 0x35  # message type
 REVOKED: Final = "akshi.fleet.revoked"
 ASK: Final = "akshi.fleet.ask"
 ASK_EVERY_S: Final = 600.0  # a cluster can lose a message during a partition
-ASK_AGAIN_S: Final = 2.0  # after no answer; it doubles up to ASK_AGAIN_S_MAX
+ASK_AGAIN_S: Final = 2.0  # initial retry delay; doubles up to ASK_AGAIN_S_MAX
 ASK_AGAIN_S_MAX: Final = 60.0
 CATCH_UP_S: Final = 3.0  # how long incoming mail waits for the latest revocation list
 HEAD_START_S: Final = 0.3  # how long to wait for the registrar before also asking the broker
@@ -117,7 +117,7 @@ class FleetLinks:
         self._is_of_fleet = is_of_fleet
         self._peers: dict[bytes, _Peer] = {}
         self._sessions: set[BrokerSession] = set()
-        self._changed = Signal()  # the fleets, or this node's membership
+        self._changed = Signal()  # fires when the fleets or this node's membership change
         self._answers = TokenBucket(burst=LISTS_PER_S_MAX, per_s=LISTS_PER_S_MAX, now_s=0.0)
         self._book.on_change.append(self._members_changed)
         self._book.on_list.append(self._spread)
@@ -183,7 +183,7 @@ class FleetLinks:
             log.debug("member.refused", did=str(Did(peer)), why=why)
         for theirs in event.has:
             if theirs.fleet in self._trust.store.fleets:
-                # Its rank never falls, so each list crosses a link at most once.
+                # The recorded rank never decreases, so each list is sent over a link at most once.
                 state.ranks[theirs.fleet] = max(
                     theirs.rank, state.ranks.get(theirs.fleet, _NO_LIST)
                 )

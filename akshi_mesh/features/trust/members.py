@@ -282,7 +282,7 @@ class MemberBook:
         with self._writing():
             self._delete([before] if before else [])
             marks = ", ".join("?" * len(row))
-            self._database.execute(f"INSERT INTO members VALUES ({marks})", row)  # noqa: S608 - only marks
+            self._database.execute(f"INSERT INTO members VALUES ({marks})", row)  # noqa: S608 - placeholders
             for tag in member.tags:
                 self._database.execute("INSERT INTO member_tags VALUES (?, ?)", (tag, key))
         if is_new:
@@ -421,11 +421,11 @@ class MemberBook:
         return self._database.rows(sql, params) if self._has_tables else ()
 
     def _members(self, rest: str, *params: object) -> list[KnownMember]:
-        rows = self._rows(f"SELECT {_COLUMNS} FROM members {rest}", *params)  # noqa: S608 - our own texts
+        rows = self._rows(f"SELECT {_COLUMNS} FROM members {rest}", *params)  # noqa: S608 - trusted SQL
         return [KnownMember._make((*row[:3], frozenset(row[3].split()), *row[4:])) for row in rows]
 
     def _keys(self, condition: str, *params: object) -> list[bytes]:
-        return [row[0] for row in self._rows(f"SELECT key FROM members WHERE {condition}", *params)]  # noqa: S608 - as above
+        return [row[0] for row in self._rows(f"SELECT key FROM members WHERE {condition}", *params)]  # noqa: S608 - trusted SQL
 
     def _paper(self, fleet: bytes) -> bytes | None:
         rows = self._rows("SELECT data FROM fleet_papers WHERE fleet = ?", fleet)

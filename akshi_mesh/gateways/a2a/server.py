@@ -378,7 +378,7 @@ class A2AServer:
                     pass
         return task_of(await self._api.call(call.caller, operations.get, task["id"]))
 
-    async def _extended_card(self, call: "_Call") -> Json:  # noqa: ARG002 - as every method
+    async def _extended_card(self, call: "_Call") -> Json:  # noqa: ARG002 - interface
         raise A2AError(errors.UNSUPPORTED, "there is no extended agent card; use the public card")
 
     async def _add_push(self, call: "_Call") -> Json:

@@ -24,7 +24,7 @@ _HOST: Final = re.compile(r"[a-z0-9.:-]+")  # the parser has already applied pun
 
 
 class _TooCostly(Exception):
-    """The parser has used up its steps."""
+    """Parsing the Markdown exceeded its step limit."""
 
 
 def to_html(text: str, shown: Callable[[str], str], *, is_final: bool = True) -> Markup:
@@ -99,7 +99,7 @@ def _restrain(tokens: Sequence[Token]) -> None:
             token.tag = "p"
             token.attrs = {"class": "heading"} if token.nesting == 1 else {}
         elif token.type == "fence":
-            token.info = ""  # it would become a class
+            token.info = ""  # it would be rendered as a CSS class
         elif style := token.attrs.pop("style", None):  # the CSP forbids inline styles
             token.attrs = {"class": "num"} if "right" in str(style) else {}
         if token.children:

@@ -392,7 +392,7 @@ def _routes() -> Iterator[tuple[Route, Get | Post]]:
                 yield Route(route.path, _unused, methods=methods), route
 
 
-async def _unused(request: Request) -> Response:  # noqa: ARG001 - as every route
+async def _unused(request: Request) -> Response:  # noqa: ARG001 - interface
     raise AssertionError("`_find` uses only the path of a route")
 
 
@@ -412,7 +412,7 @@ def _find(
     return "", Get("", _nothing_here), {}
 
 
-async def _nothing_here(view: View) -> Response:  # noqa: ARG001 - as every page
+async def _nothing_here(view: View) -> Response:  # noqa: ARG001 - interface
     raise NotFound("there is no such page")
 
 
@@ -421,7 +421,7 @@ async def _start_of_limited(view: View) -> Response:
     return view.go("/chat" if has_chat else "/approvals", flash=view.session.flash)
 
 
-async def _not_for_limited(view: View) -> Response:  # noqa: ARG001 - as every page
+async def _not_for_limited(view: View) -> Response:  # noqa: ARG001 - interface
     why = "this browser is paired only for chat and approvals"
     raise Denied(why, hint="akshi-node dashboard pair")
 

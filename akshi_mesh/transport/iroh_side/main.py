@@ -31,7 +31,7 @@ ONLINE_S: Final = 10.0  # time without the relay before reporting OFFLINE
 ONLINE_POLL_S: Final = 5.0
 PATH_POLL_S: Final = 1.0
 CALLS_MAX: Final = 64  # callers awaiting the node's decision; more are ignored
-ADDRESSES_MAX: Final = 256  # of peers; beyond this, the oldest is forgotten
+ADDRESSES_MAX: Final = 256  # cached peer addresses; the oldest is evicted first
 
 
 def main() -> None:
@@ -158,7 +158,7 @@ class _Carrier:
     ) -> tuple[iroh.Connection, iroh.BiStream]:
         connection = await (await incoming.accept()).connect()
         if connection.remote_id().to_bytes() != key:
-            connection.close(0, b"")  # so the next line fails
+            connection.close(0, b"")  # makes `accept_bi` below fail
         return connection, await connection.accept_bi()
 
     async def _hold(

@@ -132,7 +132,7 @@ class Word:
             return [Form(whole, weight=0.5 if len(base) == 1 else 1.0)]
         is_whole = len(base) == _HEAD_CHARS
         forms = [Form(whole), Form(base[:_HEAD_CHARS], True, 0.5, 0.6 if is_whole else 0.2)]
-        if len(base) > _HEAD_CHARS:  # an ending that we do not know may be a part of each stem
+        if len(base) > _HEAD_CHARS:  # the stem may include an unrecognized suffix
             forms.append(Form(base[: _HEAD_CHARS + 1], True, 0.3, 0.6))
         forms += [Form(variant[: words.STEM_CHARS], False, 0.5, 0.6) for variant in _joined(base)]
         if len(base) >= _HEAD_CHARS:
@@ -218,7 +218,7 @@ def subjects_of(text: str) -> set[str]:
 
 
 def points_back(question: str) -> bool:
-    """Return whether a question seems to be about the one before it."""
+    """Return whether a question seems to be a follow-up to the previous one."""
     return not _POINTING.isdisjoint(words_of(question)) or not subjects_of(question)
 
 

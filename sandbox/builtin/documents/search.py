@@ -13,11 +13,11 @@ from sandbox.builtin.documents.passages import Passage
 from sandbox.builtin.documents.query import Form, Word, as_typed, points_back, words_to_find
 from sandbox.builtin.documents.ranking import Fit, WordRanking
 
-PASSAGES_MAX, CHARS_MAX = 6, 4_000  # for the model
+PASSAGES_MAX, CHARS_MAX = 6, 4_000  # limits on the passages sent to the model
 CANDIDATES = 60
 # Limit on matches that FTS5 ranks. Common words only reorder the matches of rare words.
 MATCHES_MAX = 5_000
-SCORE_SHARE_MIN = 0.35  # of the best score; weaker passages only confuse a small model
+SCORE_SHARE_MIN = 0.35  # fraction of the best score; weaker passages confuse small models
 # Keyword matches must reach the share or the proof of a threshold: ENOUGH without embeddings, GOOD
 # to outrank the best semantic match, and SURE if there is no semantic match.
 ENOUGH = Fit(0.4, 1.5)

@@ -93,7 +93,7 @@ _ZYGOTE_PAUSE_S: Final = 0.05  # roughly the zygote's startup time
 class WasmImage:
     """A compiled component that workers can load."""
 
-    sha256: bytes  # of the wasm file, computed by this node
+    sha256: bytes  # hash of the wasm file, computed by this node
     code: Memfile
     code_id: str = ""  # for `WasmRuntime.kept`; empty if the code is not kept
     features: frozenset[str] = frozenset()  # the optional WebAssembly features that it needs
@@ -115,7 +115,7 @@ class PythonImage:
     """The compiled modules of a Python agent, for the shared runtime."""
 
     cid: str
-    sha256: bytes  # of the runtime and all modules
+    sha256: bytes  # hash of the runtime and all modules
     template: Template
     code_id: str = ""  # as in `WasmImage`
 

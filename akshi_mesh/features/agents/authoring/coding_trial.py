@@ -100,7 +100,7 @@ class _CodingTrial(ProgramTrial):
         await super()._wait_ended(program)
         self._end(f"it exited with code {self._code}{self._error_suffix()}")
 
-    async def _watch(self, program: Program, sockets: JailSockets) -> int | str:  # noqa: ARG002 - as its base
+    async def _watch(self, program: Program, sockets: JailSockets) -> int | str:  # noqa: ARG002 - interface
         with trio.move_on_after(PROMPT_S):
             await self._is_over.wait()
             return self._failure or 0

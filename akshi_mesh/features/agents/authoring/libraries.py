@@ -75,7 +75,7 @@ _STANDARD: Final = sys.stdlib_module_names - {*_REMOVED.split()} | {"annotationl
 
 @dataclass(frozen=True, slots=True, order=True)
 class Library:
-    """One resolved distribution; `digest` is the SHA-256 of its wheel."""
+    """A resolved Python distribution. `digest` is the SHA-256 of its wheel."""
 
     name: str
     version: str

@@ -44,7 +44,7 @@ def remove(
 
 
 def print_errors(session: Session, address: str, *, follow: bool, task: str) -> None:
-    """Print the errors of NODE/AGENT, which this node has deployed."""
+    """Print the errors of NODE/AGENT, a remote agent that this node deployed."""
     _require_feature()
     from akshi_mesh.features.deploy import operations
 

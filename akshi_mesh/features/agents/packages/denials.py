@@ -26,13 +26,13 @@ def spelled(rights: Iterable[str]) -> set[str]:
 
 
 def is_spelled(right: str) -> bool:
-    """Return True if `spelled` could have returned `right`. Raises MalformedInput."""
+    """Return whether `right` is a well-formed, known permission. May raise MalformedInput."""
     is_known = right == BUDGET or right.partition(":")[0] in set(Capability)
     return is_known and bool(spelled([right]))
 
 
 def is_denied(right: str, denied: Iterable[str]) -> bool:
-    """Return True if `right` would allow any part of what is `denied`.
+    """Return whether the permission `right` overlaps any permission in `denied`.
 
     >>> is_denied("http_fetch:*.example.org", ["http_fetch:GET a.example.org/v1"])
     True

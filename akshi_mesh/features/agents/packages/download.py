@@ -12,7 +12,7 @@ from akshi_mesh.http.client import HttpClient, RequestContext
 from sandbox.errors import MalformedInput, RequestFailed
 from sandbox.rules.endpoint import Url
 
-DOWNLOAD_S: Final = 600.0  # the largest package at 56 KB/s
+DOWNLOAD_S: Final = 600.0  # enough for the largest package at 56 KB/s
 SILENCE_S: Final = 30.0
 REDIRECTS_MAX: Final = 5
 _REDIRECTS: Final = frozenset({301, 302, 303, 307, 308})

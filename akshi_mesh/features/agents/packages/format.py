@@ -72,7 +72,7 @@ class WantedLimits(Record):
 
 @dataclass(frozen=True, slots=True)
 class WantedSchedule(Record):
-    """The keys of [agents.schedule] that mean the same on every node."""
+    """The [agents.schedule] settings that are portable between nodes."""
 
     every: Annotated[str | None, 1, Length(1, 200)] = None
     cron: Annotated[str | None, 2, Length(1, 200)] = None

@@ -141,7 +141,7 @@ class Attempts:
     commit: SharedCommit
     flushed: Flushed = trio.lowlevel.checkpoint_if_cancelled
     tracer: Tracer = OFF
-    token_of: Callable[[str], bytes] = lambda _: b""  # as `NodeHooks.token_of_client`
+    token_of: Callable[[str], bytes] = lambda _: b""  # see `NodeHooks.token_of_client`
     approvals: ports.ApprovalPort | None = None
     labels: ResultLabels | None = None
 
@@ -562,7 +562,7 @@ class DeadlockCheck:
             self._waiting.pop(wait, None)
 
     def would_deadlock(self, agent: str, targets: Collection[str]) -> bool:
-        """Return True if the wait of `agent` for all of `targets` would complete a cycle."""
+        """Return whether `agent` would deadlock by waiting for all of `targets`."""
         if self._count(agent) + 1 < self._slots(agent):
             return False
         return bool(targets) and all(self._reaches(target, agent) for target in targets)
@@ -632,9 +632,9 @@ class CallLog:
 
 @dataclass(eq=False, repr=False)
 class ParkingAdapter:
-    """The node's `ParkingPort`.
+    """Records which tasks are suspended while they wait (the node's `ParkingPort`).
 
-    A waiting task is not marked as running, so a crash never pauses it.
+    A waiting task is not marked as running, so it needs no `task resume` after a crash.
     """
 
     tables: TaskStore
@@ -761,7 +761,7 @@ class TaskAdapter:
         return waiter.agent, frozenset(task.agent for task in sent)
 
     @refuse_without_storage()
-    def cancel(self, *, task_id: bytes, id: str) -> None:  # noqa: ARG002 - as `wait`
+    def cancel(self, *, task_id: bytes, id: str) -> None:  # noqa: ARG002 - interface
         try:
             self.mesh.after_commit(self.mesh.tasks.cancel(bytes.fromhex(id), self.clock()))
         except UnknownTask as unknown:
@@ -790,7 +790,7 @@ class EntrySearch(Protocol):
 
 @dataclass(eq=False, repr=False)
 class JournalAdapter:
-    """The node's `JournalPort`. Each agent uses the journal that has its name.
+    """Gives each agent access to the journal that has its name (the node's `JournalPort`).
 
     `keys` contains each agent's key for signing entries. `fetch` pulls a journal from the fleet.
     """

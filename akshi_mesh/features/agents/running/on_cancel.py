@@ -34,7 +34,9 @@ AT_ONCE: Final = 8  # concurrent requests; removing trust in a peer cancels all 
 
 @dataclass(eq=False, repr=False)
 class CancelRequests:
-    """The node's `OnCancelPort`. Start it with ``await nursery.start(requests.run)``.
+    """Sends the requests that agents registered for a task's cancellation (`OnCancelPort`).
+
+    Start it with ``await nursery.start(requests.run)``.
 
     Attributes:
         view: returns a task that this node received.

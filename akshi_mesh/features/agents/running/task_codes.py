@@ -40,7 +40,9 @@ _DELETE_ENDED: Final = """
 
 
 class TaskCodes:
-    """The node's `CodePort`. Start it with ``await nursery.start(codes.run)``.
+    """Tracks which version of an agent's code each task uses (the node's `CodePort`).
+
+    Start it with ``await nursery.start(codes.run)``.
 
     `agents` is a live view of the names of the node's agents.
     """

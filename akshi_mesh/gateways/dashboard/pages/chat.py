@@ -40,7 +40,7 @@ if has("blob", "operations"):
 if has("directory", "operations"):
     from akshi_mesh.features.directory import operations as directory_operations
 
-PAGE: Final = 30  # conversations
+PAGE: Final = 30  # conversations per page
 APPROVALS_MAX: Final = 8  # approval requests displayed at a time
 LIVE_S: Final = 20.0  # stream duration; the server cancels requests after 30 s
 POLL_S: Final = 0.5  # how long to wait for text before checking for other changes

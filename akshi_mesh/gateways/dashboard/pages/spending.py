@@ -76,7 +76,7 @@ def _caps(info: "SpendInfo") -> Iterable[CapUse]:
 
 
 def _spaced(money: Money) -> str:
-    """Return an amount such as ``2.00 EUR``."""
+    """Format an amount of money, such as ``2.00 EUR``."""
     return f"{str(money).removesuffix(money.currency)} {money.currency}"
 
 
