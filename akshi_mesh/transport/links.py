@@ -742,9 +742,7 @@ class Links:
         return self.is_neighbour(peer) and self.send(peer, message_type, body)
 
     def _report_neighbours(self) -> None:
-        """Notify the reconnect policy when the first direct link or broker appears or the last is
-        lost.
-        """
+        """Notify the reconnect policy on the first direct link or broker, or losing the last."""
         exist = bool(self.brokers.urls) or any(map(self.is_neighbour, self._current))
         if exist != self.has_neighbours:
             self.has_neighbours = exist

@@ -46,7 +46,7 @@ class PdfFile:
         except pypdfium2.PdfiumError as failure:
             if failure.err_code in (raw.FPDF_ERR_PASSWORD, raw.FPDF_ERR_SECURITY):
                 raise NotReadable("it is encrypted", "save a copy without a password") from None
-            raise NotReadable("it is broken, or no PDF", "get the file again") from None
+            raise NotReadable("it is corrupt or not a PDF", "get the file again") from None
         self._pdf.init_forms()
         self._has_ocr = has_ocr
         self.pages = len(self._pdf)

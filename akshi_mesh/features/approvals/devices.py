@@ -75,9 +75,7 @@ class DeviceRules:
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Offer "always allow" rules to own devices and write the accepted ones, until
-        cancelled.
-        """
+        """Offer "always allow" rules to own devices and save accepted ones, until cancelled."""
         task_status.started()
         while True:
             changed = self._has_work.watch()

@@ -60,9 +60,7 @@ class Offers:
         self._budget = TokenBucket(burst=ALL_CLAIMS_PER_S, per_s=ALL_CLAIMS_PER_S, now_s=0.0)
 
     async def find(self, tag: str, agent: str, count: int) -> set[bytes]:
-        """Publish `count` work offers at each broker, and return the keys of nodes that claim
-        one.
-        """
+        """Publish `count` work offers at each broker, and return the claimants' keys."""
         found: set[bytes] = set()
 
         async def offer(session: BrokerSession) -> None:

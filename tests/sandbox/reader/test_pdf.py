@@ -218,7 +218,7 @@ def test_a_long_pdf_comes_in_turns() -> None:
 
 def test_a_damaged_pdf_gives_an_answer() -> None:
     dice, whole = random.Random(35), pdf(line(b"tea"), FULL_PAGE)
-    assert read(b"<html>404</html>", "a.pdf") == ([], [(0, 0, "it is broken, or no PDF")])
+    assert read(b"<html>404</html>", "a.pdf") == ([], [(0, 0, "it is corrupt or not a PDF")])
     for _ in range(100):
         data = bytearray(whole[: dice.randrange(len(whole) // 2, 2 * len(whole))])
         data[dice.randrange(9, len(data))] = dice.randrange(256)
