@@ -123,6 +123,7 @@ nav:
           - Pass-through requests: docs/reference/passed-requests.md
           - Mesh: docs/reference/mesh.md
           - Fleets: docs/reference/fleets.md
+          - Packages: docs/reference/packages.md
           - Node: docs/reference/node.md
       - Releases:
           - Release notes: CHANGELOG.md
