@@ -45,8 +45,8 @@ def test_spec_grants_has_the_computed_bytes() -> None:
 
 def test_spec_grants_has_the_limits_of_the_code() -> None:
     assert f"1 to {LINKS_MAX} byte strings, at most {CHAIN_BYTES_MAX:,} bytes" in PAGE
-    assert f"at most {CAPS_MAX} texts" in PAGE
-    assert f"at most {RIGHTS_MAX} texts `a2a:GLOB`" in PAGE
+    assert f"at most {CAPS_MAX} strings" in PAGE
+    assert f"at most {RIGHTS_MAX} strings `a2a:GLOB`" in PAGE
     assert LIFE_MS_MAX == 24 * 3_600_000
     for name in Capability:
         assert f"`{name}`" in PAGE

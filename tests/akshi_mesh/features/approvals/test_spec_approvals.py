@@ -55,13 +55,13 @@ def test_spec_approvals_has_the_computed_bytes() -> None:
 def test_spec_approvals_has_the_limits_of_the_code() -> None:
     words = " ".join(PAGE.split())
     assert f"at most {approvals.TEXT_BYTES_MAX} bytes of UTF-8" in words
-    assert f"{approvals.PENDING_PER_AGENT_MAX} open approval requests an agent" in words
+    assert f"{approvals.PENDING_PER_AGENT_MAX} open approval requests per agent" in words
     assert approvals.PAUSE_MS == 2_000
     assert approvals.PAUSE_MS_MAX == 600_000
     assert approvals.MEMORY_MS == 3_600_000
     assert f"of more than {approvals.SECRETS_MAX}" in words
     assert f"at most {approvals.SHOWN_BYTES_MAX:,} bytes" in words
-    assert f"at most {remote.PER_PEER_MAX} approval requests of one peer" in words
+    assert f"at most {remote.PER_PEER_MAX} approval requests per peer" in words
     assert f"every {remote.RETRY_S:.0f} s" in words
     for state in ApprovalState:
         assert state.value in PAGE
