@@ -40,7 +40,7 @@ OptionalPeer = Annotated[str | None, Argument(metavar="PEER")]
 
 @command(app, "tour")
 def tour(session: Session) -> None:
-    """Demonstrate trust, sandboxing, approvals and crash recovery on three real nodes.
+    """Demonstrate trust, sandboxing, approvals and crash recovery.
 
     The tour needs no model, network or input, and fails if a step has an unexpected result.
 
@@ -72,7 +72,7 @@ def demo(
     ] = DEFAULT_CORPUS,
     question: Annotated[str, Option("--question", metavar="TEXT")] = DEFAULT_QUESTION,
 ) -> None:
-    """Search documents that are spread over several nodes, without moving the files.
+    """Search documents on several nodes, without moving the files.
 
     Example: akshi-node testnet demo --question "how is a key stored"
     """
@@ -163,7 +163,7 @@ def up(
 
 @command(app, "list")
 def list_(session: Session) -> None:
-    """List the nodes of the running testnet, with their state, links and home.
+    """List the testnet's nodes, with their state, links and home.
 
     Example: akshi-node testnet list
     """
@@ -178,7 +178,7 @@ def logs(
     node: OptionalNode = None,
     follow: Annotated[bool, Option("--follow", "-f", help="Keep printing new lines.")] = False,
 ) -> None:
-    """Print the log of one testnet node, or the interleaved logs of all nodes.
+    """Print one node's log, or the interleaved logs of all nodes.
 
     Example: akshi-node testnet logs node-2 --follow
     """
@@ -210,7 +210,7 @@ def kill(session: Session, *, node: NodeArgument) -> None:
 
 @command(app, "restart")
 def restart(session: Session, *, node: NodeArgument) -> None:
-    """Start a testnet node again with the same key and data, stopping it first if necessary.
+    """Restart a running or killed node, with the same key and data.
 
     Example: akshi-node testnet restart node-2
     """
@@ -219,7 +219,7 @@ def restart(session: Session, *, node: NodeArgument) -> None:
 
 @command(app, "cut")
 def cut(session: Session, *, node: NodeArgument, peer: OptionalPeer = None) -> None:
-    """Disconnect a testnet node from all others, or cut only its direct link to PEER.
+    """Disconnect a node from all others, or cut its direct link to PEER.
 
     Two nodes that still have a common peer reconnect through that peer.
 
@@ -230,7 +230,7 @@ def cut(session: Session, *, node: NodeArgument, peer: OptionalPeer = None) -> N
 
 @command(app, "heal")
 def heal(session: Session, *, node: OptionalNode = None, peer: OptionalPeer = None) -> None:
-    """Restore all cut links, those of NODE, or the link between NODE and PEER.
+    """Restore all cut links, NODE's links, or its link to PEER.
 
     Example: akshi-node testnet heal
     """

@@ -376,7 +376,7 @@ async def list_(agents: "AgentService") -> list[AgentInfo]:
 
 @operations.reads()
 async def show(agents: "AgentService", agent: str) -> AgentInfo:
-    """Show an agent's limits and its resource usage since the node started.
+    """Show an agent's limits and resource usage since the node started.
 
     Example: akshi-node agents show reader
     """
@@ -749,7 +749,7 @@ async def update(
 
 @operations.changes(offline=True, timeout_s=INSTALL_S)
 async def rollback(agents: "StoppedAgents", agent: str) -> InstalledAgent:
-    """Restore an agent's previous code, keeping its permissions and data."""
+    """Restore an agent's previous code, keeping permissions and data."""
     from akshi_mesh.features.agents.changes import install
 
     return await agents.local.run(install.rollback, agent)

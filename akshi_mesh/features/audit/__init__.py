@@ -1,4 +1,4 @@
-"""Read, sign and export the tamper-evident log of actions, refusals, approvals and payments.
+"""Read, verify and export the tamper-evident audit log.
 
 Features write to the log through `akshi_mesh.storage.audit_log`. Start with `reader.py`.
 

@@ -1,4 +1,4 @@
-"""Tokens that let A2A clients, assistants and scripts use this node's agents and models.
+"""Manage API tokens for this node's agents and models.
 
 Start with `service.py`. The protocols are implemented in `gateways/`, which is only imported once
 there is a client.

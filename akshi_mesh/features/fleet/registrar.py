@@ -287,7 +287,7 @@ class Registrar:
         if not is_petname(name):
             raise Denied(
                 "a fleet member's name must have at most 64 characters: letters, digits, "
-                "'.', '_' or '-'"
+                "'.', '_' or '-'; 'self' is reserved"
             )
         endings = [*map(str, range(2, NUMBERED_MAX + 1)), request.key[:4].hex()]
         others = [f"{name[:55]}-{ending}" for ending in endings] if request.is_name_loose else []

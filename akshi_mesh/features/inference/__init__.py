@@ -1,4 +1,4 @@
-"""Route prompts to language models, and add, list and test those models.
+"""Add, list and test the language models that agents use.
 
 A configured model is called a route. Start with `router.py`.
 

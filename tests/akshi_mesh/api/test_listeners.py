@@ -106,5 +106,8 @@ def test_a_node_may_run_as_a_user_that_the_program_names(
 
 def test_a_node_says_who_has_its_port(taken: socket.socket) -> None:
     config = ListenerConfig(port=taken.getsockname()[1])
-    with pytest.raises(Unavailable, match=f"user {STRANGER} listens"), listening(config, "clients"):
+    with (
+        pytest.raises(Unavailable, match=f"user {STRANGER} is listening"),
+        listening(config, "clients"),
+    ):
         pass

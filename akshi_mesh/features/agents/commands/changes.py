@@ -179,7 +179,7 @@ def add(
     resume: ResumeOption = None,
     defaults: DefaultsOption = None,
 ) -> None:
-    """Add an agent to runtime.toml, and start it if the node is running.
+    """Add an agent, and start it if the node is running.
 
     You are prompted for each capability that the agent uses and --allow does not grant. Without a
     terminal, the answer is no. The project's dependencies are installed next to the agent. Tier 2
@@ -400,7 +400,7 @@ def rollback(
     everywhere: EverywhereOption = False,
     wait: WaitOption = DEPLOY_WAIT_S,
 ) -> None:
-    """Restore an agent's previous code, keeping its permissions and data.
+    """Restore an agent's previous code, keeping permissions and data.
 
     With --to or --everywhere, undo its last deployment on other nodes instead.
 
