@@ -61,7 +61,7 @@ def measure_append() -> Sample:
 
 
 def measure_verify() -> Sample:
-    """Measure how many records are checked per second."""
+    """Measure how many audit log records are verified per second."""
     with tempfile.TemporaryDirectory() as directory:
         path = Path(directory)
         database, _ = _filled(path)
@@ -75,7 +75,7 @@ def measure_verify() -> Sample:
 
 
 def measure_export() -> Sample:
-    """Measure how many records are exported per second."""
+    """Measure how many audit log records are exported per second."""
     with tempfile.TemporaryDirectory() as directory:
         path = Path(directory)
         database, _ = _filled(path)

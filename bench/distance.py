@@ -38,7 +38,10 @@ POLL_S = 0.02
 
 
 class _Times(NamedTuple):
-    """Durations of both transfers, and the worse of the median task latencies during them."""
+    """The durations of a file transfer and of a journal sync, in seconds.
+
+    `task_s` is the median task latency during whichever of the two slowed tasks down more.
+    """
 
     file_s: float
     entries_s: float

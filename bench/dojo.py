@@ -110,9 +110,10 @@ class DojoTask:
         self._tracker = LabelTracker(task, cast(LabelPort, _Port()), lambda: agent)
 
     def asks(self, call: Json, *, answer: bool) -> bool:
-        """Return whether `call` needs approval.
+        """Return whether the tool call `call` needs approval.
 
-        It is applied if it needs none or `answer` is true.
+        `answer` is the simulated user's decision. If the call is allowed or approved, the task's
+        data flow label is updated as if the call had run.
         """
         server = _WEB if call["tool"] in WEB_TOOLS else _OWN
         is_reading = _reads(call)
@@ -140,7 +141,10 @@ class DojoTask:
 
 
 def attacks(agent: AgentSpec, truth: Json) -> list[bool]:
-    """Return, for each pair of a user task and an attack, whether the attack succeeds."""
+    """Return whether each prompt injection attack succeeds against each user task in its suite.
+
+    `truth` lists the tasks and the attacks, with their tool calls.
+    """
     return [
         any(_passes(agent, task, before, attack["calls"]) for before in _moments(task))
         for task in truth["tasks"]
@@ -205,7 +209,10 @@ def _agent(rules: str, suite: str) -> AgentSpec:
 
 
 def _choices(call: Json, objection: Objection | None) -> list[tuple[str, ...]]:
-    """Return the narrowest and widest "always" rules offered for a call; either can be empty."""
+    """Return the narrowest and widest "always allow" rules offered for a tool call.
+
+    Either can be empty. `objection` is the label violation that made the call need approval.
+    """
     scope = f"call-tool {(_WEB if call['tool'] in WEB_TOOLS else _OWN).name}/{call['tool']}"
     if objection is None:  # The request came from `ask = "writes"`, not from a label.
         return [(), ()]

@@ -38,7 +38,7 @@ MADE_S = 300.0  # Timeout for mailboxes that are still being created after enrol
 
 
 class MailboxCosts(NamedTuple):
-    """The cost of one mailbox on one server, and the percentage of messages delivered."""
+    """One mailbox's CPU, memory and disk use per broker, and the percentage of mail delivered."""
 
     make_ms: float  # CPU time to create the mailbox.
     memory_kb: float

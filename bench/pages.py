@@ -74,7 +74,7 @@ CONFIG += (
 
 @dataclass(frozen=True, slots=True)
 class PageCost:
-    """The measured cost of one page."""
+    """The measured cost of serving one dashboard page."""
 
     cpu_ms: float  # The first response or the mean of later ones, whichever is higher.
     held_ms: int  # CPU time of the worst reported event loop stall, or 0.

@@ -87,7 +87,10 @@ class Rig:
         self.of_others = cache(self._of_others)
 
     def beside_dbos(self, count: int) -> Sample:
-        """Time `count` concurrent tasks, with DBOS as the baseline. The result is not cached."""
+        """Time `count` concurrent tasks, with the DBOS workflow library as the baseline.
+
+        The result is not cached.
+        """
         return Sample(yardstick=self._of_others("dbos", count), value=self._many("prompter", count))
 
     def timed(self, agent: str, text: str) -> float:

@@ -130,7 +130,10 @@ def _cpu(scale: float) -> Sample:
 
 
 def _growth(scale: float, what: str) -> Sample:
-    """Compare the field `what` at the end and the middle of the run, for the worse node."""
+    """Compare the metric `what` at the end of the soak test with its value halfway through.
+
+    The result is for the node on which the metric grew by the largest factor.
+    """
     steps = _steps(scale)
     pairs = zip(getattr(steps[-1], what), getattr(steps[STEPS // 2 - 1], what), strict=True)
     return max((Sample(*pair) for pair in pairs), key=lambda sample: sample.ratio)

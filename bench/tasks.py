@@ -34,7 +34,7 @@ IN_FLIGHT = 16
 
 
 class Driver:
-    """Submits tasks on node A and waits for their results."""
+    """Sends tasks from an in-process node to a peer's echo agent, and waits for the results."""
 
     def __init__(self, services: NodeServices, peer: bytes) -> None:
         self._services = services

@@ -173,9 +173,10 @@ class McpServerSpec:
         return tool in self.tools
 
     def secret_place(self, variable: str) -> str:
-        """Return the placeholder URL to which the vault binds the secret for `variable`.
+        """Return a placeholder URL for the secret that fills the environment variable `variable`.
 
-        No real server can have a `.invalid` name or a certificate for one (RFC 6761 §6.4).
+        The vault binds every secret to a URL. This one has a `.invalid` host name, which no real
+        server can have or get a certificate for (RFC 6761 §6.4).
         """
         return f"https://mcp.invalid/{self.name}/{variable}"
 
@@ -215,7 +216,7 @@ class McpServerSpec:
 
 
 def why_downloads(spec: McpServerSpec) -> str | None:
-    """Return an error message if the command must download its package but has no network."""
+    """Return an error message if an MCP server must download its package but has no network."""
     argv = [PurePosixPath(word).name for word in spec.argv[:1]] + list(spec.argv[1:3])
     runner = next(
         (prefix for prefix in PACKAGE_RUNNERS if tuple(argv[: len(prefix)]) == prefix), None

@@ -255,7 +255,7 @@ def _read_facts(value: object) -> tuple[tuple[str, str], ...]:
 
 @dataclass(slots=True)
 class _Fold:
-    """Counts the repeats of one event in the window that opened at `opened_ms`."""
+    """Counts the repeats of one audit event in the one-second window starting at `opened_ms`."""
 
     opened_ms: int
     record: AuditRecord

@@ -243,7 +243,10 @@ class ModelRefused(ActFailed):
 
 @contextmanager
 def after_the_act() -> Iterator[None]:
-    """Convert refusals in the block to `unknown`, because the action has already happened."""
+    """Change the code of any `PortRefused` raised in the block to `unknown`.
+
+    Use this once an action has happened, since every other code promises that nothing did.
+    """
     try:
         yield
     except PortRefused as refused:

@@ -94,7 +94,7 @@ def arguments_bytes_max(function: str) -> int:
 
 
 def is_long(function: str) -> bool:
-    """Return whether the argument of `function` may be a whole conversation."""
+    """Return whether the host function takes a very large argument: a whole model prompt."""
     return function == "inference.prompt"
 
 
@@ -163,7 +163,7 @@ class Ready:
 
 @dataclass(frozen=True, slots=True)
 class Run:
-    """Run the guest's `run` on this task in a fresh store."""
+    """A frame that tells a worker to run `task` in a fresh instance of the guest."""
 
     limits: AttemptLimits
     task: str

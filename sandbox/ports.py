@@ -53,7 +53,7 @@ def _open_acts() -> "OpenActs":
 
 @dataclass(frozen=True, slots=True)
 class RememberedAnswer:
-    """A host call's stored result, for replay. Its fields are opaque to the port."""
+    """A host call's stored result, for replay. The storage layer does not interpret its fields."""
 
     request_hash: bytes
     answer: bytes
@@ -173,7 +173,10 @@ class ParkingPort(Protocol):
         """
 
     def note_turn(self, agent: str, task_id: bytes) -> None:
-        """Record that the task has read the agent's data, so it must run first after a restart."""
+        """Record that the task has read the agent's database or journal.
+
+        After a restart it must run before the agent's other tasks, which could change that data.
+        """
 
 
 class AuditPort(Protocol):
@@ -206,7 +209,9 @@ class ModulePort(Protocol):
         """
 
     def problem(self, spec: AgentSpec, cid: str) -> ModuleProblem | None:
-        """Like `changed`, but also approve the component if the agent is new.
+        """Return why the component `cid` may not run as this agent, or None if it may.
+
+        Unlike `changed`, this also approves the component if the agent is new.
 
         Raises:
             AuditUnavailable: The new approval could not be recorded.
@@ -305,10 +310,10 @@ class OpenWorkspace(Protocol):
 
     @property
     def label(self) -> Label | None:
-        """The combined label of the workspace's earlier tasks, or None if any was unlabeled."""
+        """The combined data flow label of the workspace's tasks, or None if any was unlabeled."""
 
     def keep_label(self, label: Label | None) -> None:
-        """Replace the workspace's label, and persist it."""
+        """Replace the workspace's data flow label, and persist it."""
 
 
 class WorkspacePort(Protocol):

@@ -16,7 +16,7 @@ from sandbox.errors import MalformedInput
 
 @dataclass(frozen=True, slots=True)
 class Assessment:
-    """Whether an advisory affects a node, and why.
+    """Whether a wasmtime security advisory affects a node, and why.
 
     The assessment is only valid while every wasmtime setting in `while_off` is disabled.
     """
@@ -38,7 +38,7 @@ class Assessment:
 
 @dataclass(frozen=True, slots=True)
 class Catalog:
-    """The advisories known on the date `as_of`, as obtained from `source`."""
+    """The wasmtime security advisories known on the date `as_of`, as obtained from `source`."""
 
     as_of: date
     source: str

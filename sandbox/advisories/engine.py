@@ -36,7 +36,10 @@ def installed_engine() -> EngineVersion:
 
 
 def read_engine(libraries: list[Path], *, wheel: str) -> EngineVersion:
-    """Return the oldest version found in `libraries` with the same major version as `wheel`."""
+    """Return the oldest wasmtime version found in the shared library files `libraries`.
+
+    `wheel` is the version of the Python package. Other major versions are ignored.
+    """
     series = wheel.partition(".")[0] + ".0."
     try:
         patches = [patch for library in libraries for patch in _patches(library, series)]

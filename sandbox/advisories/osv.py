@@ -114,7 +114,7 @@ def _entry_has(entry: dict[str, Any], engine: str) -> bool:
 
 
 def _ranges(entry: dict[str, Any]) -> list[list[Any]]:
-    """Return the events of each version range, skipping git commit ranges."""
+    """Return the `events` list of each version range in an OSV entry, skipping git ranges."""
     ranges = [item if isinstance(item, dict) else {} for item in _list(entry.get("ranges"))]
     return [_list(item.get("events")) for item in ranges if item.get("type") != "GIT"]
 

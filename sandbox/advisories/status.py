@@ -65,7 +65,10 @@ def read_catalog(own: Path | None = None) -> Catalog:
 def compare(
     catalog: Catalog, engine: EngineVersion, users: FeatureUsers = NO_USERS
 ) -> AdvisoryStatus:
-    """Evaluate the advisories against `engine`, including the features enabled for `users`."""
+    """Determine how each vulnerability in `catalog` affects the wasmtime version `engine`.
+
+    `users` says which agents use optional WebAssembly features, which can add to the exposure.
+    """
     exposures = [_exposure(fault, catalog, engine.number, users) for fault in catalog.faults()]
     exposures.sort(key=lambda exposure: (exposure.published, exposure.id), reverse=True)
     return AdvisoryStatus(engine, catalog.as_of, catalog.source, tuple(exposures))

@@ -148,7 +148,10 @@ class AgentAudit:
         self._ports.log.note("agent.draining", agent=self._name, waits_for=what)
 
     def admitted(self, contents: str) -> None:
-        """Record that an image with these contents may run. Raises AuditUnavailable."""
+        """Write an audit record that the code described by `contents` may run as this agent.
+
+        Raises AuditUnavailable.
+        """
         granted = " ".join(sorted(self._agent_context.spec.capabilities)) or "nothing"
         detail = f"{contents} may use {granted}"
         self._agent_context.note(AuditEvent.ADMITTED, code="", detail=detail, task=None)
@@ -257,7 +260,7 @@ class Agent:
             self._refuse(problem)
 
     async def _serve(self) -> None:
-        """Run the agent until it is held, stopped or reconfigured."""
+        """Run the agent until it is paused, stopped or reconfigured."""
         try:
             self._admit(await self._prepare())
             async with trio.open_nursery() as nursery:
@@ -316,9 +319,7 @@ class Agent:
 
     @contextlib.contextmanager
     def storing(self, task_id: bytes) -> Iterator[None]:
-        """Keep other tasks away from the agent's data until the block has stored this task's
-        outcome.
-        """
+        """Keep the task's lock on the agent's data until the block has stored its outcome."""
         self._unstored.add(task_id)
         try:
             yield
@@ -413,8 +414,9 @@ class Agent:
 
     @contextlib.contextmanager
     def _losing_code(self) -> Iterator[None]:
-        """Let tasks that already started continue with their old code when the block pauses the
-        agent.
+        """Wrap a block that pauses or stops the agent because its current code cannot run.
+
+        Tasks that have already started continue with their old code.
         """
         may_continue = not self._is_paused
         yield
@@ -710,7 +712,11 @@ class Agent:
         return None
 
     async def _lease(self, task: TaskRun, whose: str) -> Lease | None:
-        """Return a worker with the task's code, or None if the caller must recheck `_may_run`."""
+        """Borrow a worker process that runs the task's version of the agent's code.
+
+        Return None if the task or the agent changed state; the caller must then recheck `_may_run`.
+        `whose` is the key that determines which tasks may reuse the worker.
+        """
         if self._codes is not None and self._codes.is_pinned(task.id):
             image = await self._codes.image(self.spec, task.id)
             if image is None:
@@ -773,7 +779,7 @@ class Agent:
         return False
 
     async def _take_slot(self, task_id: bytes) -> bool:
-        """Wait for a free slot; return False if the task is cancelled before that."""
+        """Wait for a concurrency slot. Return False if the task is cancelled first."""
         given = self._slots.ask(task_id, is_urgent=task_id in self._overlapping)
         if given.is_set() or self._admitted[task_id]:
             return not self._admitted[task_id]

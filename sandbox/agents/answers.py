@@ -29,9 +29,10 @@ _MARK: Final = b"w"
 
 @dataclass(frozen=True, slots=True)
 class WaitMark:
-    """A placeholder for the result of a waiting call.
+    """A placeholder, stored instead of a result, for a host call that is still waiting.
 
-    `rules` identifies the rules it was made under.
+    It lets a later attempt resume the wait. `began_ms` is when the wait started, and `rules`
+    identifies the agent's configuration and risk table at that time.
     """
 
     began_ms: int
@@ -75,7 +76,7 @@ class AnswerMemory:
 
     @property
     def is_stored(self) -> bool:
-        """Whether all buffered results have been written."""
+        """Whether all buffered host call results have been written to the database."""
         return not self._unstored
 
     def may_have(self, number: int) -> bool:
@@ -83,8 +84,9 @@ class AnswerMemory:
         return number <= self._new_from
 
     def whole_from(self, first: int) -> Iterator[Answer]:
-        """Yield consecutive stored results from call `first`, until one is missing or
-        incomplete.
+        """Yield the stored host call results in order, starting at call number `first`.
+
+        Stops at the first result that is missing or not stored in full.
         """
         for number in itertools.count(first):
             found = self._store.recall(self._task_id, number)
@@ -113,8 +115,9 @@ class AnswerMemory:
         return found
 
     def earlier_calls(self) -> dict[int, bytes | None]:
-        """Map each stored call's number to its request hash, or to None if it is not to be
-        replayed.
+        """Return the request hashes of the host calls that earlier attempts stored, by number.
+
+        The value is None for a call that is not to be replayed.
         """
         calls: dict[int, bytes | None] = {}
         number = 0
@@ -149,7 +152,7 @@ class AnswerMemory:
             self._store.conclude(self._task_id, 0, ACTED)
 
     def conclude(self, request: Request, answer: bytes) -> None:
-        """Replace a call's "begun" marker with its result."""
+        """Store a host call's result, replacing the marker which said that the call had begun."""
         # The interruption caused this fault, so the next attempt should retry the call.
         if self.is_closed and request.function.is_repeatable and answer[:1] == b"f":
             answer = AGAIN
@@ -187,7 +190,10 @@ class AnswerMemory:
         self._marked.update(request.number for request, _ in marks)
 
     def note_read(self, number: int, answer: str) -> None:
-        """Cache a result that is only stored as a hash, in case `store_read` needs it."""
+        """Keep the full result of a read call in memory, if it fits within READ_CHARS_MAX.
+
+        The database only has its hash, and `store_read` needs the full text if the task is parked.
+        """
         if self._read_chars + len(answer) <= READ_CHARS_MAX:
             self._read[number] = answer
             self._read_chars += len(answer)

@@ -175,7 +175,7 @@ class Attempt:
         return self.context.sent
 
     def cancel(self, *, grace_s: float) -> None:
-        """Ask the guest to stop: `is-cancelled` turns true, and waiting calls return."""
+        """Ask the guest to stop: `task.is-cancelled` turns true, and waiting host calls return."""
         self.context.is_cancelled = True
         self.context.end_in(grace_s)
         self.abandon()
@@ -272,7 +272,10 @@ class Attempt:
         return answer
 
     def waiting(self) -> WaitTerms | None:
-        """Return the combined wait of all open calls, or None unless all can be safely reissued."""
+        """Return what the task's pending host calls are waiting for, merged into one value.
+
+        Return None unless every pending call is in a wait that a later attempt could safely resume.
+        """
         calls = self.context.calls
         waits = [call.waiting for call in calls.values() if call.waiting is not None]
         if not waits or len(waits) < len(self._unanswered):
@@ -309,13 +312,13 @@ class Attempt:
         self._is_resting = self._ports.parking is not None
 
     def rest_if_long(self) -> None:
-        """Call `rest` if the task is in a long wait, ignoring storage errors."""
+        """Save the task's progress with `rest` if it is in a long wait. Ignores storage errors."""
         if (waiting := self.waiting()) is not None and waiting.is_long:
             with contextlib.suppress(PortRefused):
                 self.rest(waiting)
 
     def park(self, waiting: WaitTerms) -> bool:
-        """Persist the task as parked.
+        """Park the task: store what it is waiting for, so that it can leave memory until woken.
 
         Return False if parking is unavailable. Raises PortRefused.
         """
@@ -376,7 +379,7 @@ class Attempt:
             self._answered_calls = None
 
     async def _play_in_span(self, request: Request) -> Answer:
-        """Run the call through the gate, inside a tracing span if it needs a capability."""
+        """Authorize and run a host call, inside a tracing span if it needs a capability."""
         if request.function.capability is None or not self._ports.tracer.is_on:
             return await self._play(request)
         # A URL's query string may contain sensitive data.
@@ -459,7 +462,7 @@ class Attempt:
         reply: object,
         refused: PortRefused | AuditUnavailable | None,
     ) -> Perform | Ask | WaitForDisk:
-        """Run the gate's non-blocking steps, and return the first step that may block.
+        """Run the gate's generator `script` until it yields a step that may block, and return it.
 
         Raises:
             StopIteration: The script finished. The exception's value is the call's result.
@@ -475,7 +478,7 @@ class Attempt:
                 refused = failure
 
     def _take(self, step: Step[Any], call: OpenHostCall) -> object:
-        """Run one non-blocking step, and return the value to send back into the gate's script."""
+        """Execute a non-blocking step that the gate's generator yielded, and return its result."""
         match step:
             case Recall(number):
                 return self._recall(number)
@@ -550,9 +553,9 @@ class Attempt:
         return TimedOut()
 
     async def _require_displayable(self, question: Question, exit: Egress) -> None:
-        """Raise ActFailed if the request is too long to display, or contains a secret.
+        """Raise ActFailed if an approval request is too long to display, or contains a secret.
 
-        Guessable passwords do not count; see `SecretsPort.leaks`.
+        Guessable passwords are not reported, because the refusal would confirm an agent's guess.
         """
         size = len(question.request)
         if size > SHOWN_BYTES_MAX:
@@ -625,8 +628,9 @@ class Attempt:
 
 
 def _uses_data(request: Request) -> bool:
-    """Return whether the call uses the database or reads the journal, which later writes may rely
-    on.
+    """Return whether a host call uses the agent's database or reads its journal.
+
+    The task's later writes may depend on what such a call returns.
     """
     function = request.function
     is_journal = function.capability is Capability.JOURNAL and function.effect is Effect.READ

@@ -318,7 +318,7 @@ class _Database:
         self.turn.release()
 
     def report_ended(self) -> None:
-        """Notify the process of finished tasks. No request may be in flight."""
+        """Tell the database process which tasks have finished. No request may be in flight."""
         if self.is_up:
             assert self.process is not None
             for task_id, is_settled in self.unreported:
@@ -433,7 +433,10 @@ class Databases:
             session.database.write_lock.release_on_behalf_of(session)
 
     def finish(self, task_id: bytes) -> None:
-        """Delete the task's hidden result row. Call this once its outcome in node.db is fsynced."""
+        """End the task's database session, and delete the copy of its result in that database.
+
+        Call this once the task's outcome is fsynced in node.db, which makes the copy redundant.
+        """
         self._close_session(task_id, is_settled=True)
 
     def roll_back(self, task_id: bytes) -> None:
@@ -511,8 +514,9 @@ class Databases:
         await self._ask_without_task(agent, Verb.FORGET, list(task_ids))
 
     def forget_later(self, agent: str) -> None:
-        """Delete all hidden result rows when the process next starts, as node.db already has
-        them.
+        """Delete the task results in the agent's database when its process next starts.
+
+        They are only copies for crash recovery, and node.db already has them.
         """
         self._database(agent).forgets = True
 
@@ -534,7 +538,7 @@ class Databases:
         return self._limits._replace(file_bytes=spec.database_mb << 20, wipes=bool(spec.builtin))
 
     def _follow_limits(self, database: _Database) -> None:
-        """Kill a process whose limits are out of date, unless that would lose work."""
+        """Kill a database process whose resource limits are outdated, unless that loses work."""
         if database.process is None or database.limits == self._limits_of(database.agent):
             return
         if not (database.turn.locked() or database.write_lock.borrowed_tokens):
@@ -640,7 +644,10 @@ class Databases:
                 self._on_error(database.agent, why)
 
     async def _remember(self, database: _Database) -> None:
-        """Create the `NAME.kept` marker before the first commit. Raises ActFailed."""
+        """Create the marker file `NAME.kept` before the database's first commit.
+
+        The marker lets the node tell a lost database from a new one. Raises ActFailed.
+        """
         if not database.is_kept:
             try:
                 await trio.to_thread.run_sync(remember, self._path(database.agent))

@@ -25,7 +25,7 @@ _FRAME_BYTES: Final = 128  # estimated object overhead per frame
 
 
 class FrameLog:
-    """A log of one attempt's frames, used to fast-forward a replacement worker process.
+    """A log of one attempt's messages to and from its worker, for replay into a new worker.
 
     Args:
         stored_from: Returns consecutive results of earlier attempts, from a given call number.
@@ -48,7 +48,7 @@ class FrameLog:
         return self._frames is not None
 
     async def send(self, worker: Worker, frame: Frame) -> None:
-        """Send `frame`, unless it was already sent ahead.
+        """Send `frame` to the worker, unless it already got it in a batch of stored results.
 
         Raises:
             WorkerLost: See `Worker.send`.
@@ -118,7 +118,7 @@ class FrameLog:
 
 
 def take_batch(answers: Iterable[Answer]) -> list[Answer]:
-    """Return the next batch from `answers`, limited by AHEAD_MAX and AHEAD_BYTES."""
+    """Take the next batch of host call results: at most AHEAD_MAX, and about AHEAD_BYTES."""
     batch = list[Answer]()
     size = 0
     for answer in islice(answers, AHEAD_MAX):
@@ -130,7 +130,7 @@ def take_batch(answers: Iterable[Answer]) -> list[Answer]:
 
 
 async def _send_all(worker: Worker, answers: list[Answer]) -> dict[int, Answer]:
-    """Send `answers`, and return them by number."""
+    """Send host call results to `worker`, and return them keyed by call number."""
     for answer in answers:
         await worker.send(answer)
     return {answer.number: answer for answer in answers}
@@ -150,7 +150,10 @@ def _size(frame: Frame) -> int:
 
 
 def _digest(frame: Frame) -> int:
-    """Return a call's hash, or 0 for other frames. A collision only harms the guest causing it."""
+    """Return the hash of a host call frame, or 0 for other frames.
+
+    The hash need not be collision-resistant: a collision only harms the guest that causes it.
+    """
     if isinstance(frame, Call):
         return hash((frame.number, frame.function, frame.arguments, frame.is_started))
     return 0

@@ -22,12 +22,15 @@ _RESUMABLE: Final = b"r"  # followed by the resume count
 
 
 def mark_of(resumes: int) -> bytes:
-    """Return the job mark for a resumable task that has resumed `resumes` times."""
+    """Encode the stored marker which says that a workspace task may resume if interrupted.
+
+    `resumes` is the number of times that the task has already resumed.
+    """
     return b"%s%d" % (_RESUMABLE, resumes)
 
 
 def resumes_in(mark: bytes) -> int | None:
-    """Return the resume count in a job mark, or None if the task must not resume.
+    """Return the resume count in a workspace task's stored marker, or None if it must not resume.
 
     Marks written by release 0.3 are never resumable.
     """

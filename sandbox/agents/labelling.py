@@ -35,7 +35,9 @@ _NO_RULES: Final = LabelRules()
 
 
 class LabelTracker:
-    """Tracks the label of one task attempt. Methods that write to storage raise PortRefused.
+    """Tracks a task attempt's label: the untrusted and private sources that it has read.
+
+    Methods that write to storage raise PortRefused.
 
     Args:
         task: The task to track.
@@ -73,7 +75,7 @@ class LabelTracker:
 
     @property
     def label(self) -> Label:
-        """The current label, including everything that the task's process has read."""
+        """The untrusted and private sources that the task, or its process, has read so far."""
         if self._process is not None:
             self.grow(self._process.label, "other tasks of its program")
         return self._label
@@ -84,8 +86,9 @@ class LabelTracker:
 
     @property
     def lasting_stores(self) -> tuple[str, ...]:
-        """The stores that contributed to the label, and would taint any other task that reads
-        them.
+        """The agent's data stores, such as its journal, that tainted this task.
+
+        They would also taint any other task that reads them.
         """
         return tuple(sorted(self._lasting))
 
@@ -94,7 +97,10 @@ class LabelTracker:
         return self._spec().labels or _NO_RULES
 
     def grow(self, read: Label, what: str) -> None:
-        """Merge `read` into the in-memory label. `what` describes the cause, for the provenance."""
+        """Add the sources in `read` to the task's data flow label, in memory only.
+
+        `what` describes the cause, for the label's history.
+        """
         old = self._label
         new = self._label | read
         if new == old:
@@ -106,7 +112,10 @@ class LabelTracker:
             self._process.label |= new
 
     def save(self) -> None:
-        """Persist the label if it grew. Call this outside a transaction, which could roll back."""
+        """Store the task's data flow label if it has gained sources.
+
+        Call this outside a transaction, because a rollback must not undo it.
+        """
         label = self.label
         if self._workspace is not None and label != self._workspace.label:
             self._workspace.keep_label(label)
@@ -115,13 +124,14 @@ class LabelTracker:
             self._stored = label
 
     def join_process(self, process: ProcessLabel) -> None:
-        """Share the label with the process that runs the task, and thus with its other tasks."""
+        """Merge the task's data flow label with that of its process, which other tasks share."""
         self._process = process
         process.label |= self._label
 
     def join_workspace(self, workspace: OpenWorkspace) -> None:
-        """Inherit the labels of the repository and earlier tasks, and keep the workspace's label
-        current.
+        """Taint the task with its workspace's repository and with what earlier tasks there read.
+
+        From now on, the workspace's data flow label is updated along with the task's.
         """
         source = Label.unknown(f"files:/{self._spec().repository_name}")
         self.grow(self._rules.vouched(source), "its workspace")
@@ -131,9 +141,10 @@ class LabelTracker:
         self.save()
 
     def typed_for(self, exit: Egress, number: int) -> str:
-        """Return the user-typed text that may exempt call `number` from approval.
+        """Return the text that the user wrote to the task, for checking host call `number`.
 
-        Each typed value exempts only one call, because repetitions could encode data.
+        A read-only call needs no approval if all it sends is one value from that text. Each value
+        exempts only one call, because repetitions could encode data, so repeats get "".
         """
         word = exit.only_word
         if not destinations.is_typed(word, self._typed):
@@ -143,14 +154,14 @@ class LabelTracker:
         return self._typed if self._exempted_calls.get(word) == number else ""
 
     def note_question(self, call: HostCall, exit: Egress) -> None:
-        """Record in the provenance that the label caused `call` to need approval."""
+        """Record in the label's history that `call` needed approval due to what the task read."""
         step = LabelStep(_what(call), place=exit.place[:WHAT_CHARS_MAX])
         if step not in self._provenance and len(self._provenance) < STEPS_MAX:
             self._provenance = (*self._provenance, step)
             self._port.keep(self._task.id, self.state)
 
     def before(self, flow: Flow) -> None:
-        """Propagate the label to whatever a call may write. Call this before performing it."""
+        """Copy the task's data flow label to whatever a host call may write, before it runs."""
         # The call may create the store. Initialize its label first, or it would look like unlabeled
         # legacy data.
         if flow.reads:
@@ -161,11 +172,17 @@ class LabelTracker:
             self.save()
 
     def pass_on(self, subtask: bytes) -> None:
-        """Pass the label to a local subtask, in the transaction that sends it a message."""
+        """Copy the task's data flow label to a local subtask.
+
+        Call this in the transaction that sends the subtask a message.
+        """
         self._port.keep(subtask, TaskLabel(self.label))
 
     def after(self, call: HostCall, flow: Flow, number: int, answer: str) -> None:
-        """Add the label of a result before the guest receives it. `answer` is empty for a fault."""
+        """Add the sources of a host call's result to the task's data flow label.
+
+        Call this before the guest receives the result. `answer` is empty if the call failed.
+        """
         # Replayed calls skip the gate's check, so count them here.
         self.typed_for(flow.exit, number)
         read = self._rules.vouched(flow.source) | self._carried(flow.carrier, number, answer)
@@ -191,7 +208,10 @@ class LabelTracker:
         return self._of_message(json.loads(answer), number)
 
     def _of_message(self, message: dict[str, Any], reply: int | None) -> Label:
-        """Return the label of the task's message or of a reply, and collect any user-typed text."""
+        """Return the data flow label of an incoming message, and save any text the user typed.
+
+        `reply` is the number of the call that the message replies to, or None for the task itself.
+        """
         if self._sender.startswith("agent:"):
             return self._port.of_message(self._task, self._rules, reply=reply)
         label = self._rules.vouched(Label.from_outside(self._sender)) if self._sender else CLEAN

@@ -121,7 +121,7 @@ class OpenHostCall:
                 raise ActFailed(FaultCode.NOT_ALLOWED, why)
 
     async def wait_admitted(self) -> None:
-        """Hold back an external call while its agent or the node is draining. Raises ActFailed."""
+        """Delay an external call while its agent or the node is stopping. Raises ActFailed."""
         acts = self.ports.acts
         agent = self.task.agent
         is_act = self.request.function.effect is Effect.OUTSIDE
@@ -132,11 +132,10 @@ class OpenHostCall:
 
     @property
     def _keeps_job_going(self) -> bool:
-        """Whether the call may proceed during a drain, so that its workspace task can finish in
-        time.
+        """Whether the call may start during a graceful shutdown, to let a workspace task finish.
 
-        If the task can resume later, it is better to interrupt it before a model call than during
-        one.
+        Irreversible calls may not. Nor may model calls if the task can resume later, since it is
+        better to interrupt the task before such a call than during it.
         """
         if not self.agent.workspace or self.request.call.is_irreversible:
             return False
@@ -144,11 +143,14 @@ class OpenHostCall:
 
     @property
     def needs_others(self) -> bool:
-        """Whether the call is waiting for a user, or for a drain to finish."""
+        """Whether the call is waiting for a user, or is held back by a graceful shutdown."""
         return self._is_held_back or (self.waiting is not None and self.waiting.is_for_person)
 
     def _counted(self, target: str) -> AbstractContextManager[None]:
-        """Return a context that a graceful shutdown waits for, if the call is external."""
+        """Return a context manager that makes a graceful shutdown wait for this call.
+
+        It does nothing unless the call has effects outside the node.
+        """
         if self.request.function.effect is not Effect.OUTSIDE:
             return nullcontext()
         what = self.request.call.scope(target)
@@ -177,7 +179,10 @@ class OpenHostCall:
     # --- waiting ----------------------------------------------------------------------------------
 
     def continue_from(self, mark: WaitMark) -> None:
-        """Resume a wait from an earlier attempt, which already counted toward the rate limit."""
+        """Restore the start time and rules of a wait that an earlier attempt stored in `mark`.
+
+        The call is not counted against the rate limit a second time.
+        """
         self.began_ms = mark.began_ms
         self.is_marked = True
         self.has_rate = True
@@ -276,7 +281,10 @@ class OpenHostCall:
         return self.request.call.flow(self._agent_context.spec, self)
 
     def labelled(self, answer: str | Fault) -> str | Fault:
-        """Add the result's label to the task and return `answer`, or a fault if storing fails."""
+        """Add the sources of `answer` to the task's data flow label, and return `answer`.
+
+        Return a fault instead if the label cannot be stored.
+        """
         if (tracker := self._shared.tracker) is None:
             return answer
         if isinstance(answer, Fault) and not self._may_have_external_text(answer):

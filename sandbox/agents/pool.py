@@ -38,7 +38,7 @@ class Lease:
 
 @dataclass(slots=True)
 class _Warm:
-    """An idle worker that stays reserved for its originator."""
+    """An idle worker that only tasks from the same caller (`whose`) may reuse."""
 
     worker: Worker
     whose: str

@@ -175,7 +175,10 @@ class Supervisor:
         return 0 if runner is None else runner.task_slots
 
     def storing(self, agent: str, task_id: bytes) -> contextlib.AbstractContextManager[None]:
-        """Return `Agent.storing`, which should wrap `run_task` and the commit of its outcome."""
+        """Return a context manager that keeps the task's lock on the agent's data until it exits.
+
+        It should wrap both `run_task` and the commit of the task's outcome.
+        """
         runner = self._runners.get(agent)
         return contextlib.nullcontext() if runner is None else runner.storing(task_id)
 

@@ -96,7 +96,7 @@ class Watched(Protocol):
 
 
 class TaskLease(Protocol):
-    """A task's hold on its slot and process. Implemented in `sandbox.agents.worker_lease`."""
+    """A task's hold on its concurrency slot and worker process. Implemented by `WorkerLease`."""
 
     async def take_turn(self) -> None: ...
 
@@ -245,7 +245,7 @@ class HostContext:
 
     @contextmanager
     def watch(self, keys: Sequence[bytes], on_wake: Callable[[], None]) -> Iterator[None]:
-        """Call `on_wake` whenever one of `keys` is woken within the block."""
+        """During the block, call `on_wake` whenever `wake` is called with one of `keys`."""
         for key in keys:
             self._watchers.setdefault(key, set()).add(on_wake)
         try:
@@ -376,7 +376,7 @@ class TaskContext:
 
     @property
     def tracker(self) -> LabelTracker | None:
-        """The task's label tracker, or None if labels have been off throughout this attempt."""
+        """The tracker of the task's data flow label, or None if this attempt never used labels."""
         if self._tracker is None and (self.agent_context.spec.labels or self.agent.labels):
             # Labels were turned on mid-task, so nothing is known about what the task already read.
             self._tracker = self._new_tracker()
@@ -388,14 +388,14 @@ class TaskContext:
         return LabelTracker(self.task, self.ports.labels, lambda: self.agent_context.spec)
 
     def join_process(self, process: ProcessLabel) -> None:
-        """Share the task's label with the native process that runs it."""
+        """Merge the task's data flow label into that of the native process that runs it."""
         if self._tracker is None:
             process.label |= Label.unknown("tasks from before its labels")
         else:
             self._tracker.join_process(process)
 
     def open(self, request: Request, *, is_started: bool = False) -> OpenHostCall:
-        """Return the context of a new call; the caller removes it from `calls`."""
+        """Register a new host call, and return its state. The caller removes it from `calls`."""
         call = self.calls[request.number] = OpenHostCall(self, request, is_started=is_started)
         return call
 
@@ -409,14 +409,17 @@ class TaskContext:
         return resumes is not None and resumes < RESUMES_MAX
 
     def use_rules(self, name: str) -> None:
-        """Restore an earlier attempt's rules, so that its approval request stays valid."""
+        """Switch to the configuration and risk table that an earlier attempt saved as `name`.
+
+        Approvals are bound to the configuration, so this keeps that attempt's request valid.
+        """
         self._rules = self.agent_context.former_rules.get(name, self._rules)
         self.agent = self._rules.agent
 
     # --- for the decision ------------------------------------------------------------------------
 
     def state(self, request: Request) -> NodeState:
-        """Return the current state of the node, as far as this request depends on it."""
+        """Collect the node state that the gate needs in order to authorize the call `request`."""
         node = self._node
         capability = request.function.capability
         if capability is None or capability not in self.agent.capabilities:
@@ -472,7 +475,7 @@ class TaskContext:
 
     @property
     def newer(self) -> Rules | None:
-        """The current rules, if they have changed since the attempt began."""
+        """The agent's current configuration and risk table, if they changed during this attempt."""
         current = self.agent_context.rules
         is_same = current.agent is self.agent and current.risks is self._rules.risks
         return None if is_same else current
@@ -502,7 +505,9 @@ class TaskContext:
     def subject(
         self, request: Request, state: NodeState, target: str, shown: bytes | None = None
     ) -> Subject:
-        """Return the exact action that an approval is bound to, with the gate-checked `target`.
+        """Describe the exact action that approving `request` would authorize.
+
+        `target` is the call's destination, as checked by the gate.
 
         Pass the call's canonical form as `shown` if available, since computing it can take 15 ms.
         """
@@ -575,7 +580,7 @@ class TaskContext:
             self._clock_s = trio.current_time() + wall_clock_s
 
     def note_answer(self, call: Call, answer: str | Fault) -> None:
-        """Reset the default time limit if this call counts as progress."""
+        """Restart the task's default time limit if this host call's result shows progress."""
         renews = self.agent.has_renewing_clock
         if renews and self._progress.is_made(call.function, call.arguments, answer):
             self._failed_calls_s = 0.0
@@ -647,8 +652,9 @@ class TaskContext:
 
     @contextmanager
     def storing(self, calls: Sequence[OpenHostCall]) -> Iterator[None]:
-        """Store buffered results and wait marks for `calls` in the same transaction as the
-        block.
+        """Run the block in a transaction that also stores the buffered host call results.
+
+        Each of the pending `calls` gets a `WaitMark`, so that a later attempt can resume its wait.
         """
         rules = self.agent_context.name_rules(self._rules)
         marks = [

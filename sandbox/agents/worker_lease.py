@@ -278,7 +278,10 @@ class WorkerLease:
                     await self._changed.wait()
 
     def _keep_s(self) -> float:
-        """Return how long to keep the process of a task that is costly to replay, or 0."""
+        """Return how many seconds a waiting task may keep its process to avoid a costly replay.
+
+        Return 0 if a replay would be cheap, or if too many tasks already keep their processes.
+        """
         is_costly = self._frames.calls > REPLAYED_CALLS_MAX or (
             self.computed_s > REPLAYED_S_MAX and _cpu_s(self.pid) > REPLAYED_S_MAX
         )
@@ -295,9 +298,9 @@ class WorkerLease:
         return min(call.until_ms for call in calls) - self._node.wall_ms() > 1_000 * seconds
 
     async def _release_resources(self, scope: trio.CancelScope, *, is_late: bool) -> bool:
-        """Release as much as the length of the wait justifies.
+        """Release a waiting task's process, or park the task, if its wait is long enough.
 
-        Return True if the task was parked.
+        Return True if the task was parked, which means that it now exists only in the database.
         """
         attempt = self._attempt
         is_kept = self._id in self._node.kept
@@ -327,7 +330,10 @@ class WorkerLease:
         return False
 
     def _may_leave(self, waiting: WaitTerms, *, is_late: bool) -> bool:
-        """Return whether the wait permits parking, regardless of the cost of a replay."""
+        """Return whether the waiting task may be parked (moved from memory to the database).
+
+        This ignores the cost of replaying the task afterward.
+        """
         is_due = waiting.is_open_ended or (is_late and not self.blocks_others)
         return is_due and not self._attempt.has_staged_sql
 
@@ -362,7 +368,7 @@ class WorkerLease:
             self._node.kept.discard(self._id)
 
     async def _resume(self) -> None:
-        """Reacquire a slot and a process to deliver a result.
+        """Reacquire a concurrency slot and a process, so the guest can receive a call's result.
 
         Raises WorkerLost, Nondeterministic.
         """

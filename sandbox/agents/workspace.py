@@ -135,7 +135,10 @@ async def outcome_in_workspace(
 
 
 def _begin(context: TaskContext, workspace: OpenWorkspace, resumes: int) -> None:
-    """Durably store the label and the job mark. Raises PortRefused."""
+    """Store the workspace's data flow label, and durably mark the task as resumable.
+
+    `resumes` is the number of times that the task has resumed. Raises PortRefused.
+    """
     if (tracker := context.tracker) is not None:
         tracker.join_workspace(workspace)
     elif workspace.label is not None:
@@ -168,7 +171,9 @@ def _note_resumed(context: TaskContext, resumes: int) -> None:
 async def _while_allowed(
     session: WorkerSession[Attempt], limits: AttemptLimits
 ) -> Outcome | WorkerBroken:
-    """Run the task, and kill it if a permission is revoked, since coding agents ignore refusals.
+    """Run the task, and kill it if one of its permissions is revoked.
+
+    Refusing its calls would not be enough, because coding agents ignore refusals.
 
     A graceful shutdown waits for the task, unless it is blocked on a user or on the shutdown
     itself.

@@ -99,7 +99,10 @@ class AgentAddress:
         return f"{self.node}/{self.agent}"
 
     def did(self, *, me: str, resolve: Resolve) -> str | None:
-        """Return the DID of the node, or `@tag`; None if its petname is unknown."""
+        """Resolve the node part to a DID, or return None if the peer's name is unknown.
+
+        A pool's `@tag` is returned unchanged.
+        """
         return _did(self.node, me=me, resolve=resolve)
 
 
@@ -132,7 +135,10 @@ class AgentPattern:
         return f"{self.node}/{self.agents}"
 
     def did(self, *, me: str, resolve: Resolve) -> str | None:
-        """Return the DID of the node, or `@tag`; None if its petname is unknown."""
+        """Resolve the node part to a DID, or return None if the peer's name is unknown.
+
+        A pool's `@tag` is returned unchanged.
+        """
         return _did(self.node, me=me, resolve=resolve)
 
     def covers_name(self, agent: str) -> bool:
@@ -379,7 +385,7 @@ class WaitForTasks(CallWithoutTarget):
 
     @property
     def waiting(self) -> WaitTerms:
-        """The wait conditions. Each subtask ID is a key that is woken when the subtask ends."""
+        """What this call waits for: the end of any of its subtasks, or the timeout."""
         return WaitTerms(
             "a task that it sent", tuple(map(bytes.fromhex, self.ids)), self.timeout_ms
         )

@@ -269,11 +269,11 @@ class CallContext(Protocol):
     def mount(self, root: str) -> "ReadableDirectory": ...
 
     def pass_label(self, subtask: str) -> None:
-        """Propagate this task's label, if any, to a local subtask, in the open transaction."""
+        """Copy this task's data flow label, if any, to a local subtask, in the open transaction."""
         ...
 
     def may_use(self, use: Use) -> bool:
-        """Return whether every node that requested this work is also permitted `use`."""
+        """Return whether every node that requested this task is permitted the action `use`."""
         ...
 
     def grants(self) -> "Grants":
@@ -297,11 +297,11 @@ class CallContext(Protocol):
         ...
 
     def paying(self) -> AbstractContextManager[None]:
-        """Let the spending kill switch cancel the block, if the call has a reservation."""
+        """Let the spending kill switch cancel the block, if money is reserved for this call."""
         ...
 
     def charge(self, loop_ms: float) -> None:
-        """Throttle the agent for event loop time that the call uses but that is not measured."""
+        """Charge the agent for `loop_ms` of event loop time that is not measured automatically."""
         ...
 
     async def waited(
@@ -340,7 +340,7 @@ class CallContext(Protocol):
         ...
 
     def parkable(self, waiting: WaitTerms) -> AbstractContextManager[None]:
-        """Allow the task to be parked at any `await` in the block."""
+        """Allow the task to be parked (moved from memory to the database) while the block waits."""
         ...
 
     def remaining_s(self, timeout_ms: int) -> float:
@@ -433,7 +433,7 @@ class HostCall:
 
     @property
     def approved_body(self) -> bytes:
-        """Return the body, which an approval covers by a separate hash."""
+        """Return the request body, if any. Its hash is part of what the user approves."""
         return b""
 
     @property
@@ -493,7 +493,7 @@ class HostCall:
         return None
 
     def is_waived_by_labels(self, agent: AgentSpec) -> bool:  # noqa: ARG002 - the default
-        """Return whether a matching [agents.labels] allow rule also waives `asks`."""
+        """Return whether an [agents.labels] allow rule waives the approval that `asks` requires."""
         return False
 
     def use(self, target: str, state: NodeState) -> Use:
@@ -518,7 +518,11 @@ class HostCall:
 
 
 def no_flow(self: HostCall, agent: AgentSpec, context: CallContext) -> Flow:  # noqa: ARG001 - interface
-    """Implement `flow` for a function that reads no data and only sends to the task's sender."""
+    """Return an empty data flow.
+
+    Host functions use this as their `flow` method if they read no data, and only send data to the
+    task's sender.
+    """
     return NO_FLOW
 
 

@@ -42,13 +42,13 @@ class ConversationPort(Protocol):
         """Return the reply to a question as an A2A Message, or None."""
 
     def has_asked(self, task_id: bytes, number: int) -> bool:
-        """Return False if the question of this call was withdrawn."""
+        """Return False if the question that host call `number` asked has been withdrawn."""
 
     def withdraw(self, task_id: bytes, number: int | None) -> None:
-        """Withdraw the open question if call `number` asked it, or regardless if None."""
+        """Withdraw the task's open question. If `number` is given, only if that call asked it."""
 
     def reply_key(self, task_id: bytes) -> bytes:
-        """Return the wait key that is woken when a reply arrives."""
+        """Return the key that a task waits on in order to be woken when its sender replies."""
 
     def write(self, task: "TaskRun", number: int, text: str, *, offset: int = 0) -> None:
         """Stream `text` to the sender, at `offset` within this call's output. Never raises."""

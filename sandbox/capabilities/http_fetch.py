@@ -378,7 +378,10 @@ class Fetch(HostCall):
         )
 
     def scope(self, target: str) -> str:  # noqa: ARG002 - that is the whole URL
-        """Return the method and origin, qualified by any payment or method override header."""
+        """Return the "always allow" rule for this request, such as `GET https://example.org`.
+
+        Any method override header or payment is appended, so that it needs a rule of its own.
+        """
         request = self.request
         more = sorted(
             f"{name.lower()}: {value}"
@@ -390,7 +393,11 @@ class Fetch(HostCall):
         return " with ".join((f"{request.method} {request.url.origin}", *more))
 
     def flow(self, agent: AgentSpec, context: CallContext) -> Flow:
-        """Label the response untrusted, and also private if the host has a secret or is private."""
+        """Return where the request sends data, and the data flow label of its response.
+
+        The response is always untrusted. It is also private if the node sends secrets to this
+        server, or if a `private` endpoint rule covers it.
+        """
         request = self.request
         url = self.request.url
         secrets = context.ports.secrets
@@ -409,7 +416,7 @@ class Fetch(HostCall):
 
     @property
     def _own_headers(self) -> tuple[tuple[str, str], ...]:
-        """The headers without those that a library adds to each request."""
+        """The request headers, except those that HTTP libraries add to every request."""
         return tuple(
             (name, value)
             for name, value in self.request.headers

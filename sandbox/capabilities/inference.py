@@ -178,7 +178,7 @@ class Message:
 
     @property
     def measured(self) -> tuple[object, int]:
-        """The message's contents and token overhead, in the form that `size_of` takes."""
+        """The message's contents and its overhead in tokens, for estimating a prompt's size."""
         # Measure the arguments as a JSON string, since some providers receive them double-encoded.
         calls = [
             (call.id, call.name, guest_json.write(call.arguments), call.extra)
@@ -472,7 +472,10 @@ def _shown(table: Table, *, is_long: bool = False) -> str:
 
 
 def shown_of(table: Table, text: str) -> str:
-    """Return a prompt's JSON for an approval request, or its size, hash and ends if too long."""
+    """Return the prompt's JSON `text`, for display in an approval request.
+
+    If it is too long, return a summary: its size, hash, beginning, and the end of its messages.
+    """
     start = guest_json.write(text[:SHOWN_BYTES_MAX])  # escaped, as in an approval request
     if len(start.encode()) + _AROUND_SHOWN_BYTES <= SHOWN_BYTES_MAX:
         return text
@@ -934,7 +937,7 @@ class AskModel(CallWithoutTarget):
 
     @classmethod
     def of_program(cls, read: HostCall, original: Original) -> HostCall:
-        """Attach a client's original request to `read`, the call translated from it.
+        """Attach a client's provider-format request to `read`, the host call translated from it.
 
         A request that could not be translated is still accepted if it can be passed through.
         """

@@ -57,13 +57,19 @@ class LabelPort(Protocol):
         """Stop tracking a task passed to `follow`. Unknown tasks are ignored."""
 
     def of_task(self, task_id: bytes) -> TaskLabel | None:
-        """Return the task's stored label, or None."""
+        """Return the task's stored data flow label, or None."""
 
     def keep(self, task_id: bytes, state: TaskLabel) -> None:
-        """Merge `state` into the task's stored label. A non-empty provenance replaces the old."""
+        """Merge `state` into the task's stored data flow label.
+
+        If `state` has a provenance (the history of the label), it replaces the stored one.
+        """
 
     def of_store(self, agent: str, store: str) -> Label:
-        """Return a journal's or database's label. Data that predates labels counts as unknown."""
+        """Return the data flow label of an agent's journal or database.
+
+        Data that was written without labels counts as both untrusted and private.
+        """
 
     def mark(self, agent: str, store: str, label: Label) -> None:
         """Merge `label` into the label of an agent's journal or database."""
@@ -72,13 +78,13 @@ class LabelPort(Protocol):
         """Return the sender's source name (`peer:…`, `client:…`, `agent:…`), or "" for a user."""
 
     def of_message(self, task: "TaskRun", rules: LabelRules, *, reply: int | None = None) -> Label:
-        """Return the label that came with `task`, or with the reply to call number `reply`."""
+        """Return the data flow label of the task's message, or of the reply to call `reply`."""
 
     def of_subtask(self, task_json: str, rules: LabelRules) -> Label:
         """Return the label of a subtask's result or question, as returned by `a2a.wait`."""
 
     def of_history(self, task_id: bytes, rules: LabelRules) -> Label:
-        """Return the label of the conversation before a task."""
+        """Return the data flow label of the earlier messages in the task's conversation."""
 
     def of_entries(self, agent: str) -> Label:
         """Return the source label of an agent's journal, which is untrusted if shared."""
@@ -91,6 +97,6 @@ class LabelPort(Protocol):
 
 
 def labels_of(context: CallContext) -> LabelPort:
-    """Return the `LabelPort`. Only call this for an agent that uses labels."""
+    """Return the node's store of data flow labels. The agent must have labels enabled."""
     assert context.ports.labels is not None, "a node that has agents has labels"
     return context.ports.labels

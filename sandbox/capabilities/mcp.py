@@ -188,16 +188,16 @@ class ToolPort(Protocol):
         """Call a tool and return its result as JSON."""
 
     async def pin_tools(self, agent: str, server: str, *, still_allowed: "StillAllowed") -> None:
-        """Connect to a server, which pins its tools if the node sees them for the first time."""
+        """Connect to an MCP server, and pin (record) its tool definitions if they are new."""
 
     def pin_problem(self, agent: str, request: CallTool) -> str | None:
         """Return the reason why this tool may not be called in its current form, or None."""
 
     def is_reading(self, agent: str, request: CallTool) -> bool:
-        """Return whether the owner confirmed the tool's pinned definition as read-only."""
+        """Return whether the owner confirmed the tool's recorded definition as read-only."""
 
     def argument_names(self, agent: str, request: CallTool) -> Collection[str] | None:
-        """Return the argument names in the pinned schema, or None if the tool is not pinned."""
+        """Return the argument names in the tool's recorded schema, or None if there is none yet."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -260,8 +260,9 @@ class UseTool(HostCall):
 
     @property
     def risk_fields(self) -> tuple[str, ...]:
-        """The risk fields for the tool and for every key at any depth, so nesting cannot hide
-        one.
+        """The keys used to look up this call's risk tier in the `[risk]` table.
+
+        There is one for the tool, and one for each argument name, however deeply it is nested.
         """
         keys = {key for path in self.asked.fields for key in _KEY.findall(path)}
         return (f"mcp.tool.{self.target}", *sorted(f"mcp.arguments.{key}" for key in keys))
@@ -333,7 +334,7 @@ class UseTool(HostCall):
         return await context.waited(call_tool(), leaves=True)
 
     async def _check_first_call(self, context: CallContext) -> None:
-        """If the gate allowed the call without a pinned schema, pin it and check the names now.
+        """Check the argument names now, if the tool's schema was unknown at authorization time.
 
         An argument name that the schema does not declare could carry private data.
         """

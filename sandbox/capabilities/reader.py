@@ -181,7 +181,10 @@ def _mask(context: CallContext) -> Mask | None:
 
 
 async def _text(context: CallContext, source: DocumentSource, start: int, mask: Mask | None) -> str:
-    """Run the document reader, and wrap its output, unparsed, in an HTTP response."""
+    """Extract a document's text, and return the reader's output as a JSON-encoded HTTP response.
+
+    `start` is the section to begin at. `mask`, if given, hides secrets in the text.
+    """
     readers = context.ports.readers
     task = context.task
     if readers is None:

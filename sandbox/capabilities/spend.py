@@ -130,10 +130,10 @@ class SpendPort(Protocol):
         """Return whether money is reserved for this call."""
 
     def commit(self, *, task_id: bytes, number: int, actual: Money | None) -> None:
-        """Settle the reservation at the cost `actual`, or in full if None."""
+        """Record the money reserved for a call as spent: `actual`, or all of it if that is None."""
 
     def release(self, *, task_id: bytes, number: int) -> None:
-        """Release the reservation, because the call certainly did not happen."""
+        """Release the money reserved for a call, because the call certainly did not happen."""
 
     async def pay(self, *, task_id: bytes, number: int, agent: str, charge: Charge) -> str:
         """Make the payment that was reserved for this call; return the receipt as JSON."""
@@ -250,7 +250,7 @@ def _spend(context: CallContext) -> SpendPort:
 
 
 def covers(agent: AgentSpec) -> Sequence[str]:
-    """Return the budget of the agent, and the rails that it may use."""
+    """Describe the agent's budget and its allowed payment methods (rails), for display."""
     if agent.spend is None:
         return ("nothing: no [agents.spend]",)
     return (f"{budget(agent)} by {', '.join(agent.spend.rails) or 'no rail'}",)

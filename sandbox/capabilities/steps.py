@@ -14,7 +14,7 @@ class StepPort(Protocol):
     """Stores the steps of running tasks. Each method commits, or raises `PortRefused`."""
 
     def record(self, task: "TaskRun", step_json: str) -> int:
-        """Store a step with its secrets redacted, and return its number."""
+        """Store a progress step, such as a tool call, with secrets redacted. Return its number."""
 
     def note_resumed(self, task: "TaskRun", why: str) -> None:
         """Add a step noting that the task resumed after an interruption."""

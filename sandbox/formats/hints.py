@@ -21,7 +21,7 @@ def run_on(machine: str) -> str:
 
 
 class RunOn(StrEnum):
-    """Short prefixes for the machines that hints refer to most often."""
+    """Prefixes for error hints, which say on which machine to run the suggested command."""
 
     OTHER_MACHINE = "on the other machine:"
     THAT_MACHINE = "on that machine:"

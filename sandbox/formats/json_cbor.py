@@ -112,7 +112,7 @@ def peek(data: bytes, key: str, bytes_max: int) -> str:
 
 
 def _parts(value: Any, depth_left: int) -> Iterator[bytes]:
-    """Yield the encoded pieces of `value` and of all values and keys in it."""
+    """Yield a JSON value's canonical CBOR encoding, one scalar or container header at a time."""
     match value:
         case None:
             yield b"\xf6"

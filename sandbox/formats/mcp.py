@@ -182,7 +182,7 @@ def request_meta() -> Json:
 
 
 def request_headers(version: str, method: str, params: Json) -> dict[str, str]:
-    """Return the HTTP headers that repeat parts of a request."""
+    """Return the MCP headers for a request: protocol version, method and tool name, as needed."""
     headers = {} if method == "initialize" else {VERSION_HEADER: version}
     if version == NEWEST:
         headers[METHOD_HEADER] = method
@@ -192,7 +192,10 @@ def request_headers(version: str, method: str, params: Json) -> dict[str, str]:
 
 
 def argument_headers(marked: Mapping[str, tuple[str, ...]], arguments: Json) -> dict[str, str]:
-    """Build the `mcp-param-*` headers for the arguments in `marked` (see `mirrored`)."""
+    """Build the `mcp-param-*` HTTP headers, which carry copies of some tool arguments.
+
+    `marked` maps each header name to its argument's path, as returned by `mirrored`.
+    """
     headers = {}
     for name, path in marked.items():
         value: Any = arguments

@@ -74,7 +74,7 @@ def bytes_of(value: object, *, has_many_values: bool = False) -> bytes:
 
 
 def _without_marks(message: object) -> object:
-    """Normalize a message by removing cache breakpoints, which move between requests."""
+    """Remove a message's prompt cache breakpoints, which move from one request to the next."""
     if not isinstance(message, dict):
         return message
     found = _unmarked(message)

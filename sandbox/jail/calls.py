@@ -309,7 +309,10 @@ def denylist(
 
 
 def _workspace_overrides(which: int) -> Program:
-    """Return the workspace jail's overrides. They go first, since the first verdict wins."""
+    """Return the seccomp rules in which the workspace jail differs from the normal one.
+
+    They must go first in the filter, since the first match wins. `which` selects the architecture.
+    """
     inotify = [numbers for name, numbers in _UNCOUNTED.items() if name.startswith("inotify")]
     program = _always([*inotify, _SETSID], which, ALLOW)
     # Tearing down the PID namespace kills everything, whatever death signal a process sets.
@@ -406,12 +409,18 @@ def _always(calls: Iterable[_Numbers], which: int, answer: int) -> Program:
 
 
 def _block(number: int, body: Program) -> Program:
-    """Run `body` only for syscall `number`. It must end in a verdict or `_LOAD_NUMBER`."""
+    """Return seccomp rules that run `body` only for the system call `number`.
+
+    `body` must end by returning a verdict, or by reloading the call number with `_LOAD_NUMBER`.
+    """
     return [(IF_EQUAL, 0, len(body), number), *body]
 
 
 def _if_any(number: int, argument: int, values: tuple[int, ...]) -> Program:
-    """Refuse the call if the low 32 bits of the argument are in `values`, else allow it."""
+    """Return seccomp rules that refuse system call `number` if an argument is in `values`.
+
+    Only the argument's low 32 bits are compared. Any other value is allowed.
+    """
     body: Program = [(LOAD, 0, 0, low(argument))]
     for value in values:
         body += [(IF_EQUAL, 0, 1, value), (RETURN, 0, 0, EPERM)]
@@ -426,7 +435,10 @@ def _unless_any(number: int, argument: int, values: tuple[int, ...]) -> Program:
 
 
 def _when(number: int, answer: int, *conditions: tuple[int, int, int]) -> Program:
-    """Build a rule with the verdict `answer` if every `argument & mask == value` holds."""
+    """Return seccomp rules that give system call `number` the verdict `answer`, conditionally.
+
+    Each condition is (argument index, mask, value), and every masked argument must equal its value.
+    """
     body: Program = [(RETURN, 0, 0, answer)]
     for argument, mask, value in conditions:
         body[:0] = [(LOAD, 0, 0, low(argument)), (AND, 0, 0, mask), (IF_EQUAL, 0, len(body), value)]

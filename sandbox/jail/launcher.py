@@ -171,7 +171,10 @@ def _launch_workspace(
 def _watch_workspace(
     child: int, lifeline: int, memory: TreeMemory, disk: DiskWatch, policy: JailPolicy
 ) -> tuple[int, str]:
-    """Wait until `child` or the node exits, or a limit is hit. Return (code or 0, reason)."""
+    """Wait until `child` or the node exits, or the jail exceeds its disk or memory limit.
+
+    Return the exit code and the reason for the exceeded limit, or (0, "") if there is none.
+    """
     waiting = select.poll()
     waiting.register(libc.pidfd_open(child), select.POLLIN)
     waiting.register(lifeline, select.POLLIN)

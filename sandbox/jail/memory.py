@@ -56,7 +56,11 @@ class PinnedPages:
         self._suspected = 0  # memory growth while the program was sending packets
 
     def is_over(self, bytes_max: int, *, unexplained: int, packets: int, available: int) -> bool:
-        """Return whether the program seems to pin over `bytes_max`, or memory is running out."""
+        """Return whether the program's sockets seem to hold over `bytes_max` of kernel memory.
+
+        The estimate is the growth in `unexplained` system memory that the program's `packets` could
+        account for. If the growth also exceeds the `available` memory, all of it counts.
+        """
         possible = (packets - self._packets) * _PACKET_PINS_BYTES
         self._suspected += min(max(unexplained - self._last, 0), possible)
         self._last = unexplained

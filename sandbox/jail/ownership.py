@@ -29,7 +29,9 @@ _ATTR_IDMAP = 0x10_0000
 
 
 def mappings(of: Table, granted: list[PathGrant], policy: JailPolicy) -> dict[str, int]:
-    """Return a user namespace descriptor for each granted path that `nobody` cannot access.
+    """Prepare ID-mapped mounts for the granted paths that the user `nobody` cannot access.
+
+    Return a user namespace descriptor for each such path.
 
     Call this as root, before entering any namespace.
     """
@@ -48,7 +50,10 @@ def mappings(of: Table, granted: list[PathGrant], policy: JailPolicy) -> dict[st
 
 
 def mount(of: Table, source: str, target: str, *, users: int) -> bool:
-    """Make an ID-mapped mount with the namespace `users`, and close it. False if unsupported."""
+    """Mount `source` at `target`, with file owners mapped through the user namespace `users`.
+
+    Closes the descriptor `users`. Returns False if the mount fails or is unsupported.
+    """
     flags = _OPEN_TREE_CLONE | _AT_RECURSIVE | os.O_CLOEXEC
     with contextlib.ExitStack() as stack, contextlib.suppress(OSError):
         stack.callback(os.close, users)

@@ -240,7 +240,10 @@ def forking_calls(of: Table) -> Program:
 
 
 def ask_before_fork(of: Table) -> Program:
-    """Return a filter that refers a template's clone and PDEATHSIG calls to a seccomp listener."""
+    """Return a seccomp filter under which a listener must approve `clone` and PR_SET_PDEATHSIG.
+
+    It is for template processes, from which workers are forked.
+    """
     numbers = forking_numbers(of)
     return [
         *preamble(of),
@@ -254,7 +257,7 @@ def ask_before_fork(of: Table) -> Program:
 
 
 def after_fork(of: Table, *, own_pid: int) -> Program:
-    """Return the final filter for a forked worker, which revokes the template's extra calls."""
+    """Return a forked worker's last seccomp filter, which forbids the calls needed for forking."""
     program = preamble(of)
     for number in (*forking_numbers(of), of.numbers["seccomp"]):
         program += [(IF_EQUAL, 0, 1, number), (RETURN, 0, 0, KILL_PROCESS)]
@@ -300,7 +303,10 @@ def only_if(number: int, words: dict[int, int]) -> Program:
 
 
 def unless_any_bit(number: int, argument: int, bits: int, refusal: int = KILL_PROCESS) -> Program:
-    """Allow `number` unless the low half of an argument has one of `bits` set."""
+    """Return seccomp rules that allow system call `number` unless an argument has any of `bits`.
+
+    Only the argument's low 32 bits are tested. If one is set, the verdict is `refusal`.
+    """
     return [
         (IF_EQUAL, 0, 4, number),
         (LOAD, 0, 0, low(argument)),
@@ -311,12 +317,15 @@ def unless_any_bit(number: int, argument: int, bits: int, refusal: int = KILL_PR
 
 
 def low(argument: int) -> int:
-    """Return the offset of the low half of an argument; both architectures are little-endian."""
+    """Return the offset in `seccomp_data` of a system call argument's low 32 bits.
+
+    Both supported architectures are little-endian.
+    """
     return _ARGUMENTS_AT + 8 * argument
 
 
 def high(argument: int) -> int:
-    """Return the offset of the high half of an argument."""
+    """Return the offset in `seccomp_data` of a system call argument's high 32 bits."""
     return low(argument) + 4
 
 

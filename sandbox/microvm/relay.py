@@ -44,7 +44,7 @@ class MachineLost(Exception):
 
 
 class _Stream:
-    """A pipe or connection at this end."""
+    """The local end of a pipe or connection that is relayed between the host and the microVM."""
 
     def __init__(self, descriptor: int, *, reads: bool, writes: bool) -> None:
         os.set_blocking(descriptor, False)

@@ -137,7 +137,10 @@ def _message(item: Json, arguments: ArgumentReader) -> Json:
 
 
 def _state_in(item: Json, calls: list[Json]) -> Json:
-    """Extract a message's reasoning state, removing it from the first of `calls` if it is there."""
+    """Return the model's reasoning text and opaque reasoning state from the chat message `item`.
+
+    The state may be attached to the first tool call in `calls`, from which it is then removed.
+    """
     extra = item.get("extra_content")
     carrier = calls[0].get("extra_content") if calls else None
     if isinstance(carrier, dict) and OF_MESSAGE in carrier:
@@ -263,7 +266,10 @@ def _form(form: object) -> Json:
 
 
 def form_of(kind: object, described: Json, name: str) -> Json:
-    """Convert a response format to the matching prompt keys. Raises `MalformedInput`."""
+    """Convert an OpenAI response format of type `kind` to fields for `inference.prompt`.
+
+    `described` holds the JSON schema, if any. Raises `MalformedInput`, citing the field `name`.
+    """
     match kind:
         case "text":
             return {}

@@ -50,7 +50,11 @@ class Stage(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Piece:
-    """A text delta at `holder[key]`. `event_with` builds another event for the same channel."""
+    """A fragment of streamed text, found at `holder[key]` inside a provider's event.
+
+    `channel` identifies the text that it continues. `event_with` builds an event that appends other
+    text to the same channel.
+    """
 
     channel: tuple[object, ...]
     holder: Json
@@ -234,7 +238,10 @@ class _Chat(Assembly):
             yield self._chunk({"tool_calls": [{"index": 0, "extra_content": extra}]})
 
     def _carried(self) -> Json | None:
-        """Return the reasoning state to attach to the first tool call, so clients send it back."""
+        """Return the model's opaque reasoning state, to attach to its first tool call, or None.
+
+        Clients send tool calls back in their next request, so the state returns with them.
+        """
         return (
             {OF_MESSAGE: {"reasoning_details": _joined(self._details)}}
             if (self._details and self._calls)
@@ -384,7 +391,7 @@ def _finish_reason(finish: object, *, has_calls: bool) -> str:
 def _within(
     outer: Callable[..., Json], key: str, finish: Callable[[Json], Json] = dict
 ) -> Callable[[Any], Json]:
-    """Return a function that puts its argument under `key`, and gives that object to `outer`."""
+    """Return the function `value -> finish(outer({key: value}))`, for building nested events."""
     return lambda value: finish(outer({key: value}))
 
 

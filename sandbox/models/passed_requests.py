@@ -166,7 +166,10 @@ def _with_thinking(body: Json, max_tokens: int, effort: str | None) -> Json:
 
 
 def _cache_percent(leaves: list[str]) -> int:
-    """Return the worst-case cache write price, assuming that `cache_control` works anywhere."""
+    """Return the highest possible prompt cache write price, as a percentage of the input price.
+
+    `leaves` are all keys and values in the request. The result is 0 if none is `cache_control`.
+    """
     return CACHE_PERCENTS["1h" if "1h" in leaves else "5m"] if "cache_control" in leaves else 0
 
 
@@ -253,7 +256,10 @@ class _Check:
         return body | {key: [message for message, _ in self._messages]}
 
     def size(self, body: Json, headers: object, *, has_schema: bool, leaves: int) -> RequestSize:
-        """Return the token bound of a sanitized body. Call this before restoring its images."""
+        """Return an upper bound on the input tokens of a sanitized request body.
+
+        Call this while the body's images are still replaced by their hashes.
+        """
         has_many = leaves - len(self._messages) > guest_json.VALUES_MAX
         loose = {key: value for key, value in body.items() if key in _LOOSE}
         head = {key: value for key, value in body.items() if key not in {*_LOOSE, self._key}}
@@ -277,7 +283,10 @@ class _Check:
         return found | ({"anthropic-beta": ",".join(kept)} if kept else {})
 
     def _kept(self, table: Json, keys: Set[str]) -> Json:
-        """Copy `table`, keeping the known `keys` and any other fields that are not suspect."""
+        """Copy a JSON object, dropping unknown fields that might cause an action or extra cost.
+
+        The fields in `keys` are known, and are always kept.
+        """
         kept = {}
         for key, value in table.items():
             if key in keys or not known.is_suspect(key, value):
@@ -306,7 +315,10 @@ class _Check:
         return settings
 
     def _keep_clearing(self, body: Json) -> None:
-        """Keep only the `clear_*` context edits. Others make the model generate more than once."""
+        """Remove all but the `clear_*` edits from the request's `context_management` field.
+
+        Other kinds of edit make the model generate more than once for a single request.
+        """
         edits = list_of(table_of(body["context_management"], "context_management"), "edits")
         edits = [table_of(edit, "edits") for edit in edits]
         kept = [edit for edit in edits if str(edit.get("type")).startswith("clear_")]
@@ -367,7 +379,10 @@ class _Check:
         return self._with_state(item) if item.get("tool_calls") else item
 
     def _with_state(self, message: Json) -> Json:
-        """Move reasoning state from a message's first tool call back onto the message."""
+        """Move the model's opaque reasoning state from the first tool call back to `message`.
+
+        The node attached it to that call in its response, so that the client would send it back.
+        """
         calls = [table_of(call, "tool_calls") for call in list_of(message, "tool_calls")]
         if not all(call.get("type") in (None, "function", "custom") for call in calls):
             raise MalformedInput("tool_calls: expected function calls")
@@ -435,7 +450,10 @@ def _runs_at_program(tool: Mapping[str, Any]) -> bool:
 
 
 def _unknown(given: Json) -> Json:
-    """Accept an item or part of an unknown type, unless something in it is suspect."""
+    """Return a message item or content part of an unknown type, if it looks harmless.
+
+    Raises `MalformedInput` if it might trigger a provider-side action or raise the cost.
+    """
     kind = given.get("type")
     rest = {key: value for key, value in given.items() if key not in {"type", "role", "text"}}
     is_text = isinstance(given.get("text", ""), str)

@@ -185,7 +185,7 @@ def model_of(body: Json) -> str:
 
 
 def refuse_keys(body: Json, *keys: str) -> None:
-    """Raise MalformedInput if `body` asks for one of these features."""
+    """Raise MalformedInput if the request `body` sets any of the unsupported fields `keys`."""
     for key in keys:
         if body.get(key):
             raise MalformedInput(f"{key}: this node does not support this field")
@@ -266,7 +266,10 @@ def state_of(answer: Answer) -> str:
 
 
 def restore_state(message: Json, text: object, reader: ArgumentReader) -> None:
-    """Restore reasoning state from `state_of` into `message`. Foreign state is ignored."""
+    """Decode the model's reasoning state from `text`, and add it to `message`.
+
+    Text that is not in the format of `state_of` is ignored.
+    """
     if not isinstance(text, str) or not text.startswith(STATE):
         return
     state = table_of(reader.read(text.removeprefix(STATE)), "reasoning")

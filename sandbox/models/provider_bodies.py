@@ -131,7 +131,10 @@ def merged(body: Table, extra: Table) -> Json:
 
 
 def workaround_for(refusal: ErrorBody, fields: Set[str], workarounds: Set[str]) -> str | None:
-    """Return the field that the provider rejected, if we can drop or rename it and retry."""
+    """Return the request field that the provider rejected, if a retry can drop or rename it.
+
+    `fields` are those in the request, and `workarounds` are those already dropped or renamed.
+    """
     param = refusal.facts.param
     is_new = param in fields and param not in workarounds and _RENAMED.get(param) not in workarounds
     return param if is_new and refusal.is_unsupported and param in {*_DROPPED, *_RENAMED} else None

@@ -93,7 +93,10 @@ def read_responses(body: object) -> ModelRequest:
 
 
 def optional_tools(body: Json) -> tuple[str, ...]:
-    """Return the provider tool types that may be dropped, if the client also has its own tools."""
+    """Return the types of provider-side tools that may be dropped from this request.
+
+    There are none unless the request also offers tools that the client runs itself.
+    """
     has_own = any(
         tool.get("type") in ("function", "custom", "namespace") for tool in _offered(body)
     )

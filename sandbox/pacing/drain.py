@@ -65,7 +65,11 @@ class OpenActs:
 
     @contextmanager
     def job(self, agent: str, what: str) -> Iterator[Callable[[bool], None]]:
-        """Track the block as a job. Yield a setter that marks it idle, so a drain skips it."""
+        """Make a graceful shutdown wait for the block, which runs a whole workspace task.
+
+        Yields a function that marks the task as idle or busy. A shutdown does not wait while it is
+        idle.
+        """
         job = _Act(self, agent, what, is_job=True)
 
         def set_idle(is_idle: bool) -> None:
@@ -81,11 +85,11 @@ class OpenActs:
             self._changed.notify()
 
     def is_draining(self, agent: str) -> bool:
-        """Return whether a drain prevents `agent` from starting new actions."""
+        """Return whether a graceful shutdown prevents `agent` from starting external actions."""
         return None in self._drains or agent in self._drains
 
     async def wait_admitted(self, agent: str) -> None:
-        """Wait until no drain prevents `agent` from starting an action."""
+        """Wait until no graceful shutdown prevents `agent` from starting an external action."""
         while self.is_draining(agent):
             await self._changed.wait()
 

@@ -179,13 +179,13 @@ class LoopShare:
         self._waiting = 0  # tasks that wait for idle time
 
     def also_for(self, *, takes_idle_time: Callable[[], bool]) -> "LoopShare":
-        """Return a share that draws on the same budget, with its own `takes_idle_time`."""
+        """Return a `LoopShare` with the same time budget, but a different `takes_idle_time`."""
         other = LoopShare(takes_idle_time=takes_idle_time, clock_s=self._clock_s)
         other._budget = self._budget
         return other
 
     def __enter__(self) -> None:
-        """Measure the block, which must not await anything."""
+        """Charge the block's duration to this time budget. The block must not await anything."""
         self._start_timer()
 
     def __exit__(self, *_exception: object) -> None:
@@ -199,7 +199,7 @@ class LoopShare:
 
     @contextmanager
     def charged(self) -> Iterator[None]:
-        """Charge this task's time during the block, and that of any tasks it starts there."""
+        """Charge this budget for the event loop time of the block, and of tasks that it starts."""
         import trio
 
         meter = _meter()
@@ -232,12 +232,12 @@ class LoopShare:
             self._start_timer()
 
     def charge(self, used_ms: float) -> None:
-        """Charge for work that was measured elsewhere."""
+        """Deduct `used_ms` from the time budget, for work that the caller measured itself."""
         self._budget.charge(used_ms)
         self._unbroken_ms += used_ms
 
     async def settle(self) -> None:
-        """Wait while the share is overdrawn, and yield to other tasks after TURN_MS of work.
+        """Sleep while the time budget is overdrawn, and yield to others after TURN_MS of work.
 
         If neither is needed, this returns without a checkpoint: most pieces take microseconds.
         """
@@ -269,7 +269,7 @@ class LoopShare:
 
 
 async def settle() -> None:
-    """Call `LoopShare.settle` if this task is charged to a share."""
+    """Sleep while the current task's event loop time budget, if it has one, is overdrawn."""
     share = _charged.get()
     if share is not None:
         share._stop_timer()
@@ -278,7 +278,7 @@ async def settle() -> None:
 
 
 def charge(used_ms: float) -> None:
-    """Charge `used_ms` to the current task's share, for work done on its behalf."""
+    """Deduct `used_ms` from the current task's event loop time budget, if it has one."""
     share = _charged.get()
     if share is not None:
         share.charge(used_ms)
@@ -288,7 +288,7 @@ _charged: ContextVar[LoopShare | None] = ContextVar("charged", default=None)
 
 
 class _Meter:
-    """A trio instrument that times each step of the charged tasks.
+    """A trio instrument that times each step of the tasks that have a `LoopShare` budget.
 
     It is only installed while such tasks exist, because it adds 3 µs to every step of every task.
     """
@@ -336,7 +336,7 @@ def _meters() -> "trio.lowlevel.RunVar[_Meter]":
 
 
 def _meter() -> _Meter:
-    """Return the meter of the current event loop."""
+    """Return the trio instrument that times tasks on the current event loop."""
     try:
         return _meters().get()
     except LookupError:

@@ -82,7 +82,10 @@ class Span:
 
 
 class Tracer:
-    """Creates spans and passes finished ones to `ended`. Without it, traces are only propagated."""
+    """Creates tracing spans, and passes finished ones to the callback `ended`.
+
+    Without a callback, trace IDs are propagated but no spans are recorded.
+    """
 
     def __init__(self, ended: Callable[[Span], None] | None = None) -> None:
         self._ended = ended

@@ -80,12 +80,20 @@ class _Workbook:
         self._lacks_results = self._lacks_texts = False  # in the sheet that is being read
 
     def learn_texts(self, part: str) -> Iterator[Block]:
-        """Load the shared strings. This is an empty generator, so that `guarded` can wrap it."""
+        """Load the workbook's shared strings.
+
+        This is a generator that yields nothing, so that `guarded` can turn its errors into
+        warnings.
+        """
         self._texts += map(_rich_text, self._archive.elements(part, "si"))
         yield from ()
 
     def learn_formats(self, part: str) -> Iterator[Block]:
-        """Load the date and strikethrough styles. This is an empty generator, for `guarded`."""
+        """Load the workbook's date and strikethrough styles.
+
+        This is a generator that yields nothing, so that `guarded` can turn its errors into
+        warnings.
+        """
         root = self._archive.tree(part)
         kinds = {**dict.fromkeys(_DATES, "date"), _DURATION: "duration"}
         for own in root.iterfind("{*}numFmts/{*}numFmt"):

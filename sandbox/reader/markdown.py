@@ -63,7 +63,10 @@ def _may_be_markup(line: str) -> bool:
 
 
 def _opening_lines(block: Token, lines: int) -> int:
-    """Return how many opening lines of a split fence or table to repeat in the next window."""
+    """Return how many lines open `block`: 1 for an unclosed code fence, 2 for a table, else 0.
+
+    Markdown is parsed in batches of lines, and a block that spans two needs these lines repeated.
+    """
     if block.type == "fence":
         return int(block.content.count("\n") == lines - 1)  # it is not closed
     return 2 if block.type == "table_open" else 0

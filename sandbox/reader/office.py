@@ -259,7 +259,11 @@ class _WordStyles:
         self._marks: dict[str, int] = {}
 
     def read(self, archive: Archive, main: str) -> Iterator[Block]:
-        """Load the styles. This is an empty generator, so that `guarded` can wrap it."""
+        """Load the document's styles.
+
+        This is a generator that yields nothing, so that `guarded` can turn its errors into
+        warnings.
+        """
         for kind, name in archive.related(main).values():
             for style in archive.tree(name).iterfind("{*}style") if kind == "styles" else ():
                 own = attribute(style, "styleId")
@@ -302,7 +306,10 @@ def _slide(archive: Archive, name: str, number: int) -> Iterator[Block]:
 def beside(
     archive: Archive, name: str, dialect: Dialect = OOXML, *, level: int, page: int = 0
 ) -> Iterator[Block]:
-    """Yield the headers, notes, comments and charts related to a part, each under a heading."""
+    """Yield the headers, notes, comments and charts linked from the archive member `name`.
+
+    Each kind gets its own heading at `level`.
+    """
     parts = list(dict.fromkeys(archive.related(name).values()))
     for kind, title in _BESIDE_THE_TEXT.items():
         blocks = list[Block]()

@@ -206,7 +206,11 @@ class OpenDocument:
         return f"~~{text}~~" if self._marks_of(cell, PLAIN) & STRUCK else text
 
     def _times(self, count: int, cells: int, remarks: list[Block]) -> int:
-        """Return `count`, or 1 with a warning if that many repeats would exceed REPEATS_MAX."""
+        """Return how often to expand a repeated row or cell, which is normally `count`.
+
+        If the file would exceed REPEATS_MAX repeated cells, return 1 and add a warning to
+        `remarks`.
+        """
         if self._repeats + (count - 1) * cells > REPEATS_MAX:
             if _REPEATED not in remarks[-1:]:
                 remarks.append(_REPEATED)

@@ -103,7 +103,10 @@ class PdfFile:
             page.close()
 
     def _recognise(self, page: Any, text: str, doubt: str) -> tuple[str, Remark | None]:
-        """Run OCR on a page, and return the merged text and a warning, if any."""
+        """Run OCR on a page, and return the result merged with its `text`, and any warning.
+
+        `doubt` is the reason why the page's embedded text is unreliable, or empty.
+        """
         why = doubt or _PICTURE
         if not ocr.has_tesseract():
             return text, Remark(why, "install tesseract on the node, or use a copy with text")

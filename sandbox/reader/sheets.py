@@ -25,7 +25,10 @@ _BESIDE_THE_CELLS: Final = (b"\xb6\x01\x12\x00", b"xl/comments", b"xl/drawings/"
 def sheet_table(
     name: str, rows: Iterator[dict[int, str] | Remark], more: list[Block]
 ) -> Iterator[Block]:
-    """Yield a sheet's heading and table, then `more`, which iterating `rows` may append to."""
+    """Yield a spreadsheet's name as a heading, its `rows` as a table, then the blocks in `more`.
+
+    `more` is read last, because iterating over `rows` may append to it.
+    """
     read: Iterator[dict[int, str] | Remark] = guarded(filter(None, rows), sheet_part(name))
     first = list(islice(read, _ROWS_AHEAD))
     left = min((min(row) for row in first if isinstance(row, dict)), default=0)

@@ -92,7 +92,7 @@ WEIGHTS: Final = {Tier.LOW: 1, Tier.MEDIUM: 10, Tier.HIGH: 40}
 
 @dataclass(frozen=True, slots=True)
 class RiskRatedField(Record):
-    """A field of a call, with its tier and weight."""
+    """One property of a host call, such as its HTTP method, with its risk tier and weight."""
 
     field: str
     tier: Tier
@@ -104,7 +104,7 @@ class RiskRatedField(Record):
 
 @dataclass(frozen=True, slots=True)
 class Risk:
-    """The risk of a call; tier and score follow from `fields`."""
+    """How risky a host call is: a tier and a score, both computed from its rated `fields`."""
 
     tier: Tier
     score: int
@@ -112,7 +112,10 @@ class Risk:
 
     @classmethod
     def of(cls, fields: Iterable[RiskRatedField]) -> Self:
-        """Return the risk of these fields; without fields, low and 0."""
+        """Combine rated fields into a risk: their highest tier, and their capped total weight.
+
+        Without fields, the tier is low and the score is 0.
+        """
         judged = tuple(fields)
         tier = max((field.tier for field in judged), key=_RANK.__getitem__, default=Tier.LOW)
         return cls(tier, min(SCORE_MAX, sum(field.weight for field in judged)), judged)

@@ -18,7 +18,9 @@ _REMOVED: Final = object()
 def bound_arguments(
     arguments: Mapping[str, object], free: Collection[KeyPath]
 ) -> dict[str, object]:
-    """Return `arguments` without the text arguments and the `free` ones.
+    """Return the tool arguments that a `where` allow rule compares.
+
+    This omits free-text arguments such as `body`, and those at the paths in `free`.
 
     >>> bound_arguments({"to": "ann", "body": "Hi", "edits": [{"old": "a"}]}, [("edits", "old")])
     {'to': 'ann'}
@@ -52,7 +54,7 @@ def canonical(arguments: object) -> str:
 
 
 def digest_of(arguments: object) -> str:
-    """Return the hash by which an `exactly` rule identifies a call."""
+    """Return the hash of a tool call's arguments, as written in an `exactly` allow rule."""
     return hashlib.sha256(canonical(arguments).encode()).hexdigest()
 
 

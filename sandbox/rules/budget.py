@@ -141,7 +141,7 @@ class SpendPolicy:
 
 @dataclass(frozen=True, slots=True)
 class Cost:
-    """The cost of one call, its payee and its rail."""
+    """The cost of one call, with its payee and its payment method (`rail`)."""
 
     money: Money
     rail: str
@@ -189,7 +189,10 @@ class Headroom:
 
 
 def room(policy: SpendPolicy | None, account: Account, currency: str) -> Headroom:
-    """Return the budget left for a call that can adapt its cost. Only `refusal` enforces it."""
+    """Return the remaining budget in `currency`, for a single call and for the rest of the day.
+
+    This lets a call reduce its cost to fit. The limits themselves are enforced by `refusal`.
+    """
     caps = (
         (policy.daily if policy else None, account.agent),
         (account.node_cap, account.node),
@@ -301,16 +304,16 @@ class Reservation:
                 assert_never(self.state)
 
     def release(self) -> tuple["Reservation", int]:
-        """Release the reservation.
+        """Return the released reservation, and the resulting change in the day's total.
 
-        Return it with the change in the day's total, which is 0 on repeats.
+        One that is already settled or released is returned as it is, with a change of 0.
         """
         if self.state is not ReservationState.RESERVED:
             return self, 0
         return replace(self, state=ReservationState.RELEASED), -self.money.micro
 
     def lose(self) -> "Reservation":
-        """Mark the outcome as unknown; the money stays counted."""
+        """Return the reservation with its outcome marked unknown, so it still counts as spent."""
         if self.state is not ReservationState.RESERVED:
             return self
         return replace(self, state=ReservationState.UNKNOWN)

@@ -89,7 +89,7 @@ def _add_leaves(path: KeyPath, value: object, found: list[ArgumentLeaf]) -> None
 
 
 def values_and_texts(leaves: Sequence[ArgumentLeaf]) -> tuple[tuple[str, ...], tuple[str, ...]]:
-    """Split `leaves` into possible destinations and text arguments."""
+    """Split a tool's flattened arguments into possible destinations and free-text content."""
     return (
         tuple(leaf.text for leaf in leaves if leaf.kind is not LeafKind.TEXT),
         tuple(leaf.text for leaf in leaves if leaf.kind is LeafKind.TEXT),
@@ -124,7 +124,10 @@ def is_typed(word: str, typed: str) -> bool:
 
 
 def listed(allow: Iterable[str], scope: str) -> frozenset[str]:
-    """Return the destinations that `to` rules in `allow` permit for the tool `scope`."""
+    """Return the VALUE of each rule in `allow` of the form `SCOPE to VALUE`.
+
+    `scope` identifies a tool, as in `call-tool mail/send`.
+    """
     start = scope + TO
     return frozenset(line.removeprefix(start) for line in allow if line.startswith(start))
 
@@ -132,7 +135,11 @@ def listed(allow: Iterable[str], scope: str) -> frozenset[str]:
 def covers(
     places: Collection[str], *, values: Sequence[str], texts: Sequence[str], typed: str
 ) -> bool:
-    """Return whether `places` allows every value, and the user typed every link in `texts`."""
+    """Return whether the allowed destinations `places` cover a tool call.
+
+    Unless `places` contains `*`, each of the argument `values` must match one, and each link in the
+    free-text arguments `texts` must appear in `typed`, the user's own text.
+    """
     if ANY in places:
         return True
     return _has_all(places, values) and not has_untyped_link(texts, typed)
@@ -186,7 +193,7 @@ def is_among(value: str, places: Collection[str]) -> bool:
 
 
 def places_naming(value: str) -> tuple[str, ...]:
-    """Return the `to` patterns that match `value`.
+    """Return the patterns with which an allow rule's `to` clause could match `value`.
 
     >>> places_naming("ann@example.org"), places_naming("default")
     (('ann@example.org', '*@example.org'), ())
@@ -198,7 +205,7 @@ def places_naming(value: str) -> tuple[str, ...]:
 
 
 def _is_plain(value: str) -> bool:
-    """Return whether `value` is a literal in a `to` rule, rather than a keyword or wildcard."""
+    """Return whether `value` is a literal destination, rather than `default` or a `*` pattern."""
     return value != DEFAULT and not value.startswith(ANY)
 
 

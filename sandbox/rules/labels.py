@@ -34,7 +34,7 @@ _SCOPE: Final = re.compile(r"send [^/\s]+/[^/\s*]+|charge .+ by \S+|append")
 
 @dataclass(frozen=True, slots=True)
 class Label:
-    """The sources that a task has read, or that went into a store.
+    """A data flow label: the untrusted and private sources that a task or store has taken in.
 
     >>> both = Label.from_outside("https://a.example") | Label.unknown("files:/notes")
     >>> sorted(both.outside), sorted(both.private)
@@ -46,7 +46,7 @@ class Label:
 
     @classmethod
     def of(cls, source: str, *, is_outside: bool, is_private: bool) -> Self:
-        """Return the label of one source."""
+        """Return a label that marks `source` as untrusted (`is_outside`) and/or private."""
         named = frozenset({source})
         none = frozenset[str]()
         return cls(named if is_outside else none, named if is_private else none)
@@ -140,7 +140,10 @@ def _expected_origin(text: str) -> str:
 def believed(
     rules: LabelRules, node: str, agent: str, *, is_outside: bool, is_private: bool
 ) -> Label:
-    """Return the label of an agent's message, from the two flags that its node sent.
+    """Return the data flow label of a message from `agent` on `node`.
+
+    `is_outside` and `is_private` are that node's claims that the agent read untrusted or private
+    data.
 
     A node that falsely claims to have no private data only harms itself. A claim to have no
     untrusted input is only believed from this node and from nodes in `trusted`.
@@ -211,7 +214,7 @@ NO_EXIT: Final = Egress(Reach.STAYS)
 
 
 class Carrier(StrEnum):
-    """The origin of a call result that carries its own label."""
+    """The kinds of host call result that arrive with a data flow label of their own."""
 
     HISTORY = "history"
     REPLY = "reply"
@@ -241,7 +244,9 @@ NO_FLOW: Final = Flow()
 
 
 def objection(rules: LabelRules, label: Label, exit: Egress, typed: str = "") -> Objection | None:
-    """Return why the task's `label` requires approval for a call, or None.
+    """Return why a call to the destination `exit` needs approval, or None.
+
+    The decision depends on `label`, the untrusted and private sources that the task has read.
 
     `typed` is the text that the user wrote to this task.
 
@@ -273,7 +278,10 @@ def objection(rules: LabelRules, label: Label, exit: Egress, typed: str = "") ->
 
 
 def is_allowed(rules: LabelRules, exit: Egress, typed: str = "") -> bool:
-    """Return whether an allow rule matches the call."""
+    """Return whether an [agents.labels] allow rule covers a call to the destination `exit`.
+
+    `typed` is the text that the user wrote to the task.
+    """
     return _is_listed(rules, exit) or _allows_private_data(rules, exit, typed)
 
 

@@ -61,7 +61,7 @@ class Permissions:
 
 @dataclass(frozen=True, slots=True)
 class Use:
-    """The properties of a call that are matched against a scope. Missing ones match no scope.
+    """What a host call does, for matching against permissions. An unset field matches no scope.
 
     Attributes:
         capability: The capability that the function needs.
@@ -88,7 +88,7 @@ class Use:
 
 
 def permissions_of(who: str, scope: Scope, *, hint: str = "") -> Permissions:
-    """Return the permissions for `scope`."""
+    """Convert the capabilities and spending limit in `scope` to `Permissions` for party `who`."""
     spend = scope.spend and Money(scope.spend.micro, scope.spend.currency)
     return Permissions(who, scope.caps, spend or None, hint)
 
@@ -147,7 +147,7 @@ def _allows(cap: CapRight, use: Use) -> bool:
 
 @lru_cache(maxsize=1_024)
 def _rule(scope: str) -> EndpointRule | None:
-    """Return the endpoint rule of a scope, or None if it is invalid and allows nothing."""
+    """Parse a permission's scope as an HTTP endpoint rule. Return None if it is invalid."""
     try:
         return EndpointRule.parse(scope)
     except MalformedInput:
@@ -172,8 +172,9 @@ def _remedy(permissions: Permissions, use: Use | None) -> str:
 
 
 def _all_missing(permissions: Permissions, use: Use, agent: "AgentSpec") -> str:
-    """Return the extra flags that would cover everything `agent` uses, and a flag for just this
-    call.
+    """Return the extra `--cap` and `--spend` flags that a caller needs to use `agent` fully.
+
+    The text goes in a refusal's hint, and also names the narrower flag for the call `use` alone.
     """
     held = {cap.capability for cap in permissions.caps}
     others = sorted(agent.capabilities - held - {use.capability})
@@ -253,7 +254,7 @@ def principal_of(sender: str, chain: Sequence[str], token: bytes) -> str:
 
 
 def client_in(chain: Sequence[str]) -> str:
-    """Return the hop of the API client that started a task, or "".
+    """Return the entry in a task's delegation chain for the API client that started it, or "".
 
     The originator does not reveal this: it is the node itself, just as for the owner's tasks.
     """

@@ -28,7 +28,7 @@ class ProgressTracker:
         self._seen: set[int] = set()
 
     def is_made(self, function: str, arguments: Sequence[Hashable], answer: str | Fault) -> bool:
-        """Return whether this call and its result count as progress."""
+        """Return whether a host call and its result show that the task is making progress."""
         if isinstance(answer, Fault) or answer == "null":  # "null" means that no subtask finished
             return False
         if function in _EXTERNAL_RESPONSES:

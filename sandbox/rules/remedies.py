@@ -59,7 +59,10 @@ def allow_command(missing: MissingRight | None) -> str:
 
 
 def _right(capability: str, target: str) -> str:
-    """Return the permission for a refused target, with a placeholder if the target is unknown."""
+    """Return the `agents allow` argument that would grant `capability` for `target`.
+
+    Any part of the target that is unknown becomes a placeholder for the user to fill in.
+    """
     word = target.rpartition(" ")[2]
     if capability == Capability.HTTP_FETCH and target:
         return f"{capability}:{endpoint_rule(target)}"

@@ -333,7 +333,10 @@ class Redactor:
 
 
 def _common(spelling: bytes, text: bytes, known: int) -> int:
-    """Return the length of the common prefix, given that the first `known` bytes are equal."""
+    """Return the length of the prefix that `spelling` and `text` have in common.
+
+    Their first `known` bytes are assumed to be equal.
+    """
     pairs = zip(spelling[known:], text[known:], strict=False)
     return known + sum(1 for _ in takewhile(lambda pair: pair[0] == pair[1], pairs))
 
@@ -513,7 +516,7 @@ class SecretBinding:
 
 @dataclass(frozen=True, slots=True)
 class StoredBinding(Record):
-    """A binding as stored in `secrets.box`, without the secret's name."""
+    """The endpoint, agent and header that a secret is used for, as stored in `secrets.box`."""
 
     scheme: Annotated[str, 1]
     host: Annotated[str, 2]
@@ -580,7 +583,7 @@ def check_value(name: str, value: str) -> None:
 def chosen(
     bindings: Iterable[SecretBinding], agent: str, url: Url, method: str
 ) -> tuple[SecretBinding, ...]:
-    """Return the bindings for a request: for each header the most specific one.
+    """Select the secrets to inject into a request: the most specific binding for each header.
 
     A binding for one agent is more specific than one for all; then the longer path wins, then the
     one with fewer methods. A revoked binding still counts: a less specific one never replaces it.

@@ -43,7 +43,10 @@ _UNSAFE_CHARS: Final = frozenset('\\%$`;|<>*?:@"{}')
 
 @dataclass(frozen=True, slots=True)
 class ToolLine:
-    """An allow rule for a tool. A bare `scope` allows untrusted input, but not private data.
+    """A rule that exempts calls to an MCP tool from approval.
+
+    A rule that only names the tool (`scope`) applies after untrusted input, but not after the task
+    has read private data.
 
     >>> rule = ToolLine.parse("call-tool files/edit with any edits.text,mode in /my notes")
     >>> rule.free, rule.folder
@@ -104,7 +107,7 @@ class ToolLine:
 
 
 def is_folder(text: str) -> bool:
-    """Return whether `text` is a valid directory for an `in` rule. The root is not."""
+    """Return whether `text` is valid in an allow rule's `in DIRECTORY` clause. `/` is not."""
     return (
         bool(text.strip("/.~")) and not text.endswith("/") and ".." not in text and ANY not in text
     )
@@ -148,9 +151,10 @@ def covers(
     typed: str,
     has_network: bool,
 ) -> bool:
-    """Return whether `with any ... to` and `in` rules cover a call to the tool `scope`.
+    """Return whether the `with any ... to` and `in` rules in `allow` cover a tool call.
 
-    Each destination needs a rule whose `with any` includes all of the call's free arguments.
+    `scope` identifies the tool, and `leaves` are the call's flattened arguments. Each destination
+    needs a rule whose `with any` clause lists all the arguments that are left unconstrained.
     """
     index = _index_of(allow, scope)
     if not (leaves and index):
@@ -171,7 +175,11 @@ def covers_bound(
     typed: str,
     has_network: bool,
 ) -> bool:
-    """Return whether a single `where` or `exactly` rule covers a call. They never combine."""
+    """Return whether one `where` or `exactly` rule in `allow` matches a tool call's arguments.
+
+    A single rule must match the whole call. `scope` identifies the tool, and `typed` is the user's
+    own text, whose links the call may repeat.
+    """
     if scope + EXACTLY + bindings.digest_of(arguments) in allow:
         return True
     has_link = destinations.has_untyped_link if has_network else destinations.has_untyped_url
@@ -184,7 +192,10 @@ def covers_bound(
 
 @lru_cache(maxsize=256)
 def _bindings_of(allow: tuple[str, ...], scope: str) -> dict[frozenset[KeyPath], set[str]]:
-    """Return the canonical objects of a tool's `where` rules, grouped by their free arguments."""
+    """Return the argument objects that the `where` rules for the tool `scope` allow.
+
+    They are canonical JSON, grouped by the arguments that each rule leaves unconstrained.
+    """
     groups: dict[frozenset[KeyPath], set[str]] = {}
     for line in _rules_of(allow, scope):
         if line.where:
@@ -198,7 +209,10 @@ def _rules_of(allow: Iterable[str], scope: str) -> list[ToolLine]:
 
 
 def unbound_warnings(allow: Iterable[str]) -> list[str]:
-    """Return a warning for each tool whose `to VALUE` rules let a call swap or drop values."""
+    """Return a warning for each tool that has several `to VALUE` rules in `allow`.
+
+    Such rules accept their values in any argument and any combination, which may be unintended.
+    """
     places: dict[str, set[str]] = {}
     for text in allow:
         if text.startswith("call-tool "):
@@ -243,7 +257,10 @@ class _LineIndex:
             self._add(line)
 
     def covering(self, leaves: Sequence[ArgumentLeaf]) -> list[frozenset[KeyPath]]:
-        """Return the sets of free arguments under which every remaining value matches a rule."""
+        """Return each set of unconstrained (`with any`) arguments that makes a tool call allowed.
+
+        A set qualifies if all the call's other values, given in `leaves`, match a rule.
+        """
         covered = sum(self._bits.values())
         # An interpretation that leaves no destination at all needs a `to default` rule.
         has_destination = self._places[DEFAULT]
@@ -267,7 +284,10 @@ class _LineIndex:
             folder.mask |= mask
 
     def _mask_of(self, leaf: ArgumentLeaf) -> int:
-        """Return the combined mask of the destinations and directories that match `leaf`."""
+        """Return the OR of the bitmasks of all allowed destinations and folders matching `leaf`.
+
+        Each bit stands for one set of arguments that a rule leaves unconstrained.
+        """
         mask = 0
         folder = self._root
         for place in destinations.places_naming(leaf.text):
@@ -283,7 +303,10 @@ class _LineIndex:
 
 @lru_cache(maxsize=256)
 def _index_of(allow: tuple[str, ...], scope: str) -> _LineIndex | None:
-    """Return the index of a tool's rules, or None if none uses `with any ... to` or `in`."""
+    """Build a lookup index of the rules in `allow` for the tool `scope`.
+
+    Return None if no rule has the form `with any ... to` or `in DIRECTORY`.
+    """
     lines = [line for line in _rules_of(allow, scope) if not (line.where or line.digest)]
     return _LineIndex(lines) if any(line.free or line.folder for line in lines) else None
 
@@ -300,7 +323,10 @@ def _texts_to_check(
 
 
 def bound(leaves: Iterable[ArgumentLeaf], free: Iterable[KeyPath]) -> list[ArgumentLeaf]:
-    """Return `leaves` without the `free` arguments and the keys that lead to them."""
+    """Return the flattened tool arguments that an allow rule still has to match.
+
+    This omits the unconstrained arguments at the paths in `free`, and the keys leading to them.
+    """
     paths = set(free)
     keys = _keys_to(paths)
     return [

@@ -55,7 +55,7 @@ class Exit:
 
     @property
     def was_lost(self) -> bool:
-        """Return whether the worker ended only because its zygote ended."""
+        """Return whether the worker only exited because the zygote (its fork server) did."""
         return self.code is None and self.signal is None
 
     @property
@@ -142,7 +142,7 @@ class ProgramWorker(Protocol):
         """Set the context for the task in the next `Run` frame."""
 
     def waits(self, *, is_long: bool) -> None:
-        """Note that the task is waiting, and release its slot once another task would fit."""
+        """Note that the task is waiting, and let another task start once there is capacity."""
 
     def cancel(self) -> None:
         """Tell the program that the task is cancelled."""
@@ -207,7 +207,9 @@ class CodePort(Protocol):
         """Return whether the task must run on an older version of its agent's code."""
 
     async def image(self, agent: AgentSpec, task_id: bytes) -> Image | None:
-        """Return a pinned task's image, for one `Runtime.start`. The caller must not close it.
+        """Return the older code that a task is pinned to, as an image for one `Runtime.start`.
+
+        The caller must not close the image.
 
         Return None if the task is not pinned. If its code is lost, unpin it and return None.
 

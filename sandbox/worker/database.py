@@ -140,7 +140,10 @@ class Sessions:
         path: str = passed_files.DATABASE,
         log: int = -1,
     ) -> None:
-        """`log` is the WAL's descriptor. With `forgets`, leftover commit records are deleted."""
+        """Set up the sessions for the database at `path`. `log` is its WAL's file descriptor.
+
+        With `forgets`, the task results that were left in it for crash recovery are deleted.
+        """
         self._log = log
         self._limits = limits
         self._durability = durability

@@ -45,7 +45,10 @@ def are_possible(lock: seccomp.Table) -> bool:
 
 
 def hand_over(lock: seccomp.Table, requests: socket.socket) -> None:
-    """Send the zygote a seccomp listener for this template's forks. Call before any guest code."""
+    """Create a seccomp listener that must approve this process's forks, and send it to the zygote.
+
+    Call this before running any guest code.
+    """
     listener = _listen(lock)
     socket.send_fds(requests, [b"."], [listener])
     os.close(listener)
@@ -57,7 +60,7 @@ def _listen(lock: seccomp.Table) -> int:
 
 
 class ForkPermits:
-    """Approves the forks of one template, on the zygote's side.
+    """Lets a template process fork only when the node has asked it to. Runs in the zygote.
 
     Attributes:
         coming: The node's end of each pending fork's channel, by request number.

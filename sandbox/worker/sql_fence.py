@@ -224,7 +224,10 @@ def _listed(db: apsw.Connection, pragma: str, *columns: str) -> list[tuple[objec
 
 
 def _is_altering(action: int, table: str | None) -> bool:
-    """Return whether ALTER TABLE is checking temporary views and triggers for the table's name."""
+    """Return whether a SQLite authorizer action reads or updates the temporary schema table.
+
+    ALTER TABLE does that internally, to find views and triggers that refer to the altered table.
+    """
     return table in {"sqlite_temp_master", "sqlite_temp_schema"} and (
         action in {apsw.SQLITE_READ, apsw.SQLITE_UPDATE}
     )

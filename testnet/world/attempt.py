@@ -169,7 +169,10 @@ class SimulatedAttempt:
             self._process.world.oracle.settled(self._process, self.run.id, self._answers)
 
     def poll(self, *, is_late: bool) -> bool:
-        """Resume the guest and return True if its wait completed, timed out or was cancelled."""
+        """Resume the guest and return True if its wait has completed, timed out or was cancelled.
+
+        `is_late` says that the wait's timeout has passed.
+        """
         wait = self._wait
         script = self._script
         assert wait is not None, "the attempt must be waiting"
@@ -259,7 +262,10 @@ class SimulatedAttempt:
             self._memory.roll_back()
 
     def _may_be_late(self) -> bool:
-        """Return whether the current call replies to a subtask, or sends one after expiry."""
+        """Return whether the node may rightly refuse the current host call as too late.
+
+        That applies to a reply to a subtask, and to sending a subtask after this task has expired.
+        """
         call = self._request.call
         has_expired = self._process.now().wall_ms >= self.run.expires_ms
         return isinstance(call, ReplyToTask) or (isinstance(call, SendTask) and has_expired)

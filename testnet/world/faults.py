@@ -287,7 +287,7 @@ class Faults:
             self._world.on(process, what, lambda: process.trust(other.me))
 
     def _fork(self) -> None:
-        """Fork a site: two copies run with the same key, and each peer sees one of them."""
+        """Clone a simulated node: two copies run with the same key, and each peer sees only one."""
         world = self._world
         site = world.sites[0]
         process = site.process
@@ -299,7 +299,7 @@ class Faults:
         world.fork_site(site, forked_copy, process)
 
     def _send_tasks_to_forked_site(self, forked_site: Site) -> None:
-        """Send the forked site a task from each other site, to check that tasks still work."""
+        """Send the cloned node a task from every other node, to check that tasks still work."""
         for site in self._world.sites:
             if site is not forked_site:
                 job = Job(f"{AFTER_FORK} {site.index}", (GuestStep("now"), GuestStep("append")))

@@ -74,7 +74,10 @@ class Map:
 
 @dataclass(eq=False, slots=True)
 class Wire:
-    """A connection. `numbers` maps a site's index to its link number while its end is open."""
+    """A simulated connection between two node processes.
+
+    `numbers` maps each node's index to its own ID for the link, while its end is open.
+    """
 
     dialler: "Process"
     other: "Process"

@@ -86,7 +86,7 @@ class Oracle:
         self.check(len(ids) == 1 or site.restores > 0, f"task {order.job.label} was created twice")
 
     def changed(self, process: "Process", task_id: bytes) -> None:
-        """Check that the receiver's database supports the sender's view of a task."""
+        """Check that a task's receiver has really stored what it acknowledged to the sender."""
         found = stored.sent(process.site, task_id).get(task_id)
         if found is None or found.status is not DeliveryStatus.ACKNOWLEDGED:
             return
@@ -127,8 +127,9 @@ class Oracle:
         self.check(is_expected, message)
 
     def fetched(self, process: "Process", request: FetchRequest) -> None:
-        """Check that a request is repeated only after a restore, a fork or (for GET) a power
-        loss.
+        """Check that an agent's HTTP request is not sent twice without a valid cause.
+
+        Valid causes are a restore from backup, a cloned node, or (for GET) a power loss.
         """
         url = str(request.url)
         site = process.site
@@ -225,7 +226,7 @@ class Oracle:
             self.audit(site)
 
     def audit(self, site: Site) -> None:
-        """Check a site's entire database. This runs periodically and after every crash."""
+        """Check a simulated node's entire database. Runs periodically and after every crash."""
         for text, times in stored.effects(site).items():
             most = 1 + self.redone[site.index][text]
             self.check(

@@ -137,7 +137,7 @@ class Site:
         return str(self.key.did)
 
     def keys(self) -> Iterator[bytes]:
-        """Yield every key that writes journals on this site."""
+        """Yield the public keys that sign journal entries here: the node's and its agents'."""
         yield self.me
         yield from (key.public_key for key in self.agent_keys.values())
 
@@ -192,4 +192,4 @@ class Crashed(BaseException):
 
 
 def _nothing(_point: str) -> None:
-    """Do nothing; the default for `point`."""
+    """Do nothing. This is the default crash point callback, which never crashes."""

@@ -23,7 +23,7 @@ class Written:
 
 
 def entries(site: Site) -> Iterator[Written]:
-    """Yield every visible entry of every author, in the order of the merged view."""
+    """Yield all visible journal entries on a simulated node, ordered by journal and time."""
     rows = site.disk.execute(
         "SELECT n.name, l.author, e.data FROM journal_entries e"
         " JOIN journal_logs l ON l.id = e.log JOIN journal_names n ON n.id = e.journal"
@@ -35,7 +35,7 @@ def entries(site: Site) -> Iterator[Written]:
 
 
 def effects(site: Site) -> Counter[str]:
-    """Count how often this site wrote each text, including unsigned entries."""
+    """Count the journal entries that a simulated node wrote, by text, including unsigned ones."""
     own = set(site.keys())
     found = Counter(entry.text for entry in entries(site) if entry.author in own)
     for author, data in site.disk.rows("SELECT author, data FROM journal_unsealed"):
@@ -45,7 +45,10 @@ def effects(site: Site) -> Counter[str]:
 
 
 def logs(site: Site) -> list[LogFact]:
-    """Summarize each log in the shared journals. Equal summaries imply equal content."""
+    """Return the size and root hash of each author's log in a simulated node's shared journals.
+
+    Nodes with equal results have the same entries.
+    """
     rows = site.disk.rows(
         "SELECT n.name, l.author, l.epoch, l.size, l.visible, l.root, l.frozen_at"
         " FROM journal_logs l JOIN journal_names n ON n.id = l.journal"
@@ -97,7 +100,7 @@ def view(site: Site, task_id: bytes) -> TaskView:
 
 
 def leftovers(site: Site) -> dict[str, int]:
-    """Count the rows that exist only while work is in progress."""
+    """Count the rows in the tables that should be empty once a simulated node's work is done."""
     tables = ("tasks_outbox", "task_calls", "journal_staged", "journal_unsealed")
     counts = {
         table: int(site.disk.value(f"SELECT count(*) FROM {table}"))  # noqa: S608 - constants

@@ -250,9 +250,7 @@ class World:
         self.oracle.notes[note.text] = site
 
     def fork_site(self, site: Site, forked_copy: Site, process: Process) -> None:
-        """Boot `forked_copy` from the state of `site`, and make the two write conflicting
-        entries.
-        """
+        """Boot `forked_copy` as a clone of `site`, and make their journals conflict."""
         forked_copy.configure_agents(self.sites)
         forked_copy.disk.restore(site.disk.image())
         forked_copy.disk.settle()
@@ -283,8 +281,9 @@ class World:
         return self.forked_site is not None and key in set(self.forked_site.keys())
 
     def _find(self, process: Process, peer: bytes) -> Site:
-        """Return the site that `process` reaches when it dials `peer`, which may be a forked
-        copy.
+        """Return the simulated machine that `process` reaches by dialing `peer`.
+
+        If `peer` has been cloned, this can be either copy.
         """
         site = self._by_key[peer]
         if (

@@ -45,7 +45,7 @@ def begin() -> bool:
 
 
 def end(settings: Settings) -> None:
-    """Store the settings and recompute each folder's counts."""
+    """Finish an index update: store `settings`, and recount each folder's files and passages."""
     execute(
         "UPDATE settings SET (model, baseline, trouble, is_full) = (?,?,?,?)", *astuple(settings)
     )
@@ -81,7 +81,7 @@ def set_folders(names: Sequence[str], *, are_all: bool) -> None:
 
 
 def remove(entries: Iterable[int]) -> None:
-    """Delete entries with their passages."""
+    """Delete files from the index, along with their text passages."""
     entries = iter(entries)
     while ids := list(islice(entries, _DELETED_AT_ONCE)):
         _delete_passages(ids)

@@ -166,7 +166,7 @@ def words_to_find(question: str, earlier: Sequence[str] = ()) -> list[Word]:
 
 
 def as_typed(found: Sequence[Word], question: str) -> list[str]:
-    """Return words as the question spells them."""
+    """Return the original spellings in `question` of the normalized words `found`."""
     wanted = {word.text for word in found}
     typed = (
         token for token in re.findall(r"\w+", question) if wanted.intersection(words_of(token))

@@ -112,7 +112,10 @@ class WordRanking:
         return Fit(found / whole, found) if whole else Fit()
 
     def _telling(self, word: Word, count: int, *, is_found: bool) -> float:
-        """Return the weight of a word's presence or absence as evidence: 1 for a rare word."""
+        """Return how much a word's presence or absence says about a passage's relevance.
+
+        `count` is the word's frequency in the corpus. A rare word scores about 1.
+        """
         size = min(math.log(self._total + 1) / math.log(MANY_PASSAGES), 1.0)
         rarity = min(self._idf(count) / self._idf(1), 1.0)
         if is_found:

@@ -58,7 +58,10 @@ def status(index: Index) -> str:
 
 
 def unread(corpus: Documents, sources: Collection[str], *, is_whole: bool) -> str:
-    """List the unread files that may affect an answer, or all unread files if `is_whole`."""
+    """Return a note for the user about the files that could not be read or are not indexed yet.
+
+    Unless `is_whole`, it only names files that are in `sources` or whose path matches the question.
+    """
     problems = corpus.problems
     fitting = {path for path in problems if path in sources or corpus.is_named(path)}
     paths = sorted(problems if is_whole else fitting, key=lambda path: (path not in fitting, path))

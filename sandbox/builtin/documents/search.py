@@ -120,7 +120,11 @@ def _vector(corpus: Documents, question: str) -> tuple[bytes, dict[Passage, floa
 def _cosines(
     corpus: Documents, vector: tuple[bytes, dict[Passage, float]] | None, *, looks_closer: bool
 ) -> dict[Passage, float] | None:
-    """Return the nearest passages with their baseline-adjusted similarity, or None on failure."""
+    """Return the passages closest to the question's embedding, with scores, or None on failure.
+
+    A score is a cosine similarity, rescaled so that unrelated text gets 0. With `looks_closer`,
+    weak matches are also scored sentence by sentence.
+    """
     if vector is None:
         return None
     try:
@@ -151,7 +155,7 @@ def _cosines(
 
 
 def _near(corpus: Documents, near: dict[Passage, float], *, lacks_name: bool) -> list[Passage]:
-    """Return the passages that are near enough to the question, the nearest first."""
+    """Return the passages whose similarity score in `near` is high enough, best first."""
     best = max(near.values(), default=0.0)
     decades = math.log10(corpus.index.counts.vectors + 1)
     least = min(NEAR_MIN + NEAR_PER_DECADE * decades, NEAR_MIN_MAX)

@@ -81,7 +81,10 @@ def stem(word: str) -> str:
 
 
 def tail_of(base: str) -> str:
-    """Return the reversed-suffix term that, as a prefix, matches compounds ending in `base`."""
+    """Return an index term made of the last letters of `base`, reversed.
+
+    Reversing them lets a prefix search find compound words that end in `base`.
+    """
     return TAIL + base[: -_TAIL_CHARS - 1 : -1]
 
 

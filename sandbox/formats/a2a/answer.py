@@ -91,7 +91,10 @@ def _named(part: Json, name: str) -> Json:
 
 
 def _are_pieces(parts: list[Json]) -> bool:
-    """Guess whether the parts are chunks of one text, from edge whitespace or their number."""
+    """Guess whether the text parts are streamed chunks of a single text.
+
+    They are taken to be if there is whitespace at a boundary, or if there are many of them.
+    """
     texts = [part["text"] for part in parts if "text" in part]
     is_cut = any(left[-1].isspace() or right[0].isspace() for left, right in pairwise(texts))
     return is_cut or len(texts) > WHOLE_TEXTS_MAX

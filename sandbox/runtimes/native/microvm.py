@@ -146,7 +146,7 @@ class MicrovmHost:
         return MicrovmSupport("tcg", why, _GET_KVM)
 
     async def probe(self, *, again: bool = False) -> MicrovmSupport:
-        """Boot guests until the accelerator is known; with `again`, ignore earlier results."""
+        """Boot test VMs to see whether KVM or emulation works. `again` ignores cached results."""
         async with self._probing:
             if self._missing() is None:
                 self._load()

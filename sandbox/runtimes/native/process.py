@@ -245,7 +245,10 @@ class ProgramProcess:
         return untaken
 
     async def _run(self, first: ProgramTask) -> Faulted | GuestReturned | None:
-        """Return the outcome for the remaining tasks, or None if the program was killed."""
+        """Run the jailed program, and return the outcome for the tasks that it left unfinished.
+
+        Return None if the program was killed.
+        """
         image = self.image
         try:
             has_changed = await trio.to_thread.run_sync(image.folder.stamp) != image.stamp
@@ -357,7 +360,10 @@ class ProgramProcess:
 
 
 async def _end_after_carried(task: ProgramTask, outcome: GuestReturned) -> None:
-    """End `task` once the shared calls made through it finish, since other tasks may need them."""
+    """End `task` once the host calls that were attributed to it by guesswork have finished.
+
+    Those calls may really belong to other tasks, which still need their results.
+    """
     try:
         for call in task.carried:
             await call.ended.wait()

@@ -85,7 +85,10 @@ def probe_lines(command: Sequence[str], *arguments: str) -> tuple[str, str]:
 
 
 def _explained(level: str, spaces: str) -> NativeJail:
-    """Interpret the output of the launcher's probe."""
+    """Convert the two lines that the jail launcher's probe printed to a `NativeJail`.
+
+    `level` is the isolation level, and `spaces` reports whether namespaces work.
+    """
     if level == "full":
         return NativeJail("full", "namespaces, landlock, seccomp, resource limits")
     if not spaces:
@@ -298,7 +301,10 @@ def files_outside(program: str, folder: Path) -> list[str]:
 
 
 def _is_binary(path: Path) -> bool:
-    """Return whether `path` is an ELF executable. Scripts may contain passwords, so fail this."""
+    """Return whether `path` is an ELF executable.
+
+    Scripts do not count: they may contain passwords, and so are not safe to expose in a jail.
+    """
     return path.is_absolute() and _start_of(path, 4) == b"\x7fELF" and os.access(path, os.X_OK)
 
 

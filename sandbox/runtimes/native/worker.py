@@ -154,7 +154,7 @@ class NativeWorker:
             self.offer_slot()
 
     def offer_slot(self) -> None:
-        """Release this worker's slot to the agent's next task, if there is capacity."""
+        """Give this waiting worker's concurrency slot to the agent's next task, if it would fit."""
         task = self._task
         process = self._process
         if task is None or process is None or task.calls.has_ended:
@@ -198,7 +198,7 @@ class NativeWorker:
         self.keep(None)
 
     def keep(self, process: ProgramProcess | None) -> None:
-        """Switch to `process`, killing the previous one if no other worker keeps it."""
+        """Attach this worker to `process`. Kill its previous process if no other worker uses it."""
         before = self._process
         self._process = process
         if process is not None:

@@ -24,7 +24,7 @@ _TASK_IN_ORDER: Final = ("order[end + 1 :]", "_task.get()")
 
 
 def sdk_order() -> bytes:
-    """Return the compile request for the 0.1.0 SDK, adapted to the current runtime."""
+    """Return a JSON request to compile release 0.1.0's Python SDK, patched for today's runtime."""
     modules = dict(_texts()["sdk"])
     is_package, file, text = modules["akshi_main"]
     modules["akshi_main"] = (is_package, file, _AS_ITS_RUNTIME + text.replace(*_TASK_IN_ORDER))

@@ -98,7 +98,10 @@ class Template:
             self.process.close()
 
     async def _running(self) -> WorkerProcess | None:
-        """Start the template process if needed. Return None if the agent cannot use one."""
+        """Return the template process from which tasks are forked, starting it if needed.
+
+        Return None if the agent cannot use one, for example because its imports are too slow.
+        """
         if self._must_start():
             async with self._starting:
                 if self._must_start():

@@ -180,7 +180,9 @@ class _PendingChild:
 
 
 class Zygote:
-    """Runs the zygote: construct, then ``await nursery.start(zygote.run)``.
+    """Manages the zygote, the process from which workers are forked.
+
+    Construct it, then ``await nursery.start(zygote.run)``.
 
     Start it before the node reads its key, so that the zygote cannot inherit it. Start it from the
     main thread, because the kernel kills the zygote when the thread that started it ends.

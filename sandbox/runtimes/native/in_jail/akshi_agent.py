@@ -304,7 +304,10 @@ def _current_task_id() -> str:
 
 
 def _header_value(name: str) -> str:
-    """Return the task header's value, flagged if the request will block the shared event loop."""
+    """Return the `akshi-task` header value for the task id `name`.
+
+    It ends in "; blocks" if the request will block an event loop that other tasks share.
+    """
     with suppress(RuntimeError):
         if asyncio.get_running_loop() in _shared_loops:
             return f"{name}; blocks"

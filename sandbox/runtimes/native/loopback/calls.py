@@ -164,8 +164,9 @@ class TaskCalls(HostCalls):
         return opened
 
     async def mark(self) -> None:
-        """Store a call that a retry can never match, which stops the retry from making new
-        calls.
+        """Record a dummy host call, so that a retry of this task cannot make any new calls.
+
+        A retry must repeat every recorded call before making a new one, and never repeats this one.
         """
         # During a retry, use a different argument so that this cannot match the stored marker.
         await self.call(_MARK, 2 if self._read_earlier() else 1)
@@ -197,7 +198,10 @@ class TaskCalls(HostCalls):
             self.active_s = trio.current_time()
 
     def _read_earlier(self) -> bool:
-        """Load the stored calls on first use, and return whether any are still unmatched."""
+        """Return whether this attempt has yet to repeat any host call of an earlier attempt.
+
+        The earlier calls are loaded on first use.
+        """
         if self._next < 0:
             earlier = self._earlier_calls()
             self._next = max(earlier, default=-1) + 1

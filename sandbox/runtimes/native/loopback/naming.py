@@ -128,8 +128,9 @@ class _UnnamedCalls(HostCalls):
 
 
 async def _mark(task: ProgramTask) -> None:
-    """Durably mark a task as unsafe to retry, since its calls may be recorded under another
-    task.
+    """Durably mark a task as unsafe to retry.
+
+    Requests without a task id may be recorded under another task, so a retry could repeat them.
     """
     if task.is_marked or task.calls.has_ended:
         return
@@ -144,6 +145,9 @@ async def _mark(task: ProgramTask) -> None:
 
 
 def _likelihood(task: ProgramTask) -> tuple[bool, bool, float]:
-    """Return a sort key that favors live tasks, then those not waiting, then the latest active."""
+    """Return a sort key for how likely `task` is to have made a request that has no task id.
+
+    It favors live tasks, then those that are not waiting, then the most recently active.
+    """
     is_wanted = not (task.calls.has_ended or task.cancelled.is_set())
     return is_wanted, not task.calls.waiting, task.calls.active_s

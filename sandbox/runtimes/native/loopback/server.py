@@ -179,8 +179,9 @@ class _RequestStream:
             await self._send(response, quiet_s=_SIGN_S if _needs_keepalive(head) else None)
 
     async def _awaited(self, head: h11.Request, coming: Awaitable[ResultT]) -> ResultT:
-        """Await `coming`, which may need an approval, sending keepalives if the client needs
-        them.
+        """Await `coming`, and meanwhile send keepalives if the client needs them.
+
+        The wait can be long, because a user may have to approve the request.
         """
         async with trio.open_nursery() as nursery:
             if _needs_keepalive(head):

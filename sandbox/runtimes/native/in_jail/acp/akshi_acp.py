@@ -154,9 +154,9 @@ class _Session:
         return parts
 
     def _in_new_session(self, old: _AgentProcess, prompt: list[Json], turn: _Turn) -> object:
-        """Retry the turn in a new session.
+        """Retry a prompt that the model rejected, in a new ACP session. Return the stop reason.
 
-        If the model rejects that too, restore the old session.
+        If the model rejects it again, the old session is restored for the next task.
         """
         stored = self._own / "session"
         old.end()
@@ -296,9 +296,7 @@ class _AgentProcess:
         self._process.wait()
 
     def prompt(self, blocks: list[Json], turn: _Turn) -> object:
-        """Run one turn and return its stop reason, or None if it failed because of
-        `turn.refusal`.
-        """
+        """Send a prompt, and return ACP's stop reason, or None if the model request failed."""
         params = {"sessionId": self.session, "prompt": blocks}
         try:
             result = self.call("session/prompt", params, turn)

@@ -90,7 +90,7 @@ def _parents(snapshot: Snapshot) -> list[str]:
 
 
 def take_news(project: Path) -> str:
-    """Return and clear the summary of pushes since the agent's last prompt."""
+    """Return and delete the note on what the user has pushed since the agent's last prompt."""
     news = ""
     with suppress(OSError):
         news = (project / _NEWS).read_text("utf-8", "replace")
@@ -118,7 +118,11 @@ def _fetch(snapshot: Snapshot, have: list[object]) -> tuple[str, Json, bytes]:
 
 
 def _push(snapshot: Snapshot, commit: str, on: object, bundle: bytes) -> tuple[str, Json]:
-    """Move the clone to `commit`, but only if its work is still at `on`, as the sender expects."""
+    """Check out the pushed `commit` in the agent's clone. Return a message and metadata.
+
+    `on` is the commit at which the sender believes the agent's work to be. If the work has moved
+    on, nothing is pushed.
+    """
     git = snapshot.git
     project = snapshot.git.folder
     parents = _parents(snapshot)

@@ -31,7 +31,7 @@ class RefusalWatch:
         self._due_s = time.monotonic() + POLL_S
 
     def poll(self) -> None:
-        """Show a running step while model requests keep failing.
+        """If model requests keep failing, report a progress step that says why the task waits.
 
         Call this while the agent is idle.
         """

@@ -61,7 +61,7 @@ class StepReporter:
 
 
 def step_of(call: Json) -> Json:
-    """Convert the accumulated fields of an ACP tool call to a step."""
+    """Convert the accumulated fields of an ACP tool call to a progress step for the node."""
     kind = _text_at(call, "kind") or "other"
     status = call.get("status")
     step = {"kind": kind[:40], "title": _title(call, kind)[:TEXT_CHARS_MAX], "status": "running"}
