@@ -163,11 +163,16 @@ class ApprovedComponents:
         self.database.create(_OWN_TABLES)
 
     def changed(self, spec: AgentSpec, cid: str) -> ModuleProblem | None:
-        """Return why the code `cid` may not run, or None if it is approved or the agent's first."""
+        """Return why an agent may not run the code with content ID `cid`, or None if it may.
+
+        Any code is accepted if none has been approved or pinned for this agent yet.
+        """
         return module_problem(spec, cid, approved=self.approved(spec.name))
 
     def problem(self, spec: AgentSpec, cid: str) -> ModuleProblem | None:
-        """Like `changed`, but also record the approval if this is the agent's first component.
+        """Return why an agent may not run the code with content ID `cid`, or None if it may.
+
+        If no code has been approved or pinned for this agent yet, this code is approved.
 
         Raises:
             AuditUnavailable: the approval could not be stored.
@@ -299,7 +304,7 @@ class StoppedAgents:
         await self.approve_code(self._spec(name), cid)
 
     async def approve_code(self, spec: AgentSpec, cid: str) -> None:
-        """Like `approve`, but for an agent that may not have been added to the node yet."""
+        """Approve the code of `spec`, which must match `cid`. The agent need not be added yet."""
         import trio  # loaded late: commands that only read files need no event loop
 
         name = spec.name

@@ -46,9 +46,9 @@ class Attention:
         self._hold_remote()
 
     def hold(self, row: Approval) -> bool:
-        """Delay a request's notification.
+        """Delay the notification for an approval request, because a user can see it in a chat.
 
-        Return False if already delayed, too old or not pending.
+        Return False if the request is already delayed, too old or not pending.
         """
         now_ms = self.local.now_ms()
         held_ms = min(HELD_MS_MAX, (row.expires_ms - row.asked_ms) // 2)

@@ -86,7 +86,10 @@ class PendingToolCall:
     has_link: bool = False
 
     def choices(self) -> list[Lines]:
-        """Return the rules of each choice, narrowest first. Every choice covers this call."""
+        """Return the "always allow" choices for this tool call, narrowest first.
+
+        Each choice is a tuple of allow rules that covers the call.
+        """
         leaves = self._leaves()
         # Text arguments are always free. Without network access, naming them also allows links.
         kinds = {LeafKind.VALUE} if self.has_network else {LeafKind.VALUE, LeafKind.TEXT}
@@ -101,7 +104,7 @@ class PendingToolCall:
         return [*found, (str(ToolLine(self.scope, place=ANY)),)]
 
     def narrowest(self) -> Lines:
-        """Return rules that leave only text free, for callers that do not pick a choice.
+        """Return the default allow rules for this tool call, in which only text may vary.
 
         Raises:
             MalformedInput: The other arguments do not look like destinations.
@@ -126,7 +129,10 @@ class PendingToolCall:
         return self._covering(ToolLine(self.scope, free, where=where), leaves)
 
     def _covering(self, line: ToolLine, leaves: Sequence[ArgumentLeaf]) -> Lines:
-        """Return `line`, plus a rule for exactly this call if a link keeps `line` from matching."""
+        """Return allow rules that cover this tool call, starting with the rule `line`.
+
+        If a link in the call's text keeps `line` from matching, a rule for the exact call is added.
+        """
         values, texts = destinations.values_and_texts(leaves)
         if not self.has_link:  # the user typed any links in the text arguments
             texts = ()

@@ -179,7 +179,10 @@ def always(
 def _rules(
     session: Session, id: str, choice: str | None, *, is_by_script: bool
 ) -> list[AlwaysRule]:
-    """Return the rules to offer. With --yes and no --choice, that is only the default rule."""
+    """Return the "always allow" rules to offer for the approval request `id`.
+
+    With --yes (`is_by_script`) and no --choice, only the default rule is returned.
+    """
     if is_by_script and choice is None:
         return [session.call(operations.rule, id)]
     offered = session.call(operations.choices, id)

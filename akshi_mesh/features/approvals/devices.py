@@ -29,7 +29,7 @@ NOT_OFFERED: Final = "'always' is not available for this request from this devic
 
 @dataclass(eq=False, repr=False)
 class DeviceRules:
-    """Offers "always" rules to own devices, and applies the rules that they accept."""
+    """Offers "always allow" rules to the owner's other devices, and applies those they accept."""
 
     approvals: LocalApprovals
     _: KW_ONLY
@@ -50,8 +50,9 @@ class DeviceRules:
         self.approvals.listen(self._changed)
 
     def offer(self, peer: bytes, row: Approval) -> AlwaysOffer | None:
-        """Return the "always" rules that `peer` may accept, or None while they are being
-        computed.
+        """Return the "always allow" rules that `peer` may accept for the approval request `row`.
+
+        Return None while they are still being computed.
         """
         # A single device must not be able to bypass a quorum by writing a rule.
         if row.state is not ApprovalState.PENDING or row.quorum > 1 or not self.may_write(peer):

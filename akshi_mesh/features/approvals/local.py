@@ -247,7 +247,10 @@ class ApprovalStore:
         )
 
     def erase(self, task_id: bytes, *, now_ms: int) -> None:
-        """Delete a task's closed requests, except those that still count toward WITHDRAWN_MAX."""
+        """Delete a task's closed approval requests.
+
+        Those withdrawn in the last minute are kept, because they count toward a rate limit.
+        """
         self._database.execute(
             "DELETE FROM approvals WHERE task_id = ? AND NOT is_open"
             " AND NOT (standing = ? AND changed_ms > ?)",
@@ -284,7 +287,7 @@ class ApprovalStore:
 
 @dataclass(eq=False, repr=False)
 class LocalApprovals:
-    """Implements `ApprovalPort` for this node's agents."""
+    """Manages the approval requests of this node's agents (the sandbox's `ApprovalPort`)."""
 
     database: Database  # each change commits together with its audit record
     audit: AuditPort  # records each change
@@ -503,7 +506,7 @@ class LocalApprovals:
             self.table.close_unreadable(now_ms)
 
     def asking(self) -> list[bytes]:
-        """Return the tasks with a pending request, plus the first tasks in the queue."""
+        """Return the IDs of tasks awaiting approval, and of the first ones queued to request it."""
         rows = self.database.rows(
             "SELECT task_id FROM approvals WHERE is_open AND standing = ?",
             (ApprovalState.PENDING.value,),
@@ -584,7 +587,7 @@ class LocalApprovals:
             self._used.discard(id)
 
     def _call_queued(self) -> None:
-        """Wake as many queued calls as the per-agent limit now allows."""
+        """Wake queued host calls whose agents are now below the limit on open approval requests."""
         now_ms = self.clock.ms()
         for asker in self.queue.askers():
             room = PENDING_PER_AGENT_MAX - self.table.count_open(asker)
@@ -657,8 +660,9 @@ class LocalApprovals:
 
 
 def _is_void(approval: Approval) -> bool:
-    """Return whether the call needs a new request: withdrawn, or used by a model call to be
-    retried.
+    """Return whether `approval` no longer counts, so that its call must request approval again.
+
+    This is the case if it was withdrawn, or was used by a model call that is now being retried.
     """
     is_prompt = approval.subject.capability is Capability.INFERENCE
     is_used = approval.state is ApprovalState.USED

@@ -25,9 +25,7 @@ class Operators:
         return key in self._devices() and self._trust.has_entry(key)
 
     def votes_as_owner(self, key: bytes) -> bool:
-        """Return whether `key` is an own device that is not also configured as a separate
-        operator.
-        """
+        """Return whether `key` is one of the owner's devices, and not also a separate operator."""
         return self.is_own_device(key) and key not in self._configured()
 
     def warnings(self) -> Iterator[str]:

@@ -29,7 +29,10 @@ CALLED_MS: Final = 30_000  # how long a called row reserves its slot
 
 
 class QuestionQueue:
-    """The approval queue's table. The caller opens the transaction for each write."""
+    """Stores host calls that wait because their agent has too many open approval requests.
+
+    The caller opens the transaction for each write.
+    """
 
     def __init__(self, database: Database) -> None:
         self._database = database
@@ -53,13 +56,13 @@ class QuestionQueue:
         self._database.execute("DELETE FROM approvals_queue WHERE task_id = ?", (task_id,))
 
     def is_called(self, nonce: bytes) -> bool | None:
-        """Return whether the call has been given a slot, or None if it is not queued."""
+        """Return whether the queued call `nonce` may now request approval; None if not queued."""
         sql = "SELECT called_ms IS NOT NULL FROM approvals_queue WHERE nonce = ?"
         found = self._database.value(sql, (nonce,))
         return None if found is None else bool(found)
 
     def has(self, asker: str) -> bool:
-        """Return whether `asker` has a call that is waiting for a slot."""
+        """Return whether the requester `asker` has a call waiting to request approval."""
         sql = "SELECT 1 FROM approvals_queue WHERE asker = ? AND called_ms IS NULL LIMIT 1"
         return self._database.value(sql, (asker,)) is not None
 
@@ -82,8 +85,9 @@ class QuestionQueue:
         return found
 
     def next_of(self, asker: str, room: int, *, now_ms: int) -> list[tuple[bytes, str]]:
-        """Return (nonce, capability) for the next calls that fit in `room` slots, less reserved
-        ones.
+        """Return (nonce, capability) for the next queued calls that may request approval.
+
+        `room` is how many more requests `asker` may open. Recently woken calls count against it.
         """
         called = self._database.value(
             "SELECT count(*) FROM approvals_queue WHERE asker = ? AND called_ms > ?",

@@ -33,7 +33,11 @@ _WHOLE: Final = {
 
 
 def why_of(approval: Approval) -> str:
-    """Return a request's withdrawal reason, its "always" scope, or its label warning."""
+    """Return the explanation to display with an approval request, which may be empty.
+
+    This is why it was withdrawn, the scope of the "always allow" rule that answered it, or a
+    warning about untrusted or private data that the task has read.
+    """
     if approval.state is ApprovalState.WITHDRAWN:
         return approval.why
     if approval.always and approval.state is not ApprovalState.PENDING:
@@ -44,7 +48,10 @@ def why_of(approval: Approval) -> str:
 
 
 def objection_text(objection: Objection, agent: str) -> str:
-    """Return the label warning, with the command to clear any stored labels that it mentions."""
+    """Explain why a task's data-flow label makes a call need approval.
+
+    If labels on the agent's stored data are involved, add the command that clears them.
+    """
     remedy = f"; if you trust that data: akshi-node agents labels {agent} --clear"
     return objection_warning(objection) + (remedy if objection.stores else "")
 
@@ -66,7 +73,7 @@ def objection_warning(objection: Objection) -> str:
 
 
 def objection_outline(*, is_private: bool) -> str:
-    """Return a label warning that names no source or destination."""
+    """Say that a task has read private data or untrusted text, without naming the source."""
     return "it has read private data" if is_private else "it has read untrusted text"
 
 

@@ -104,7 +104,10 @@ class ApprovalAnswer(Record):
 
 
 class AlwaysOffer(NamedTuple):
-    """The "always" rules offered to a device: the default, and each choice joined by newlines."""
+    """The "always allow" rules offered to another of the owner's devices for an approval request.
+
+    `scope` is the default rule. Each item in `choices` is a set of rules, joined by newlines.
+    """
 
     scope: str = ""
     choices: tuple[str, ...] = ()
@@ -365,9 +368,7 @@ class RemoteApprovals:
         return found
 
     def _has_room(self, peer: bytes) -> bool:
-        """Return whether `peer` may store another request, evicting its closed ones if
-        necessary.
-        """
+        """Return whether `peer` may store another approval request, evicting closed ones to fit."""
         if self._is_free(peer):
             return True
         with self.database.transaction():

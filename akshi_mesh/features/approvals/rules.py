@@ -32,7 +32,10 @@ LABELS: Final = "labels"  # used instead of a capability for rules in [agents.la
 
 
 def rule_of(info: ApprovalInfo, *, has_network: bool = True) -> tuple[str, str]:
-    """Return a request's default rule as (capability or LABELS, newline-separated entries).
+    """Return the default "always allow" rule for an approval request, as (kind, entries).
+
+    The kind is LABELS if data-flow labels caused the request, and otherwise the capability. The
+    entries are separated by newlines.
 
     Raises:
         Denied: No rule can describe the call's destination.
@@ -86,7 +89,7 @@ def choices_of(info: ApprovalInfo, *, has_network: bool = True) -> list[Lines]:
 
 
 def explained(rule: AlwaysRule, lines: Sequence[str], info: ApprovalInfo) -> AlwaysRule:
-    """Return `rule` as a label rule that adds `lines`, with a human-readable description."""
+    """Return `rule` as one that adds `lines` to [agents.labels], with a readable description."""
     texts = [name for name in _arguments(info) if name in destinations.TEXT_ARGUMENTS]
     meaning = meaning_of(lines, texts)
     return replace(rule, section=f"agents.{LABELS}", lines=tuple(lines), **meaning._asdict())
@@ -104,7 +107,9 @@ def _arguments(info: ApprovalInfo) -> dict[str, Any]:
 
 
 def scope_of(info: ApprovalInfo) -> str:
-    """Return the scope of the call in an approval request, as the gate computes it.
+    """Return the kind of call that an approval request is for, such as one tool on one server.
+
+    This is the string that the permission check compares with "always allow" rules.
 
     Raises:
         Denied: The request is truncated, or is not a host call that this release knows.

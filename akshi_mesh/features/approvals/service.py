@@ -495,8 +495,9 @@ class ApprovalService:
         return found or [await self.rule_for(id)]
 
     def _offering(self, info: ApprovalInfo) -> RemoteApproval:
-        """Return a remote request that offers a rule, or raise Denied to explain why it does
-        not.
+        """Return a peer's approval request if the peer offered an "always allow" rule for it.
+
+        Otherwise raise Denied with the reason.
         """
         peer = Did.parse(info["node"]).public_key
         if info["state"] != "pending":
@@ -554,8 +555,9 @@ class ApprovalService:
         return rule
 
     async def watch(self, after: int | None) -> AsyncGenerator[ApprovalChange]:
-        """Yield the changes since `after` (or the pending requests, if None), then follow new
-        changes.
+        """Yield changes to approval requests since the cursor `after`, then follow new ones.
+
+        If `after` is None, start with the pending requests.
         """
         share = LoopShare()  # peers can have hundreds of large requests stored here
         while True:
@@ -569,8 +571,9 @@ class ApprovalService:
                 await changed.wait()
 
     async def waiting(self) -> AsyncGenerator[Waiting]:
-        """Yield each pending request, and again when it closes or its notification delay
-        changes.
+        """Yield each pending approval request, and again when it closes.
+
+        A request is also yielded again when the delay of its notification changes.
         """
         share = LoopShare()
         reported = dict[tuple[str, str], Waiting]()

@@ -148,7 +148,10 @@ def in_words(info: ApprovalInfo) -> Wording:
 
 
 def _only_arguments(parts: tuple[tuple[str, str], ...]) -> tuple[tuple[str, str], ...]:
-    """Return a tool call's parts without the server and tool, which the summary already names."""
+    """Return a tool call's (name, value) pairs for display, without the server and tool.
+
+    The request's summary already names those two.
+    """
     place = "/".join(text for _, text in parts[:2])
     return tuple(
         (name.removeprefix("arguments."), text)

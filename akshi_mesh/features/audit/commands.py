@@ -332,7 +332,10 @@ def _checkpoint(session: Session) -> bytes:
 
 
 def _allow_removal(session: Session, note: bytes) -> None:
-    """Let `[audit] keep` remove the records that `note` covers."""
+    """Mark the audit records covered by the signed checkpoint `note` as exported.
+
+    The size limit, `[audit] keep`, only removes exported records.
+    """
     from akshi_mesh.features.audit.config import AuditConfig
     from akshi_mesh.features.audit.export import note_exported
 

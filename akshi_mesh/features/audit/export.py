@@ -49,7 +49,10 @@ File = tuple[str, bytes]
 
 
 class Tile(NamedTuple):
-    """A run of `width` hashes or entries at `level`, starting at index `number` * 256."""
+    """A tile of the audit log's Merkle tree: `width` consecutive hashes or entries at `level`.
+
+    The first one has the index `number` * 256.
+    """
 
     level: int
     number: int

@@ -176,7 +176,7 @@ def _decoded(encoded: str) -> bytes:
 
 
 class Hashes(Protocol):
-    """A source of stored hashes."""
+    """Read access to the stored hashes of the audit log's Merkle tree."""
 
     def hashes(self, level: int, start: int, count: int) -> list[bytes]:
         """Return `count` hashes at `level` from index `start`. Each covers 256 ** level leaves."""
@@ -290,7 +290,7 @@ class AuditReader:
 
     @property
     def pruned_through(self) -> int:
-        """Return the number of the last pruned record, or 0."""
+        """Return the sequence number of the last audit record whose content was deleted, or 0."""
         return self.database.value("SELECT through FROM audit_pruned") or 0
 
     @property
@@ -426,7 +426,11 @@ class AuditReader:
 
 
 def _pruned_by(data: bytes) -> tuple[int, int]:
-    """Return the last pruned and last dropped sequence numbers in a PRUNED record, else (0, 0)."""
+    """Parse an audit record that reports a pruning, or return (0, 0) for any other record.
+
+    The result is the last sequence number whose content was deleted, and the last whose leaf hash
+    was deleted as well.
+    """
     if b"pruned" not in data:  # decoding takes 40 µs, and few records are about pruning
         return 0, 0
     record = AuditRecord.from_cbor(data)

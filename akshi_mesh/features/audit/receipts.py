@@ -182,7 +182,7 @@ class ReceiptStore(TaskObserver):
     # --- upkeep ---------------------------------------------------------------------------------
 
     def turn(self) -> bool:
-        """Log a batch of overdue signatures. Return True if there may be more."""
+        """Audit a batch of task results whose receipt is overdue. Return True if it was full."""
         before_ms = self.wall_ms() - COUNTERSIGN_MS
         with self.database.transaction():
             rows = self.database.rows(
@@ -209,7 +209,7 @@ class ReceiptStore(TaskObserver):
             self._delete(f"at_ms < ? OR {_OLDEST}", before_ms, surplus)
 
     def prune_oldest(self, before_ms: int, count: int) -> None:
-        """Delete agreed rows older than `before_ms`, considering only the first `count` rows."""
+        """Delete undisputed receipts older than `before_ms`, among the `count` oldest of them."""
         agreed = f"SELECT number FROM audit_receipts WHERE standing = '{AGREED}'"  # noqa: S608
         self._delete(
             f"number IN ({agreed} ORDER BY number LIMIT ?) AND at_ms < ?", count, before_ms
@@ -290,7 +290,11 @@ class ReceiptStore(TaskObserver):
         )
 
     def _put(self, held: HeldReceipts, *, over: str) -> bool:
-        """Upsert `held`. A row with the same role is only replaced if the SQL `over` matches."""
+        """Insert or replace a task's receipt row, and return whether it was written.
+
+        An existing row for the same direction (sent or received) is only replaced if it satisfies
+        the SQL condition `over`.
+        """
         self.database.execute(
             f"INSERT INTO audit_receipts ({_COLUMNS})"  # noqa: S608
             " VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
@@ -304,7 +308,10 @@ class ReceiptStore(TaskObserver):
         return True
 
     def _make_room(self, written: int) -> None:
-        """Enforce BYTES_MAX on every write, or a peer could fill the disk between daily prunes."""
+        """Count `written` new bytes, and delete the oldest receipts while over BYTES_MAX.
+
+        This runs on every write, or a peer could fill the disk between daily prunes.
+        """
         self._bytes += written
         while self._bytes > BYTES_MAX:
             if not self._delete(_OLDEST, FREED_AT_ONCE):
@@ -321,7 +328,10 @@ class ReceiptStore(TaskObserver):
 def _record(
     event: AuditEvent, row: Row, at_ms: int, why: str = "", more: tuple[tuple[str, str], ...] = ()
 ) -> AuditRecord:
-    """Return the record for the `_RECORDED` columns; see "Two-sided receipts" of the spec."""
+    """Build the audit record for a task's receipt from a `row` of the `_RECORDED` columns.
+
+    See "Two-sided receipts" in the specification.
+    """
     peer, task_id, asked, agent, state, request, answer, result_id, receipt_id = row
     return AuditRecord.of_change(
         at_ms=at_ms,

@@ -49,7 +49,7 @@ ASKERS_MAX: Final = 1_024
 
 @dataclass(frozen=True, slots=True)
 class ReceiptQuestion:
-    """A request for the rows after `after`, or for the receipt of the task `receipt_of`."""
+    """A request for a peer's receipt rows after task ID `after`, or for one task's receipt."""
 
     after: bytes = b""
     receipt_of: bytes = b""
@@ -75,7 +75,7 @@ class ReceiptQuestion:
 
 @dataclass(frozen=True, slots=True)
 class ReceiptRow:
-    """The responding node's view of one task. `asked` means that it sent the task."""
+    """A peer's record of one task, sent to compare receipts. `asked` means it sent the task."""
 
     task_id: bytes
     asked: bool

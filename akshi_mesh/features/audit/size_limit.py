@@ -23,8 +23,9 @@ REMOVED_A_TURN: Final = 4 * TILE_WIDTH
 
 
 def note_pruned(log: AuditLog, first: int, through: int, *, dropped: int) -> None:
-    """Log that records `first` to `through` were pruned, and the first `dropped` leaf hashes
-    too.
+    """Write an audit record stating that the records `first` to `through` were pruned.
+
+    `dropped` is the number of records at the start of the log whose leaf hashes are also gone.
     """
     facts = [("dropped", str(dropped))] if dropped else []
     log.note(AuditEvent.PRUNED, subject=f"{first}-{through}", facts=facts)
@@ -54,7 +55,7 @@ class SizeLimit:
             )
 
     def turn(self) -> bool:
-        """Count or remove some records, and return True if there may be more to do.
+        """Do one batch of measuring or shrinking the audit log. Return True if more may remain.
 
         Raises:
             StoreError, AuditUnavailable: the node cannot write to its disk; nothing was removed.

@@ -150,7 +150,7 @@ class BlobExchange:
         del self._fetches[peer]
 
     async def _complete(self, peer: bytes, fetches: _Fetches, task_id: bytes) -> None:
-        """Fetch the blobs of one envelope, and hand it to the engine."""
+        """Fetch the blobs that a peer's deferred task message refers to, then deliver it."""
         opened, account = fetches.waiting[task_id]
         blobs = blobs_in(opened.body.decode("latin-1"))
         uploads = [Upload(task_id, account, blob.size, cid=blob.cid) for blob in blobs]

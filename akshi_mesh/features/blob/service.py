@@ -32,7 +32,10 @@ UPLOADS_MAX: Final = 128  # unfinished uploads per account; each buffers a chunk
 
 
 class BlobService:
-    """Implements `BlobPort` and the blob operations. `sponsor_of` returns a node's quota owner."""
+    """Lets agents and API callers store and read blobs, the large attachments of tasks.
+
+    `sponsor_of` returns the key whose quota a node's blobs count against.
+    """
 
     def __init__(
         self, store: BlobStore, tasks: TaskStore, sponsor_of: Callable[[bytes], bytes], *, me: bytes
@@ -133,7 +136,10 @@ class BlobService:
         return number
 
     async def _append(self, key: bytes | int, new: Upload, data: bytes, offset: int) -> str:
-        """Continue upload `key`, or start `new`. Return the blob's URL once it is complete."""
+        """Append a chunk to the upload `key`, or start the upload `new` if `offset` is 0.
+
+        Return the blob's URL once it is complete, and "" until then.
+        """
         uploads = self._uploads.setdefault(new.account, {})
         upload = uploads.pop(key, None)  # so that no concurrent request can continue it
         if upload is None or (upload.size, upload.offset) != (new.size, offset):

@@ -168,7 +168,7 @@ class BlobStore:
         return bool(self._db.value(sql, (HOLDERS_MAX, number)))
 
     def hold(self, holder: bytes, cid: str, number: int) -> None:
-        """Let `holder` read and share the blob."""
+        """Give `holder` a reference to the blob in row `number`, so it can read and share it."""
         with self._db.joined():
             self._db.execute("REPLACE INTO blob_holders VALUES (?, ?, ?)", (holder, cid, number))
 

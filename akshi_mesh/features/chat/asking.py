@@ -29,9 +29,9 @@ class ShownRequest:
 
     @property
     def key(self) -> tuple[str, str]:
-        """A deduplication key.
+        """A key that keeps an approval request from being shown twice.
 
-        It changes if an answer is rejected, so the request is shown again.
+        It changes if the user's answer is rejected, so that the request is then shown again.
         """
         return self.id, self.info["answer_state"]
 

@@ -28,7 +28,7 @@ class EditorView:
             self._chunk("agent_message_chunk", self._guard.write(text))
 
     def pause(self) -> None:
-        """Flush buffered text and finish the running step."""
+        """Send buffered text to the editor, and finish the progress step that it is showing."""
         self._chunk("agent_message_chunk", self._guard.flush())
         self._end_step()
 

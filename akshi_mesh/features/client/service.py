@@ -256,7 +256,7 @@ class ClientService:
         return next((caller for caller in self._valid() if caller.name == client), None)
 
     def budget(self, agent: str) -> SpendPolicy | None:
-        """Return the budget of the client that agents see as `agent`, such as `client.editor`."""
+        """Return the budget of the API client with the pseudo-agent name `client.NAME`, or None."""
         client = self._clients.get(agent.removeprefix(CLIENT)) if agent.startswith(CLIENT) else None
         if client is None or client.spend is None:
             return None
@@ -264,7 +264,7 @@ class ClientService:
         return SpendPolicy(Money(spend.micro, spend.currency))
 
     def token_of(self, hop: str) -> bytes:
-        """Return the token hash of the client at `hop` in a task's chain, or empty bytes."""
+        """Return the token hash of the API client that a delegation chain entry names, or b""."""
         return self._token_hash(hop.removeprefix(f"{self._me}/{CLIENT}")) or b""
 
     def is_exposed(self, target: str) -> bool:

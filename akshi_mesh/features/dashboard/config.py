@@ -52,8 +52,9 @@ class DashboardConfig(ListenerConfig):
             )
 
     def lasting_url(self, port: int) -> Url | None:
-        """Return the stable URL for pairing and notifications, or None if it changes at each
-        start.
+        """Return the dashboard's stable URL, or None if it changes at each start.
+
+        Paired browsers and notifications need this URL.
         """
         if self.public_url is not None or self.tls_cert is None:
             return self.public_url

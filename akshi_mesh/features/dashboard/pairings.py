@@ -145,9 +145,7 @@ class Pairings:
 
 
 def remove_all(database: Database) -> None:
-    """Unpair all browsers in a restored database, since some may have been removed after the
-    backup.
-    """
+    """Unpair all browsers after a restore, as some may have been removed since the backup."""
     database.create((BROWSERS,))
     with database.transaction(fsync=True):
         database.execute("DELETE FROM paired_browsers")

@@ -161,7 +161,7 @@ class OrderInstaller:
             raise _Declined(str(refusal)) from refusal
 
     async def _try(self, row: HeldOrder, interruption: Interruption) -> _Plan | None:
-        """Apply the order if it needs no further approval. Otherwise return the plan to approve."""
+        """Apply a deploy order and return None, or return its plan if it still needs approval."""
         async with self._install_lock, self._upload(row) as upload:
             if row.order.kind == OrderKind.INSTALL:
                 plan = await self._plan_install(row, upload)

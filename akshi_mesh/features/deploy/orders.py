@@ -88,7 +88,7 @@ class HeldOrders:
         self.rows = {row.place: row for row in self._table}
 
     def save(self, row: HeldOrder, *, code: str = "", detail: str = "") -> None:
-        """Store a row, with an audit record if there is a `code`."""
+        """Durably store a received deploy order. If `code` is given, audit it under that code."""
         with self._database.transaction(fsync=True):
             if code:
                 self.note(row.peer, row.order.agent, code, detail)

@@ -129,7 +129,7 @@ class DeployReceiver:
                 interruption.request()
 
     def account_of(self, peer: bytes) -> tuple[bool, bytes]:
-        """Return whether `peer` has a deploy permission, and the key of its quota owner."""
+        """Return whether `peer` has a deploy permission, and the key whose quota it uses."""
         return (True, peer) if self.rights.of(peer) else (False, self.sponsor_of(peer))
 
     def _begin(self, peer: bytes, order: DeployOrder, row: HeldOrder | None) -> None:

@@ -123,9 +123,9 @@ class Rollout:
                 self.tags.pop(record.tag, None)
 
     def wanted(self, target: RolloutTarget) -> AgentRelease | None:
-        """Return the release that `target` should have.
+        """Return the agent release that the node `target` should have, or None.
 
-        A halted one stays where it is installed.
+        A release whose rollout was halted is skipped, unless it is already installed on that node.
         """
         runs = target.state in (OrderState.RUNNING, OrderState.STOPPED)
         for release in map(self.releases.__getitem__, reversed(target.history)):
@@ -136,7 +136,11 @@ class Rollout:
         return None
 
     def due(self, target: RolloutTarget) -> int:
-        """Return what `target.ordered` should be. If the two differ, a new order is due."""
+        """Return the release number that the latest deploy order to `target` should carry.
+
+        WITHDRAWAL means that its unfinished order should be cancelled. A new order is due whenever
+        the result differs from `target.ordered`.
+        """
         if (release := self.wanted(target)) is not None:
             return release.number
         return target.ordered if target.is_finished else WITHDRAWAL
@@ -210,7 +214,10 @@ class Rollout:
         return [replace(tag, history=history) for tag, history in earlier if history]
 
     def roll_back(self, peers: Iterable[bytes], *, now_ms: int) -> Changed:
-        """Pop the latest release of each of these nodes that has an earlier working release."""
+        """Return updated records that move each of `peers` back to its previous working release.
+
+        Nodes that have no such release are left out.
+        """
         changed: Changed = []
         for target in map(self.targets.__getitem__, peers):
             if history := tuple(self._working(target.history[:-1])):

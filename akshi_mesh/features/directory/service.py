@@ -110,7 +110,7 @@ class DirectoryService:
         return list(found.values())
 
     async def _members(self, node: str) -> list[Member]:
-        """Return the nodes with a tag, or the member with a name; none for an ordinary peer.
+        """Resolve `@TAG` or a fleet member's name to nodes. Return [] for an ordinary peer.
 
         Raises:
             NotFound: no node has the tag.

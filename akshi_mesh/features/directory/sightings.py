@@ -45,7 +45,7 @@ class Sightings:
         self._linked.add(peer)
 
     def link_room(self, peer: bytes) -> None:
-        """Do nothing."""
+        """Do nothing when a link has send capacity again, as this observer sends no messages."""
 
     def link_down(self, peer: bytes) -> None:
         self._linked.discard(peer)

@@ -381,8 +381,9 @@ class AddressRecords:
         return self._trust.store.get(peer) is not None and self._trust.lookup(peer) is not None
 
     def _peers(self) -> Iterator[bytes]:
-        """Yield trusted peers, starting with those that have a record; the rest may be long
-        gone.
+        """Yield trusted peers, starting with those that have a stored address record.
+
+        The others come last because they may have been gone for a long time.
         """
         others = (
             entry.public_key for entry in self._trust.store if entry.public_key not in self._kept

@@ -94,12 +94,12 @@ class DiscoveryService:
         self._changed.notify()
 
     def link_up(self, _peer: bytes, /) -> None:
-        """Do nothing."""
+        """Do nothing when a peer connects. Only a lost connection triggers a search."""
 
     link_room = link_up
 
     def link_down(self, _peer: bytes, /) -> None:
-        """Start the next round early, because either machine's address may have changed."""
+        """Search the LAN early after a disconnect, as either machine's address may have changed."""
         self._changed.notify()
 
     async def run(self) -> None:

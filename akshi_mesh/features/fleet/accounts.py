@@ -214,19 +214,25 @@ class BrokerAccounts:
         return dict(json.loads(base64.urlsafe_b64decode(signed.partition(b".")[2] + b"=="))["nats"])
 
     def member_jwt(self, node: bytes, login: bytes, tags: Iterable[str], now_s: int) -> str:
-        """Return the JWT that confines `login` to the subjects of `node` and of its pools."""
+        """Return a fleet member's NATS user JWT for the public key `login`.
+
+        It only allows the NATS subjects of `node` and of the task pools for its `tags`.
+        """
         pools = [f"pool:{tag}" for tag in sorted(tags) or [_NO_POOL]]
         nats = {"type": "user", "issuer_account": self.account_name, "tags": pools}
         more = {"name": subject_name(node), "exp": now_s + LOGIN_LIFE_S}
         return _signed(self._scoped, ACCOUNT, nkey(login, USER), now_s, nats, more)
 
     def line_signature(self, login: bytes, until_s: int) -> bytes:
-        """Return the signature for `line_jwt`."""
+        """Sign the NATS user JWT for an invitation's `login` key, and return only the signature.
+
+        The joining node rebuilds the full JWT with `line_jwt`.
+        """
         claims = _line_claims(self.account, login, self._registrar, until_s)
         return self._account.sign_as(SignedFormat.JWS, claims.encode())
 
     def site_key(self, name: str, number: int) -> SigningKey:
-        """Derive the key that a leaf node uses to log in to the hub."""
+        """Derive the key that a site's NATS leaf node uses to log in to the fleet's broker."""
         return _derived(self._own.seed, self._fleet, f"site {name} {number}")
 
     def site_login(self, key: SigningKey, *, of_system: bool = False) -> str:

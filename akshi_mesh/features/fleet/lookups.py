@@ -108,7 +108,11 @@ class MemberLookups:
             )
 
     def is_no_member(self, key: bytes) -> bool:
-        """Return True if the registrar does not know `key`, and no other fleet is trusted."""
+        """Return whether `key` is known not to belong to any trusted fleet.
+
+        This requires a cached lookup in which this fleet's registrar did not know the key, and that
+        no other fleet is trusted.
+        """
         enrolment = self._host.enrolment
         question = self._questions.get(("", str(Did(key))))
         if enrolment is None or question is None or question.failure or question.members:

@@ -131,7 +131,10 @@ class MemberList:
         return self._members("state = ? AND ended_ms > ?", state, since_ms)
 
     def listed_keys(self, since_ms: int) -> list[bytes]:
-        """Return recently revoked keys, except those fully covered by revoked invitations."""
+        """Return the member keys revoked since `since_ms` that the revocation list must name.
+
+        A member that only used revoked invitations is left out, since listing those covers it.
+        """
         sql = """
             SELECT key FROM fleet_roll WHERE state = 'revoked' AND ended_ms > ? AND (
                 line NOT IN (SELECT id FROM fleet_lines WHERE state = 'revoked')

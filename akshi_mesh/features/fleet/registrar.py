@@ -138,7 +138,11 @@ class Registrar:
         return line
 
     def _take_own_tag(self, given: str) -> None:
-        """Tag this node as `registrar`, unless others have that tag or would get it via `given`."""
+        """Add the tag `registrar` to this node's own membership.
+
+        Raises BadRequest if another node has that tag or could get it, from an open invitation or
+        from the new invitation's space-separated tags, `given`.
+        """
         me = self._host.me
         lines = (line.tags for line in self.member_list.lines() if line.state == "open")
         others = self.member_list.page(REGISTRAR_TAG, after=b"", limit=2, renewed_after_ms=0)
@@ -404,7 +408,9 @@ class Registrar:
         return row
 
     def revoke(self, rows: Iterable[MemberRow], lines: Sequence[LineRow] = ()) -> list[MemberRow]:
-        """Revoke these nodes, these invitations, and their users. Return the updated rows.
+        """Revoke the members `rows`, the invitations `lines`, and all who joined with those.
+
+        Return the updated member rows.
 
         Raises:
             Denied: the revocation list would be too long; nothing was changed.

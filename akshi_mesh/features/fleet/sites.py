@@ -47,7 +47,7 @@ class SitePlan:
 
 
 def add_site(host: FleetHost, registrar: Registrar, plan: SitePlan) -> SiteInfo:
-    """Make a site, or write its files again.
+    """Create a site (a NATS leaf node for one location), or regenerate its configuration files.
 
     Raises:
         BadRequest, Malformed: an argument is not valid; nothing has changed.

@@ -132,12 +132,18 @@ class GrantStore:
                 yield grant
 
     def knows(self, key: bytes) -> bool:
-        """Return whether `key` or its negation is in the chain of an issued or presented grant."""
+        """Return whether `key` is in the delegation chain of an issued or presented grant.
+
+        The negated Ed25519 key (see `twin`) also counts.
+        """
         both = {key, twin(key)}
         return any(not both.isdisjoint(grant.keys) for grant in self._all())
 
     def was_given(self, key: bytes) -> bool:
-        """Return whether `key` or its negation is a stored grant's original recipient."""
+        """Return whether `key` is the original recipient of an issued or presented grant.
+
+        The negated Ed25519 key (see `twin`) also counts.
+        """
         return any(grant.links[0].holder in {key, twin(key)} for grant in self._all())
 
     def held_of(self, issuer: bytes, now_ms: int) -> Grant | None:
@@ -349,7 +355,7 @@ class StoredGrants:
         return "deleted" if side == "held" else "withdrawn, with all grants that derive from it"
 
     def _dropped(self, kept: StoredGrant) -> None:
-        """Do nothing: a stopped node has no links."""
+        """Do nothing after a grant is dropped, because a stopped node has no links to update."""
 
     def _all(self) -> list[StoredGrant]:
         return self.store.all(self.trust.store, self.trust.now_ms())
@@ -382,7 +388,7 @@ class StoredGrants:
 
 @dataclass(eq=False, repr=False)
 class GrantService(StoredGrants):
-    """The `GrantExchange` of the transport, and the operations of `akshi-node grant`."""
+    """Exchanges signed permission grants with peers, and implements `akshi-node grant`."""
 
     key: SigningKey
     effects: Callable[[], Effects]
@@ -402,7 +408,10 @@ class GrantService(StoredGrants):
         return grant.raw if grant else b""
 
     def expects(self, _peer: bytes) -> bool:
-        """Return True while any grant for this node is valid, since any key may be a delegate."""
+        """Return whether an unknown peer might present a valid grant for this node.
+
+        This is true while any such grant is valid, because it could be delegated to any key.
+        """
         return any(self.store.honoured(self.trust.store, self.trust.now_ms()))
 
     def why_not(self, peer: bytes, chain: bytes) -> str | None:

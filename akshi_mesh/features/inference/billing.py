@@ -40,7 +40,11 @@ class CountedPrompts:
             del self._tokens[next(iter(self._tokens))]
 
     def excess(self, form: str, size: RequestSize) -> int:
-        """Return the number of tokens by which `size.tokens_max` is known to overestimate."""
+        """Return by how many tokens the estimate `size.tokens_max` is known to be too high.
+
+        This uses the provider's counts for earlier requests in the format `form` that are a prefix
+        of this one.
+        """
         found = (most - self._tokens.get((form, digest), most) for digest, most in size.prefixes)
         return max((0, *found))
 
@@ -87,7 +91,10 @@ class Billing:
         return Money(min(micro, PLAUSIBLE_FACTOR * route.ceiling.micro, MICRO_MAX), cost.currency)
 
     def _tier_percent(self, spec: RouteSpec, tier: str) -> int:
-        """Return a tier's price in percent. A configured tier is already in the route's prices."""
+        """Return the price of the provider's service `tier`, as a percentage of the route's prices.
+
+        A tier that the route configures counts as 100, since its prices already reflect it.
+        """
         if tier not in _TIER_PERCENTS or "service_tier" in json.loads(spec.extra_body):
             return USUAL_PERCENT
         if not self.asks_default_tier:

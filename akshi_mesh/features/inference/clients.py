@@ -72,17 +72,17 @@ class _NoMemory:
         return None  # nothing is ever replayed
 
     def remember(self, task_id: bytes, number: int, request_hash: bytes, answer: bytes) -> None:
-        """Store nothing."""
+        """Discard a call's result, because API client requests are never replayed."""
 
     def conclude(self, task_id: bytes, number: int, answer: bytes) -> None:
-        """Store nothing."""
+        """Discard a call's final result, because API client requests are never replayed."""
 
     def began(self, task_id: bytes) -> None:
-        """Store nothing."""
+        """Do not record the start, because API client requests are never replayed."""
 
 
 class _OwnPermissions:
-    """The `PermissionsPort` for client requests, which are limited only by the client's scope."""
+    """Supplies the permissions for an API client's model request, from its scope alone."""
 
     def permissions(self, run: TaskRun) -> tuple[Permissions, ...]:
         assert run.scope is not None, "a client has a scope"

@@ -105,15 +105,16 @@ def route_for(
 
 
 def tokens_for(spec: RouteSpec, route: Route, size: RequestSize) -> int:
-    """Return an upper bound on a request's input tokens, including the fields that the node
-    adds.
-    """
+    """Return an upper bound on a request's input tokens, including fields that the node adds."""
     added = bytes_of([spec.model, json.loads(spec.extra_body), route.restrictions])
     return size.tokens_max + len(added) + _BYTES_AROUND
 
 
 def _paid(price: Price, percent: int, route: Route, tokens_in: int) -> Route:
-    """Return `route` with its maximum cost for `tokens_in`, at `percent` of `price`."""
+    """Return `route` with the maximum cost of a request of `tokens_in` input tokens filled in.
+
+    The cost is computed from `price` and scaled by `percent`.
+    """
     price = price.with_writes(route.cache_percent)
 
     def ceiling_for(tokens_out: int) -> Money:

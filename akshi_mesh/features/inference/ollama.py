@@ -37,9 +37,7 @@ async def remote_host(provider: str, base_url: Url, model: str) -> str | None:
 
 
 async def findings(routes: Sequence[RouteSpec]) -> "list[Finding]":
-    """Return a `doctor` finding for each supposedly local route whose prompts leave this
-    machine.
-    """
+    """Return a `doctor` finding for each supposedly local model whose prompts leave the machine."""
     found: list[Finding] = []
 
     async def check(route: RouteSpec) -> None:

@@ -27,7 +27,10 @@ _WHATEVER_THE_FORM: Final = {
 def passed_to(
     spec: RouteSpec, prompt: Prompt, workarounds: Set[str] = frozenset()
 ) -> PassedRequest | None:
-    """Return the original request to pass through instead of `prompt`, or None to translate."""
+    """Return the caller's original API request if it can be forwarded to the route's provider.
+
+    None means that the node must build a request from `prompt` instead.
+    """
     original = prompt.original
     if original is None or original.passed is None or not spec.pass_through:
         return None
@@ -42,7 +45,7 @@ def passed_to(
 
 
 def dialect_for(spec: RouteSpec, prompt: Prompt, workarounds: Set[str]) -> str:
-    """Return the provider dialect to encode `prompt` in."""
+    """Return the name of the provider-specific API format ("dialect") to send `prompt` in."""
     has_temperature = spec.keeps_temperature and prompt.temperature is not None
     if prompt.embed or PLAIN in workarounds or (has_temperature and spec.dialect == "anthropic"):
         return PLAIN
@@ -85,7 +88,10 @@ def restrictions_for(spec: RouteSpec, prompt: Prompt) -> Table:
 
 
 def wants_marks(spec: RouteSpec, prompt: Prompt) -> bool:
-    """Return whether the node should add cache breakpoints. A caller may set its own instead."""
+    """Return whether the node should add prompt-caching breakpoints to a Claude request.
+
+    It does not if the caller's own request controls caching.
+    """
     passed = prompt.original.passed if prompt.original else None
     if spec.provider == "anthropic":
         is_claude = spec.dialect == "anthropic" or "claude" in spec.model

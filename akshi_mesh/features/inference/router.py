@@ -128,7 +128,7 @@ class Breaker:
 
     @property
     def wants_trial(self) -> bool:
-        """Whether the next request that `is_open` lets through is the trial request."""
+        """Whether the circuit breaker has tripped, so the next request it allows is a probe."""
         return self._failures >= FAILURES_MAX
 
     def end_trial(self) -> None:
@@ -194,7 +194,10 @@ class Router:
         self.side.need({route.dialect for route in spec.routes} - {PLAIN})
 
     def _state_for(self, spec: RouteSpec) -> RouteState:
-        """Return a route's state. A changed route is reset, but keeps its queue."""
+        """Return the runtime state for a model route, starting afresh if its settings changed.
+
+        The concurrency limiter is kept, along with the prompts that are waiting on it.
+        """
         known = self.states.get(spec.name)
         if known is None:
             return RouteState(spec, trio.CapacityLimiter(spec.concurrency))
@@ -363,7 +366,11 @@ class Router:
     async def ask(
         self, agent: str, state: RouteState, route: Route, prompt: Prompt, allowed: StillAllowed
     ) -> ModelAnswer:
-        """Like `prompt`, but without the secret scan and the circuit breaker."""
+        """Send a prompt to a model and return the response, retrying where that is safe.
+
+        Unlike the `prompt` method, this does not scan the prompt for secrets or use the circuit
+        breaker.
+        """
         share = state.share = state.share or LoopShare(stretch_ms=STRETCH_MS)
         clean = partial(self._without_secrets, agent, state.spec)
         sent = RequestContext(allowed)
@@ -497,7 +504,11 @@ class _Attempts:
             await trio.sleep(pause_s)
 
     def _retry_context(self, refusal: ErrorBody) -> PromptContext | None:
-        """Return a context for a retry with a lower limit or a translated request, or None."""
+        """Return the context for retrying a request that the provider rejected, or None.
+
+        The retry has a lower token limit, or replaces a passed-through request with one that the
+        node builds.
+        """
         context = self._context
         passage = self._context.passage
         if lower := lower_limit(self.route, refusal):
@@ -622,7 +633,10 @@ async def _clean_call(call: AskedCall, clean: Clean) -> AskedCall:
 
 
 async def _if_clean(extra: Table | None, clean: Clean) -> Table | None:
-    """Return `extra`, or None if it contains a secret. It is opaque, so it cannot be redacted."""
+    """Return the provider metadata `extra`, or None if it contains a secret.
+
+    The metadata is opaque, so the secret cannot be redacted from it.
+    """
     if extra is None:
         return None
     text = guest_json.write(extra)

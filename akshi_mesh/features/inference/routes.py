@@ -109,7 +109,7 @@ class RouteSpec:
 
     @property
     def user(self) -> str:
-        """The agent name that the route's API key is bound to: `--agent route.NAME`."""
+        """The pseudo-agent name, `route.NAME`, that may use this route's API key in the vault."""
         return f"route.{self.name}"
 
 

@@ -36,14 +36,17 @@ _NOTHING: Final = StatedTraits()
 
 @dataclass(slots=True)
 class RouteTraits:
-    """The cached traits of one route. A reported value is kept until the server changes it."""
+    """Caches what a model's server reports about it: token limits and image support.
+
+    A reported value is kept until the server changes it.
+    """
 
     _stated: StatedTraits = _NOTHING
     _fresh_until_s: float = -math.inf
     _asking: trio.Lock = field(default_factory=trio.Lock)
 
     async def get(self, spec: RouteSpec, secrets: SecretsPort) -> ModelTraits:
-        """Return the route's traits, falling back to guesses if the server does not respond."""
+        """Return the model's token limits and image support, guessing any that are unknown."""
         written = StatedTraits(spec.context_tokens or spec.num_ctx, takes_images=spec.images)
         if written.context_tokens is None or written.takes_images is None:
             await self._refresh(spec, secrets)

@@ -42,7 +42,7 @@ OWNER: Final = "owner"
 
 @dataclass(eq=False)
 class Trials:
-    """Lists and tests the routes in `section`.
+    """Lists the model routes in the [router] `section`, and sends test prompts to them.
 
     Attributes:
         connect: prepares the node for outbound requests, and returns its secrets.
@@ -206,7 +206,7 @@ async def _get_when_loaded(url: Url, headers: Mapping[str, str], spec: RouteSpec
 
 @dataclass(frozen=True, slots=True)
 class _OneKey:
-    """The `SecretsPort` of a route whose key is not stored yet."""
+    """Adds an API key that is not in the vault yet to a test request. Implements `SecretsPort`."""
 
     key: str = field(repr=False)
     header: str

@@ -311,7 +311,10 @@ class InviteService:
     def _other_ways(
         self, addresses: Sequence[Address], *, direct: bool
     ) -> tuple[tuple[BrokerUrl, ...], tuple[Did, ...]]:
-        """Choose an invitation's brokers and relaying peers. Older releases cannot parse either."""
+        """Choose the brokers and relaying peers through which an invited node can reach this one.
+
+        With `direct` there are none, because older releases cannot parse them in an invitation.
+        """
         ways = None if direct else self._ways
         brokers = ways.brokers() if ways else ()
         if relays := [url for url in brokers if url.is_iroh]:  # always include the newest relay
@@ -434,7 +437,10 @@ class InviteService:
             self._secrets.pop(invitation.inviter, None)
 
     def _has_dialled_itself(self, invitation: Invitation) -> bool:
-        """Return whether the invitation only points at this node, as the default address can."""
+        """Return whether an invitation's addresses all lead back to this node, not to the inviter.
+
+        This happens if both nodes listen on the same loopback port, as they do by default.
+        """
         if not invitation.addresses or (self._ways and self._ways.brokers()):
             return False
         ports = {address.port for address in self._reached_at()}

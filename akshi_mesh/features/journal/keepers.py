@@ -55,7 +55,10 @@ ASK_MAX_S: Final = 1.0
 
 
 class JournalOutOfSync(AkshiError):
-    """A journal could not be synchronized with a keeper. The message is shown to the owner."""
+    """A journal could not be synced with a keeper, a fleet member that stores it for others.
+
+    The message is shown to the owner.
+    """
 
 
 class KeeperPolicy:
@@ -116,13 +119,13 @@ class KeeperPolicy:
         return {right.glob for right in rights if right.act == "keeper" and "*" not in right.glob}
 
     def tags(self, journal: str) -> list[str]:
-        """Return the tags of the keepers of `journal`."""
+        """Return the tags of the fleet members that store `journal` for others (its keepers)."""
         lines = (line for fleet in self._trust.store.fleets.values() for line in fleet.lines)
         found = {line.tag for line in lines if line.covers("keeper", journal)}
         return sorted(found - {EVERY_MEMBER})
 
     def keeps(self, journal: str) -> bool:
-        """Return True if this node is one of the keepers of `journal`."""
+        """Return whether this node is a keeper of `journal`, which stores it for the fleet."""
         own = self._trust.members.own
         fleet = own and self._trust.store.fleets.get(own.fleet)
         lines = fleet.lines_for(own.tags) if own and fleet else ()
@@ -138,7 +141,10 @@ def _opened(chain: bytes, node: bytes, *, network: str) -> Membership | None:
 
 @dataclass(eq=False, repr=False)
 class Keepers:
-    """Synchronizes journals with their keepers. `members_with` returns the nodes with a tag."""
+    """Synchronizes journals with their keepers, the fleet members that store them for others.
+
+    `members_with` returns the nodes with a tag.
+    """
 
     policy: KeeperPolicy
     _: KW_ONLY

@@ -26,7 +26,10 @@ SHOWN_MAX: Final = 5  # authors listed by name; the rest are only counted
 def stored_notes(
     database: Database, journal: str, *, now_ms: int, name_of: Callable[[bytes], str]
 ) -> list[Note]:
-    """Explain why entries are missing, as far as the database shows."""
+    """Return notes for the user on why a journal's entries are hidden or missing, such as a fork.
+
+    Only causes that can be seen in the local database are covered.
+    """
     forks = open_forks(database, journal)
     notes: list[Note] = []
     for _, author, index in forks[:SHOWN_MAX]:
@@ -80,7 +83,7 @@ def shared_notes(
     me: str,
     name_of: Callable[[bytes], str],
 ) -> list[Note]:
-    """Return notes about missing entries that the links explain.
+    """Return notes for the user on journal entries that are missing because of sharing or trust.
 
     Args:
         journal: the name of the journal.

@@ -95,7 +95,7 @@ class JournalSearch:
         )
 
     async def places(self, nonce: bytes) -> list[tuple[int, int]]:
-        """Return the entries with this nonce as (row of the log, sequence number)."""
+        """Return (log row ID, sequence number) for each journal entry whose ID is `nonce`."""
 
         def ask(source: Database) -> list[tuple[int, int]]:
             self._index.catch_up(source, budget_s=FRESH_S, embeds=False)

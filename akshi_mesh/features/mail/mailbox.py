@@ -215,7 +215,10 @@ class ReadWatch:
         self._slept_s = 0.0
 
     def is_read(self, now_s: float, *, slept_s: float) -> bool:
-        """Return True if the mailbox was empty just now, or was not reached in TIMEOUT_S."""
+        """Return whether the mailbox was just seen empty, or TIMEOUT_S passed waiting for that.
+
+        `slept_s` is the machine's total suspended time. A new suspension restarts the wait.
+        """
         has_slept = slept_s - self._slept_s > 1
         self._slept_s = slept_s
         if not has_slept and now_s - self._empty_at <= FRESH_S:

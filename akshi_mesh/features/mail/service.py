@@ -111,7 +111,10 @@ class MailService:
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Release mailed tasks once the mailbox is drained, since a cancellation may follow."""
+        """Let tasks that arrived by mail start once the mailbox is drained, or after HELD_S.
+
+        They wait because a later message in the mailbox may cancel them. Runs until cancelled.
+        """
         task_status.started()
         while True:
             await self._held.wait()

@@ -303,14 +303,17 @@ class _ResponseReader:
         self.stream = ServerEvents()
 
     async def handle_message(self, message: Message) -> None:
-        """Forward a message to the session. Any response counts as ours, whatever its ID."""
+        """Forward a server message to the MCP session.
+
+        Any JSON-RPC response is treated as the response to this reader's request, whatever its ID.
+        """
         if "method" not in message:
             message["id"] = self._number
             self.has_come = True
         await self._session.handle_message(message)
 
     def pass_over(self) -> None:
-        """Count output that is not a message."""
+        """Tell the session that the server sent output that is not a JSON-RPC message."""
         self._session.pass_over()
 
     async def read(self, response: HttpResponse) -> None:

@@ -364,7 +364,10 @@ class Pins:
         return [replace(Pinned(*row[:-1]), reads=bool(row[-1])) for row in found]
 
     def _settle(self, agent: str, server: str, definition: Definition, *, is_new: bool) -> None:
-        """Pin a new tool, or clear the pending change of a tool that matches its pin again."""
+        """Approve a new tool's definition, or clear a known tool's pending change.
+
+        The latter is for a tool whose definition matches the approved one again.
+        """
         if is_new:
             row = Pinned(agent, server, definition.name, definition.text, None, self.wall_ms())
             self._write(row, "pinned", definition.pin)

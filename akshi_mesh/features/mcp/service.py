@@ -125,7 +125,7 @@ class Server:
             return ()
 
     def forget(self, tool: str) -> None:
-        """Drop the cached verdict on `tool`, so that the next call lists the tools again."""
+        """Drop any cached refusal of `tool`, and make the next call fetch the tool list again."""
         self.refused = {name: why for name, why in self.refused.items() if name != tool}
         if self.session is not None:
             self.session.forget_listing()
@@ -393,7 +393,10 @@ class McpService:
         lost: FaultCode,
         timer: trio.CancelScope | None = None,
     ) -> AnswerT:
-        """Await `call`. If it times out or loses its permission, fail with the code `lost`."""
+        """Await a request to an MCP server, cancelling it on timeout or once it is not allowed.
+
+        `lost` is the fault code to raise if the request is interrupted.
+        """
         why = still_allowed()
         if why is not None:
             raise ActFailed(FaultCode.CANCELLED, why)

@@ -180,7 +180,7 @@ class McpSession:
         await self.open(self._link)
 
     async def _discover(self, wait_s: float) -> bool:
-        """Return whether the server confirms within `wait_s` that it has the newest revision."""
+        """Return whether the server confirms within `wait_s` that it has the newest MCP version."""
         self._version = NEWEST
         with trio.move_on_after(wait_s):
             for _ in range(2):

@@ -51,7 +51,7 @@ class Listener(Protocol):
         """Handle one message from the server."""
 
     def pass_over(self) -> None:
-        """Count output that is not a message."""
+        """Record that the server sent output that is not a JSON-RPC message."""
 
     def lose(self, why: str) -> None:
         """Close the session because the server disconnected or misbehaved."""

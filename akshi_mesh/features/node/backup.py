@@ -223,7 +223,10 @@ def _catch_up(home: Home, copy: Path) -> None:
 
 
 def _code_of_tasks(home: Home, database: "Database") -> list[Path]:
-    """Return the stored agent code (10 MB or more), but only if a task is still unfinished."""
+    """Return the files of agent code stored for resuming tasks, or [] if all tasks have finished.
+
+    They take 10 MB or more, so a backup only includes them when they may be needed.
+    """
     unfinished = "SELECT 1 FROM tasks_received WHERE finished_ms IS NULL LIMIT 1"
     is_needed = home.code_path.is_dir() and database.has_table("tasks_received")
     is_needed = is_needed and database.row(unfinished) is not None

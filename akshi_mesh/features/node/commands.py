@@ -304,9 +304,7 @@ def restart(session: Session) -> None:
 
 
 def _busy(home: Home) -> HomeBusy | None:
-    """Return a `HomeBusy` error that identifies the lock holder, or None if the home is
-    unlocked.
-    """
+    """Return a `HomeBusy` error that names the holder of the home's lock, or None if it is free."""
     if LINUX and home.is_held():  # a restarting node has a lock record, but briefly no lock
         return HomeBusy(home.path, home.lock_holder())
     try:

@@ -385,9 +385,7 @@ class NodeService:
         return await self.ending.in_order()
 
     def under_way(self, agent: str | None) -> str:
-        """Describe the in-flight calls of `agent` (None: all agents) that a shutdown would
-        drain.
-        """
+        """Describe the in-flight calls that a shutdown would wait for. None selects all agents."""
         return self._supervisor.acts.describe(agent)
 
     def interrupt_tasks(self, *, by_owner: bool) -> None:

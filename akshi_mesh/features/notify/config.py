@@ -36,7 +36,10 @@ class NotifyConfig:
 
     @property
     def is_brief(self) -> bool:
-        """Whether to use the short format of release 0.2, which no newer setting has overridden."""
+        """Whether notifications use the short format of release 0.2.
+
+        They do if that release's defaults apply and `details`, `name` and `events` are unchanged.
+        """
         asks_for_more = self.details or self.name or self.events != ("approval",)
         return defaults_of(self.defaults).brief_notices and not asks_for_more
 
@@ -47,7 +50,10 @@ SECTIONS: Final = {"notify": NotifyConfig}
 def with_kept_defaults(
     config: Config, kept: Callable[[str, str, Defaults | None], Defaults | None]
 ) -> Config:
-    """Return `config` with an older release's defaults applied, if its webhook keeps them."""
+    """Return `config` with [notify] using an older release's defaults, if its webhook keeps them.
+
+    `kept` looks up that release. An explicit `defaults` setting takes precedence.
+    """
     notify = config.section(NotifyConfig)
     release = kept("webhook", "", None) if notify.webhook else None  # 0.3 had no such key
     if not release or notify.defaults:

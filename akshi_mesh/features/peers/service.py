@@ -116,7 +116,7 @@ class PeersService:
 
     @property
     def waiting(self) -> int:
-        """The number of nodes that the owner has not decided about."""
+        """The number of unknown nodes that tried to connect and are not yet accepted or ignored."""
         return sum(not is_ignored for *_, is_ignored in self._rows())
 
     def warnings(self) -> Iterator[str]:

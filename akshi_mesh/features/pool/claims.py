@@ -89,7 +89,10 @@ class Claims:
         return RoomMessage(agent, self._number)
 
     def answered(self, member: bytes, answer: RoomMessage, now: float) -> bool:
-        """Record a response, or return False if it is ignored. Only "full" can become "free"."""
+        """Record a pool member's response to a capacity query, or return False if it is ignored.
+
+        A second response to the same query only counts if it changes "full" to "free".
+        """
         question = self._questions.get(answer.agent, {}).get(member)
         if question is None or question.number != answer.number or answer.room is None:
             return False
@@ -104,7 +107,10 @@ class Claims:
         return True
 
     def standing_of(self, member: bytes, agent: str) -> Standing | None:
-        """Return the agent state that `member` reported for one of the last two queries."""
+        """Return whether `member` accepts pool tasks for `agent`, as the `Standing` it reported.
+
+        Return None if it responded to neither of the last two capacity queries.
+        """
         question = self._questions.get(agent, {}).get(member)
         room = question and (question.room or question.earlier)
         return room.standing if room else None
@@ -165,7 +171,10 @@ class Claims:
             questions.pop(member, None)
 
     def keep_only(self, agents: Iterable[str]) -> None:
-        """Drop queries about all other agents, so that a stale response cannot place a new task."""
+        """Drop the capacity queries for agents not in `agents`.
+
+        Otherwise a stale response could decide where a new task goes.
+        """
         self._questions = {
             name: self._questions[name] for name in agents if name in self._questions
         }

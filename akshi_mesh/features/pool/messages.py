@@ -43,7 +43,7 @@ class Room(Record):
         return min(NUMBER_MAX, self.busy + FAILING_LOAD * (self.standing is Standing.FAILING))
 
     def for_release_0_2(self) -> "Room":
-        """Return the closest equivalent for a requester without the `readiness` feature."""
+        """Return this capacity report using only the agent states that release 0.2 understands."""
         nearest = {Standing.UNABLE: Standing.STOPPED, Standing.FAILING: Standing.OPEN}
         return Room(nearest.get(self.standing, self.standing), self.free, self.load)
 

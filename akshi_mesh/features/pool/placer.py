@@ -237,7 +237,10 @@ class Placer:
             self._search(queue, 0, has_room=True)
 
     def _search(self, queue: OrderQueue, count: int, *, has_room: bool) -> bool:
-        """Begin a search if one is due; return True if it is worth waiting for."""
+        """Start looking for more pool members for `queue`, if a search is due.
+
+        Return True if a running search began recently enough to be worth waiting for.
+        """
         search = self._searches[queue]
         now = trio.current_time()
         next_s = search.ended_s + (SEARCH_PAUSE_FREE_S if has_room else SEARCH_PAUSE_S)

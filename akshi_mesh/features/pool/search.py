@@ -27,7 +27,7 @@ CLAIMED_PER_S: Final = 4.0
 
 @dataclass(eq=False, repr=False)
 class MemberSearch:
-    """Dials nodes that may be members. Only the handshake shows whether they are.
+    """Connects to nodes that may belong to a task pool. Only the handshake shows whether they do.
 
     Attributes:
         linked: the peers that have a link now.

@@ -69,7 +69,7 @@ log = structlog.get_logger()
 
 @dataclass(frozen=True, slots=True)
 class ScheduleState:
-    """A row of `schedules`."""
+    """The stored progress of one agent's schedule: a row of the `schedules` table."""
 
     rule: str
     done_ms: int

@@ -135,9 +135,9 @@ def _malformed(text: str, why: str) -> MalformedInput:
 
 
 def done_until(times: Times, due_ms: int, now_ms: int, zone: tzinfo = MACHINE_ZONE) -> int:
-    """Return how far a schedule advances when the task due at `due_ms` starts at `now_ms`.
+    """Return the time up to which a schedule is done once the task due at `due_ms` starts.
 
-    If later due times were also missed, that one task covers them all.
+    This is `due_ms`, or `now_ms` if later due times were also missed: one task covers them all.
     """
     following = times.after(due_ms, zone)
     return now_ms if following is not None and following <= now_ms else due_ms

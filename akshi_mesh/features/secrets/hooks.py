@@ -25,7 +25,10 @@ def _secrets(node: StoppedNode) -> SecretsPort:
 
 
 def _portable_secrets(home: Home, folder: Path) -> list[str]:
-    """If the vault's key is outside the home, export both to `folder`. Return the file names."""
+    """Write the vault and its key to `folder` for a backup, and return the file names.
+
+    This is only done if the key is stored outside the home, in a keyring or by systemd.
+    """
     from akshi_mesh.cli import output
     from akshi_mesh.features.secrets import known, vault
 

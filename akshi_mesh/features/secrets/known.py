@@ -241,7 +241,7 @@ class KnownSecrets:
 
     @property
     def search(self) -> Search:
-        """A search for all current values, and for those retired in the last 24 hours."""
+        """A matcher that finds any current secret value, or one retired in the last 24 hours."""
         self._renew()
         return self._search
 
@@ -400,7 +400,7 @@ class SecretRevocations:
         return len(self._rows)
 
     def revoked(self, name: str, agent: str, place: str) -> bool:
-        """Return True if `agent` must not use `name` at `place`."""
+        """Return whether `agent` is forbidden to use the secret `name` at the endpoint `place`."""
         return any(row.covers(name, agent, place) for row in self._rows)
 
     def of(self, name: str) -> list[Revocation]:

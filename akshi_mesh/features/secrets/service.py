@@ -69,7 +69,7 @@ class SecretsService:
         self._is_on_a_loop = False  # true on a running node, whose event loop must not block
 
     def start(self) -> None:
-        """Note that the node is running, so that slow work moves to a thread."""
+        """Record that the event loop is running, so that slow work must be done in a thread."""
         self._is_on_a_loop = True
 
     def warnings(self) -> list[str]:
@@ -236,7 +236,10 @@ class SecretsService:
         return [self._info(each) for each in held]
 
     def missing(self, user: str, hosts: Collection[str] = ()) -> Iterator[Lack]:
-        """Yield unset or revoked secrets bound to `user`, or to all agents at one of `hosts`."""
+        """Yield a problem for each unset or revoked secret that the agent `user` depends on.
+
+        These are the secrets bound to that agent, or to all agents at one of `hosts`.
+        """
         for held in self.broker.held:
             binding = held.binding
             name = held.binding.name

@@ -192,7 +192,9 @@ def load(data: bytes, key: bytes | None) -> Mapping[str, SecretEntry]:
 
 
 def with_key_file(data: bytes, keys: "KeySource") -> tuple[bytes, bytes] | None:
-    """Convert a vault to use a key file, and return both, so that they work on another machine.
+    """Convert a vault to use a key file, so that it works on another machine.
+
+    The result is the contents of the vault file and of the key file.
 
     Return None if the key is already a file in the home, or is a passphrase.
 

@@ -33,14 +33,12 @@ class BranchHints:
         return f"to read it: git diff ...{self._name}; to use it: {switch}"
 
     def to_move(self) -> str:
-        """Return the hint for a checked-out branch that can be fast-forwarded."""
+        """Suggest the git command that fast-forwards the checked-out branch to the agent's work."""
         merge = f"{self._program()} merge --ff-only {self.tracking}"
         return self._to_end_rebase() or f"to update it: {merge}"
 
     def to_join(self) -> str:
-        """Return the hint for a conversation's branch with commits that the workspace is
-        missing.
-        """
+        """Suggest how to combine the agent's work with local commits that its workspace lacks."""
         if self._git.is_ancestor(self._tip, self._ref):
             return self.push
         if hint := self._to_end_rebase() or self.to_replace():
@@ -54,7 +52,10 @@ class BranchHints:
         return f"to combine both: {self._program()} rebase {self.tracking} {self._name}"
 
     def to_merge_into(self, other: str) -> str:
-        """Return the hint for a branch such as main, which must not receive unreviewed work."""
+        """Suggest a git merge when the owner's branch is not the conversation's branch, `other`.
+
+        A branch such as main must not receive the agent's work unreviewed.
+        """
         program = self._program(is_here=True)
         name = shlex.quote(other)
         if not self._git.is_ancestor(self._tip, f"refs/heads/{other}") or self.branch == "HEAD":
@@ -65,7 +66,7 @@ class BranchHints:
         return f"on {name}, run: {program} merge {self._name}"
 
     def to_replace(self) -> str:
-        """Return a force-push hint if the owner has rewritten or squashed all the work, else ""."""
+        """Suggest a force push if the owner rewrote or squashed all the fetched work, else ""."""
         if self._rewritten_commit() == self._tip:
             return f"you rewrote the agent's commits; to replace them: {self.push} --force"
         if self.repository.has_changes(self._ref, of=self._tip):

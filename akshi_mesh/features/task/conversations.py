@@ -95,11 +95,10 @@ class OwnConversations:
             )
 
     async def copy_earlier(self) -> None:
-        """Create the owner's copy of conversations that a node had here before it was an own
-        device.
+        """Copy earlier conversations of the owner's other devices into the owner's list here.
 
-        This also covers releases that made no copies. The source is the agent's history, which
-        omits failed tasks.
+        These took place before the node became one of the owner's devices, or under a release that
+        made no copies. The source is the agent's history, which omits failed tasks.
         """
         devices = self.forgetting.eraser.devices()
         self._copied.intersection_update(devices)
@@ -140,7 +139,10 @@ class OwnConversations:
         return sorted(found + others, key=lambda conversation: -conversation.updated_ms)[:limit]
 
     def is_shown(self, conversation: Conversation) -> bool:
-        """Return False for the local copy of a conversation from a former own device."""
+        """Return whether to list a conversation for the owner.
+
+        A local copy is hidden once the node that started it is no longer the owner's device.
+        """
         context = (
             DeviceContext.parse(conversation.context_id)
             if conversation.account == OF_DEVICES
@@ -216,8 +218,7 @@ class OwnConversations:
         return Forgotten(context_id, tasks or 0, not waiting, "; ".join(reasons), AUDIT_KEEPS)
 
     async def require_usable(self, peer: bytes, agent: str, context_id: str) -> None:
-        """Check that the owner can send a task with this context id, and copy its history if
-        needed.
+        """Check that the owner can continue a conversation, and copy its history if needed.
 
         Raises:
             BadRequest: a node has not finished deleting a conversation with this name.

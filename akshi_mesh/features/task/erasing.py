@@ -54,9 +54,7 @@ class TaskEraser:
     async def erase_received(
         self, peer: bytes, agent: str, context_id: str, named: Sequence[bytes]
     ) -> bool:
-        """Erase a conversation that `peer` started, or return False if a task is still in
-        progress.
-        """
+        """Erase a conversation that `peer` started, or return False if a task is in progress."""
         owners = (self.me, *self.devices())
         other = DeviceContext.parse(context_id)
         context = DeviceContext(peer, context_id)
@@ -99,9 +97,10 @@ class TaskEraser:
     def _belongs_to(
         self, task_id: bytes, senders: Sequence[bytes], agent: str, context: DeviceContext
     ) -> bool:
-        """Return whether one of `senders` sent this task in `context`.
+        """Return whether one of `senders` sent this task to `agent` in the conversation `context`.
 
-        The first is the requester.
+        `senders[0]` is the node that requested the deletion. If the task's row is gone, only the
+        sender is checked, and this node's own requests always pass.
         """
         task = self.store.received.get(task_id)
         if task is None:

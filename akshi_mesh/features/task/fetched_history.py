@@ -14,7 +14,7 @@ from akshi_mesh.features.task.repository import AGENT_EMAIL, JOINED, Repository
 
 
 def workspace_tip(repository: Repository, commit: str) -> str:
-    """Return the commit that the workspace sent, without the merges that `extend` added to it."""
+    """Return the agent's own commit behind `commit`, skipping merges that `extend` added."""
     if not commit:
         return ""
     # One checkout adds at most two merges: for the tracking ref and for the branch.
@@ -47,7 +47,10 @@ def extend(repository: Repository, earlier: str, tip: str, known: Sequence[str])
 
 
 def _was_replaced(repository: Repository, sent: str, tip: str, known: Sequence[str]) -> bool:
-    """Return whether the workspace at `tip` once had the work in `sent`, all by the agent."""
+    """Return whether the agent itself rewrote the earlier fetched commit `sent` to get `tip`.
+
+    The replaced commits must all be the agent's. `known` lists commits that its workspace has.
+    """
     missing = repository.log(sent, tip)
     commits = [commit for commit in missing if not commit.is_snapshot]
     if commits:

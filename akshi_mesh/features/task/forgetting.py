@@ -242,8 +242,9 @@ class ForgetService:
         return [_Request(peer, bool(flag), ForgetMessage.decode(body)) for peer, flag, body in rows]
 
     async def _settle(self, request: _Request) -> bool:
-        """If a request's tasks have ended and no cancel is in flight, erase them and return
-        True.
+        """Erase the local tasks of a conversation that is being deleted, and return True.
+
+        Return False instead while a task is unfinished or its cancellation is still being sent.
         """
         if request.is_settled:
             return True

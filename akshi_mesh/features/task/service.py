@@ -286,9 +286,7 @@ class TaskService:
         limit: int,
         task_id: str | None = None,
     ) -> list[Turn]:
-        """Return a conversation's messages, or an empty list if the caller has no such
-        conversation.
-        """
+        """Return a conversation's messages, or [] if the caller has no such conversation."""
         await self._look_up(target)
         views = self.mesh.tasks.views
         named = sent_conversation(*self._target(caller, target), context_id, caller.client)
@@ -324,8 +322,7 @@ class TaskService:
         return turns
 
     def _client_chain(self, client: str) -> tuple[str, str]:
-        """Return the delegation chain for an API client's tasks, as if the client were a local
-        agent.
+        """Return the delegation chain for an API client's tasks, as if it were a local agent.
 
         Otherwise agents would mistake the client for the owner, and reveal the owner's earlier
         tasks.
@@ -333,9 +330,7 @@ class TaskService:
         return str(self.did), f"{self.did}/{CLIENT}{client}"
 
     def _require_trusted(self, peer: bytes) -> None:
-        """Raise Denied if `peer` is neither trusted nor a fleet member, as delivery cannot
-        succeed.
-        """
+        """Raise Denied if `peer` is neither trusted nor a fleet member, as delivery would fail."""
         if not self.trust.is_trusted(peer) and self.hooks.members().is_no_member(peer):
             did = Did(peer)
             hint = f"akshi-node fleet members; or, for another node: akshi-node trust add {did}"
@@ -368,8 +363,9 @@ class TaskService:
         return {**await self._wait_until(view, wait_s, is_over=piece), "piece": piece()}
 
     async def _wait_ended(self, view: TaskView, wait_s: float) -> TaskInfo:
-        """Like `_wait_until`, but throttle a caller that keeps polling without answering a
-        question.
+        """Wait up to `wait_s` for a task to end or ask a question, and return the task.
+
+        A question that was already reported is only returned after a delay, to throttle polling.
         """
         question = self.mesh.tasks.views.question(view) if view.id in self._reported else None
         if question is not None and question.id == self._reported[view.id] and wait_s > 0:
@@ -388,9 +384,7 @@ class TaskService:
     async def _wait_until(
         self, view: TaskView, wait_s: float, is_over: Callable[[], object] = bool
     ) -> TaskInfo:
-        """Return the task once it ends or asks a question, `is_over` is true, or `wait_s`
-        passes.
-        """
+        """Return the task once it ends, asks a question or satisfies `is_over`, or on timeout."""
         if wait_s <= 0 or view.is_ended:
             return self._info(view)
         traceparent = self._traced.get(view.id)

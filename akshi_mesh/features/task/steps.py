@@ -17,7 +17,11 @@ from sync.tasks.steps import RESUME, WorkStep
 
 @dataclass(eq=False, repr=False)
 class StepAdapter:
-    """Stores steps. Secrets are redacted before truncation, which could otherwise split one."""
+    """Stores the steps (tool calls) that a coding agent reports for a task.
+
+    Secrets are redacted before truncation, which could otherwise cut one in half and hide it from
+    the redactor.
+    """
 
     mesh: SyncEngine
     _: KW_ONLY

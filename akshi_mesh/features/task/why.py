@@ -257,7 +257,7 @@ class Explainer:
         return here if here[0] and not is_exact else told
 
     def placed(self, view: TaskView, progress: str) -> str:
-        """Return `progress`, with the node's name appended if it is a wait reason."""
+        """Return a task's `progress` text, adding "on NODE" if it says why the task is waiting."""
         if WaitReason.of(progress) is None:
             return progress
         is_here = view.peer == self.did.public_key
@@ -286,7 +286,7 @@ class Explainer:
         return status_text(view.progress) == HELD
 
     def wait_reason(self, view: TaskView, why: str) -> WaitReason | None:
-        """Return the reported wait reason that `briefly` turned into the text `why`, if any."""
+        """Return the wait reason that the agent's node reported, if `why` is its display text."""
         wait = _reported_wait(view)
         return wait if wait and why == self.placed(view, wait) else None
 

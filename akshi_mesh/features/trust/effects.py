@@ -200,7 +200,7 @@ class TrustEffects:
             self.keep(issuer, address)
 
     def date_back(self) -> None:
-        """Shift back trust that was granted while the clock was ahead, so it expires on time."""
+        """Correct the expiry of trust entries that were created while the clock was ahead."""
         now_ms = self.trust.now_ms()
         sure_ms = max(now_ms, self.settled_ms())  # a clock may be behind for a moment (ADR 0014)
         for entry in self._limited():
@@ -261,7 +261,7 @@ class TrustEffects:
         return trusted.address if trusted else None
 
     def settle(self) -> None:
-        """Retry the deferred writes in order, stopping at the first failure."""
+        """Retry the writes that were deferred by a storage error, stopping at the first failure."""
         try:
             while self._deferred:
                 self._deferred[0]()
@@ -279,7 +279,10 @@ class TrustEffects:
         self._do(partial(self.mesh.handle_task_event, TrustLost(key)))
 
     def _accept_forks(self, before: TrustStore, after: TrustStore) -> None:
-        """Store accepted forks now, or raise, because startup does not reapply them."""
+        """Durably apply the journal forks that the owner newly accepted in `after`.
+
+        A failure is raised rather than deferred, because startup does not reapply them.
+        """
         for author in after.accepted_forks - before.accepted_forks:
             with self.mesh.transaction(fsync=True):
                 self.mesh.journals.accept_fork(author)

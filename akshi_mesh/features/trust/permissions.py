@@ -237,7 +237,10 @@ class TrustManager:
         return reduce(Scope.join, scopes) if scopes else None
 
     def money_links(self, public_key: bytes, agent: str) -> tuple[GrantHop, ...]:
-        """Return the upstream delegation hops of the grant that provides a node's daily budget."""
+        """Return the earlier delegations in the grant that gives a node its budget for `agent`.
+
+        The result is empty if the budget does not come from a delegated grant.
+        """
         entry, grant = self._allowing(public_key, agent)
         if grant is None or grant.last.scope.spend is None:
             return ()
@@ -252,7 +255,10 @@ class TrustManager:
         return bool(self._allowing(public_key, agent)[0] or self._lines(public_key, agent))
 
     def _allowing(self, key: bytes, agent: str | None) -> tuple[Trusted | None, Grant | None]:
-        """Return the valid entry and grant of a node, each only if it allows tasks to `agent`."""
+        """Return a node's (trust entry, grant). Each is None unless it allows tasks to `agent`.
+
+        If `agent` is None, any valid entry or grant is returned.
+        """
         now_ms = self.now_ms()
         entry = self._entry(key, now_ms)
         grant = self._shown(key, now_ms)
@@ -584,7 +590,10 @@ class WorkPermissions:
             yield Permissions(giver, its.caps, per_day, f"akshi-node trust add {giver}")
 
     def _of_task(self, run: "TaskRun", scope: Scope) -> Permissions:
-        """Return the permissions of the task's own scope. Only its sender can widen them."""
+        """Return the permissions allowed by `scope`, the capability limit sent with a task.
+
+        Only the task's sender can widen them.
+        """
         whose = _node(run.chain[0]) if run.chain else _node(run.originator)
         claiming_node = _node(run.originator)
         if claiming_node == self._me:  # each API client has its own daily budget

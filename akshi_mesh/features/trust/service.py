@@ -210,7 +210,10 @@ class TrustService(TrustManager):
         self.replace(self.store.without_right(self.find(who), Right.parse(right)))
 
     def take_cap(self, who: str, cap: str, *, is_alone: bool) -> None:
-        """Remove exactly this capability from a node. Raises like `take_right`."""
+        """Remove exactly the capability `cap` from a trusted node. Raises like `take_right`.
+
+        `is_alone` is False if --cap was combined with a conflicting option, which is an error.
+        """
         if not is_alone or self.store.find_fleet(who):
             raise BadRequest(
                 "--cap applies to a single node, and cannot be combined with --right or --tag"

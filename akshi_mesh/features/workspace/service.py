@@ -199,7 +199,10 @@ class WorkspaceService:
         )
 
     async def _make(self, directory: Path, facts: WorkspaceFacts) -> None:
-        """Build a workspace in the trash, then rename it to `directory`. Raises PortRefused."""
+        """Clone the repository into a new workspace at `directory`. Raises PortRefused.
+
+        It is built in the trash directory and then renamed, so a partial one gets cleaned up.
+        """
         new = None
         try:
             new = self.store.new_directory()
@@ -216,7 +219,10 @@ class WorkspaceService:
         log.info("workspace.made", agent=directory.parent.name, id=directory.name)
 
     async def _make_room(self, agent: str) -> None:
-        """If the agent is at its limit, evict the oldest workspace of an unnamed single task."""
+        """If `agent` has the maximum number of workspaces, delete its least recently used idle one.
+
+        Only unnamed, single-task conversations qualify. Raises PortRefused if there are none.
+        """
         directories = self.store.directories(agent)
         if len(directories) < WORKSPACES_MAX:
             return

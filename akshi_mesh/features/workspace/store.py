@@ -93,9 +93,7 @@ class WorkspaceStore:
         return self._root / agent / key[:ID_BYTES].hex()
 
     def directories_of(self, key: bytes) -> list[Path]:
-        """Return the existing directories for the conversation with this key (normally zero or
-        one).
-        """
+        """Return the workspace directories of the conversation `key`, normally at most one."""
         return list(self._root.glob(f"[!.]*/{key[:ID_BYTES].hex()}"))
 
     def directories(self, agent: str | None = None) -> list[Path]:

@@ -181,7 +181,10 @@ def _contents(name: str, language: Language) -> dict[str, bytes]:
 
 
 def _templates(folder: Traversable, prefix: str, marks: dict[str, str]) -> dict[str, bytes]:
-    """Return the files of the template `folder`, with the placeholders replaced."""
+    """Return the contents of each template file under `folder`, keyed by `prefix` plus its path.
+
+    `marks` maps each placeholder to the text that replaces it.
+    """
     found: dict[str, bytes] = {}
     for item in folder.iterdir():
         if item.name in ("__pycache__", "node_modules"):
@@ -379,7 +382,7 @@ def _rust(project: Project, work: Path) -> None:
 
 
 def _wrap(project: Project, work: Path) -> None:
-    """Turn a core module that implements the canonical ABI into a component."""
+    """Wrap a WebAssembly core module, which implements the canonical ABI, in a component."""
     wasm_tools = WASM_TOOLS.find(project.directory)
     world = ("wit/akshi.wit", "-w", "agent")
     run((wasm_tools, "component", "embed", *world, _CORE, "-o", "embedded.wasm"), work)

@@ -17,7 +17,7 @@ POLL_S: Final = 5.0
 
 @contextmanager
 def noting_compilation() -> Iterator[None]:
-    """Within this block, print a note every few seconds while the runtime is being compiled."""
+    """Within this block, print a note every few seconds while the agent runtime is compiling."""
     shared = shared_cache(os.environ)
     started_s = time.monotonic()
     is_over = threading.Event()
@@ -38,7 +38,10 @@ def noting_compilation() -> Iterator[None]:
 
 
 def _is_locked(cache: Path) -> bool:
-    """Return whether some process holds the lock of `CodeCache.lock_if_missing`."""
+    """Return whether a process has locked the code cache directory in order to compile into it.
+
+    `CodeCache.lock_if_missing` takes that lock.
+    """
     try:
         directory = os.open(cache, os.O_RDONLY | os.O_DIRECTORY)
         try:

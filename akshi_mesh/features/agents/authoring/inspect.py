@@ -67,7 +67,7 @@ class Component:
 
     @property
     def functions(self) -> tuple[str, ...]:
-        """The functions of our interfaces that the component imports, as `interface.function`."""
+        """The Akshi host functions that the component imports, as `interface.function`."""
         return tuple(
             f"{item.interface}.{member}"
             for item in self.imports
@@ -216,7 +216,7 @@ class Allowed:
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """The result of `judge`: why a node would reject a component, and its permissions."""
+    """Any reasons why a node would reject a WebAssembly component, and what it would permit."""
 
     refusals: tuple[str, ...]
     is_quick: bool  # True if only the imports were checked, without compiling

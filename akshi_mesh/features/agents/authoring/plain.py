@@ -63,7 +63,10 @@ def run_plain(
 
 
 def caller_of(owner: str) -> str:
-    """Return the source code of the proxy agent, which only serves the DID `owner`."""
+    """Return the source of the proxy agent that makes host calls for an agent run outside the node.
+
+    The proxy only serves the DID `owner`.
+    """
     return f"{_CALLER}\n\nOWNER = {owner!r}\n"
 
 

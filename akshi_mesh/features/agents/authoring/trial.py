@@ -134,7 +134,7 @@ class ProgramTrial:
     _printed: dict[str, bytes] = field(default_factory=lambda: {"out": b"", "err": b""})
 
     def log_guest_line(self, *, agent: str, task_id: bytes, level: str, text: str) -> None:
-        """Ignore the line, because the test run reads the program's output directly."""
+        """Discard an agent log line, because the test run reads the program's output directly."""
 
     async def run(self) -> TriedProgram:
         image = await NativeRuntime(lines=self).prepare(self.spec)
@@ -182,7 +182,7 @@ class ProgramTrial:
         self._has_ended.set()
 
     async def _watch(self, program: Program, sockets: JailSockets) -> int | str | None:
-        """Return `TriedProgram.port`, or the reason why the program cannot start."""
+        """Watch a native agent start. Return its port (see `TriedProgram`), or an error message."""
         was_sent = False
         with suppress(trio.BrokenResourceError):
             await program.stdin.send_all(b" ")  # if this byte is consumed, the program reads stdin

@@ -62,7 +62,7 @@ _POLL_S: Final = 0.05
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Terms:
-    """The arguments that the operations `add` and `update` share."""
+    """The owner's options for installing an agent package, such as its permissions and budget."""
 
     signer: str | None
     allow: Sequence[str]
@@ -130,7 +130,10 @@ def refuse_taken(node: EditedNode, name: str) -> None:
 
 
 def run_new(node: EditedNode, edit: ConfigEdit, name: str, cid: str) -> None:
-    """Save `edit` and start the new agent with the code `cid`. Undo the edit on failure."""
+    """Save the configuration `edit` and start the new agent. Undo the edit on failure.
+
+    `cid` is the content ID of the agent's code.
+    """
     _switch(node, edit, name, cid, back=None)
 
 
@@ -283,7 +286,7 @@ def _switch(
     back: AgentVersion | None,
     deployer: str = "",
 ) -> None:
-    """Save `edit` and start the agent, reverting to the version `back` on failure."""
+    """Save the configuration `edit` and start the agent, reverting to version `back` on failure."""
     spec = next(spec for spec in edit.check().agents if spec.name == name)
     new = AgentVersion(spec.path, cid, spec.version, spec.description)
     change = VersionChange(new, back, deployer)

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 
 def switch(node: EditedNode, name: str, *, on: bool) -> Done:
-    """Add or remove [agents.labels], and reload the node if it is running. Raises UsageError."""
+    """Turn an agent's data-flow labels on or off, and reload a running node. Raises UsageError."""
     with changing(node.path()) as edit:
         if on:
             add_labels(edit, name)
@@ -86,7 +86,7 @@ def change(
 
 
 def shown(agents: "StoppedAgents", spec: AgentSpec) -> AgentLabels:
-    """Return an agent's label rules and the labels on its stores."""
+    """Return an agent's data-flow label rules, and the labels on its stored data."""
     rules = spec.labels or LabelRules()
     worlds = {
         server.name: str(server.world)
@@ -106,7 +106,7 @@ def shown(agents: "StoppedAgents", spec: AgentSpec) -> AgentLabels:
 
 
 def clear(agents: "StoppedAgents", spec: AgentSpec) -> Done:
-    """Clear the labels on an agent's stores and write an audit record. Raises BadRequest."""
+    """Clear the data-flow labels on an agent's stored data, and audit that. Raises BadRequest."""
     if spec.labels is None:
         hint = f"akshi-node agents labels {spec.name} --on --clear"
         raise BadRequest(f"labels are not enabled for {spec.name}", hint=hint)
@@ -121,7 +121,7 @@ def clear(agents: "StoppedAgents", spec: AgentSpec) -> Done:
 
 
 def of_task(agents: "StoppedAgents", task_id: bytes) -> LabelledTask | None:
-    """Return the stored label of a task, with its provenance."""
+    """Return a task's stored data-flow label, with the calls that led to it."""
     if (found := LabelStore(agents.components.database).of_task(task_id)) is None:
         return None
     provenance = (

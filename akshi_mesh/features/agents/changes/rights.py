@@ -137,7 +137,10 @@ def deny(
 
 
 def _keep_denials(records: AgentRecords, name: str, rights: set[str]) -> None:
-    """Record revoked permissions, unless the agent is known not to have been deployed."""
+    """Record that the owner revoked `rights`, so that a deployment cannot grant them again.
+
+    Nothing is recorded for an agent that is known not to have been deployed by another node.
+    """
     with suppress(RecordUnreadable):
         if not records.deployer(name)[0]:
             return

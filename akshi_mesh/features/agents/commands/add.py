@@ -142,7 +142,7 @@ def asked_rights(session: Session, wanted: Uses, choices: Choices) -> tuple[list
 
 
 def write_program(session: Session, project: NativeProject, choices: Choices) -> InstalledAgent:
-    """Like `write_agent`, for a native agent.
+    """Install a native agent's libraries, test-run it and add it to the configuration.
 
     Unless a tier is given, the user must confirm tier 2.
 

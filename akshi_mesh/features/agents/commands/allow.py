@@ -94,9 +94,10 @@ def _currency(edit: ConfigEdit) -> str | None:
 
 
 def offer_to_devices(session: Session, name: str) -> None:
-    """Offer to let own devices that have no spending limit yet use the agent's budget.
+    """Offer to give the owner's other devices a daily allowance for using the agent `name`.
 
-    Without one, the agent cannot make paid calls for tasks from those devices.
+    Only devices without an allowance are considered. The agent cannot make paid calls for their
+    tasks until they have one.
     """
     from akshi_mesh.cli.needs import needs_of
     from identity.files import load_trust

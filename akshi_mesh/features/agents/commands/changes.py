@@ -233,7 +233,7 @@ def _check_options(a2a_port: int | None, resume: bool | None, workspace: object)
 def _add_other(
     session: Session, file: str, choices: "Choices", command: str | None
 ) -> operations.InstalledAgent:
-    """Add an agent without a workspace."""
+    """Add a package, built-in agent, file or project, for `agents add` without --workspace."""
     from akshi_mesh.errors import UsageError
     from akshi_mesh.features.agents.commands import packages
 

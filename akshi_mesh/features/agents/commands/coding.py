@@ -105,7 +105,10 @@ def _from_recipe(
 
 
 def missing_packages(word: str, command: str | None) -> list[str]:
-    """Return the missing system packages for the recipe `word`, or [] if it is not a recipe."""
+    """Return the system packages that the coding agent `word`, such as `codex`, still needs.
+
+    The result is empty if there is no install recipe for `word`, or a custom `command` is given.
+    """
     is_recipe = command is None and word in recipes.names()
     return CodingRecipe.named(word).missing_packages() if is_recipe else []
 

@@ -24,7 +24,7 @@ class KnownNames:
     peers: Collection[str] | None
 
     def why_unknown(self, entry: str) -> str:
-        """Describe the unknown name in a well-formed entry, or return "" if all are known."""
+        """Return a warning if a label rule names an unknown MCP server, tool or peer, else ""."""
         if found := _TOOL.match(entry):
             server, tool = found.groups()
             if tools := self.tools.get(server):

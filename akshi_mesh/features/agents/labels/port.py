@@ -27,7 +27,7 @@ from sync.tasks.rows import ReceivedTask
 
 @dataclass(eq=False, repr=False)
 class LabelAdapter:
-    """Connects the labels of running tasks to the node's storage.
+    """Connects the data-flow labels of running tasks to the node's storage.
 
     Attributes:
         shared_journals: returns the journals that are shared with other nodes.
@@ -48,14 +48,20 @@ class LabelAdapter:
         self._running[task_id] = task
 
     def bits_of(self, task_id: bytes) -> LabelBits | None:
-        """Return a running task's label in wire form, or None if its agent has no labels."""
+        """Return flags for whether a running task has read untrusted text and private data.
+
+        Return None if its agent does not use data-flow labels.
+        """
         if (task := self._running.get(task_id)) is None:
             return None
         label = task.state.label
         return LabelBits(outside=bool(label.outside), private=bool(label.private))
 
     def seal(self, task_id: bytes) -> LabelBits | None:
-        """Store a task's final label in the same transaction as its result; return its bits."""
+        """Store a task's final data-flow label in the same transaction as its result.
+
+        Return the label's untrusted and private flags, or None if the task has no label.
+        """
         if (task := self._running.get(task_id)) is None:
             return None
         self._store.keep(task_id, task.state, conversation=self._received(task_id).conversation_key)
@@ -100,7 +106,10 @@ class LabelAdapter:
         return Label.of(source, is_outside=bool(others - {self.node.me}), is_private=bool(others))
 
     def use_config(self, config: Config) -> None:
-        """Drop the store labels of agents that have labels off, as their writes go untracked."""
+        """Delete the journal and database labels of agents whose data-flow labels are turned off.
+
+        Their writes are not tracked, so the stored labels would become stale.
+        """
         with suppress(StorageUnavailable):  # retried at the next reload or start
             self._store.forget({spec.name for spec in config.agents if spec.labels is None})
 
@@ -142,7 +151,7 @@ class LabelAdapter:
     def _carried(
         self, message: str | None, task_id: bytes, peer: bytes, agent: str, rules: LabelRules
     ) -> Label:
-        """Return the label of a task message that was written by `agent` on the node `peer`."""
+        """Return the data-flow label of a task message written by `agent` on the node `peer`."""
         bits = bits_in(message or "{}")
         node = self.node.name_of(peer)
         if bits is None:
@@ -173,7 +182,7 @@ class LabelAdapter:
 
 
 def attach(node: NodeContext, shared_journals: Callable[[], Collection[str]]) -> LabelAdapter:
-    """Install the label port on a running node."""
+    """Set up data-flow label tracking for the agents of a running node."""
     node.ports.labels = labels = LabelAdapter(node, shared_journals)
     node.hooks.label_bits.fill(labels.bits_of)
     labels.use_config(node.config)

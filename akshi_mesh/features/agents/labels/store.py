@@ -56,7 +56,10 @@ LABELS_SCHEMA: Final = (
 
 
 class LabelStore:
-    """Stored labels. Each write joins the open transaction, or starts its own."""
+    """Stores data-flow labels, which list the untrusted and private sources that data came from.
+
+    Each write joins the open transaction, or starts its own.
+    """
 
     def __init__(self, database: Database) -> None:
         self._db = database
@@ -89,7 +92,10 @@ class LabelStore:
             self._db.execute("DELETE FROM task_labels WHERE task_id = ?", (task_id,))
 
     def of_conversation(self, key: bytes, *, otherwise: Label) -> Label:
-        """Return a conversation's label, using `otherwise` for tasks that finished unlabeled."""
+        """Return the union of the data-flow labels of a conversation's tasks.
+
+        A task with no stored label counts as having the label `otherwise`.
+        """
         rows = self._db.rows(
             "SELECT DISTINCT label FROM conversation_messages AS message LEFT JOIN task_labels"
             " ON task_labels.task_id = message.task_id AND conversation = key WHERE key = ?",
@@ -108,13 +114,16 @@ class LabelStore:
         return {store: _read(text) for store, text in self._db.rows(sql, (agent,))}
 
     def of_store(self, agent: str, store: str) -> Label | None:
-        """Return the label of a store; None if no task with a label has used it."""
+        """Return the data-flow label of an agent's journal, database or MCP server.
+
+        Return None if no labeled task has used that store.
+        """
         sql = "SELECT label FROM store_labels WHERE agent = ? AND store = ?"
         text = self._db.value(sql, (agent, store))
         return None if text is None else _read(text)
 
     def mark(self, agent: str, store: str, label: Label) -> None:
-        """Merge `label` into the label of a store."""
+        """Merge `label` into the data-flow label of an agent's journal, database or MCP server."""
         old = self.of_store(agent, store)
         if (new := (old or CLEAN) | label) != old:
             self._put(agent, store, new)
@@ -139,7 +148,7 @@ class LabelStore:
                     self._db.execute(f"DELETE {own} AND agent = ?3", (JOURNAL, DATABASE, agent))
 
     def has_data(self, agent: str, store: str, home: Home) -> bool:
-        """Return whether the journal has entries, or the database exists."""
+        """Return whether an agent's `store` is a journal with entries or an existing database."""
         if store == JOURNAL:
             has_run = self._db.has_table("journal_unsealed")  # a new home has no journals
             return has_run and bool(JournalView(self._db).authors(agent))

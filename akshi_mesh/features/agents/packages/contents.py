@@ -87,7 +87,11 @@ def contents_of(spec: AgentSpec, include: Sequence[str]) -> Contents:
 
 
 def _python(source: Path, include: Sequence[str]) -> Contents:
-    """Select from the files that the runtime reads, which excludes symlinks, dotfiles and homes."""
+    """Collect the files to pack for a Python agent: code, libraries and matches of `include`.
+
+    Only files that the Python runtime would load are considered, which excludes symlinks, dotfiles
+    and node home directories.
+    """
     folder = source if source.is_dir() else source.parent
     files = {}
     left_out = []

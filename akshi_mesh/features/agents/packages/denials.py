@@ -13,7 +13,10 @@ BUDGET: Final = "--budget"  # represents the budget in a set of permissions
 
 
 def spelled(rights: Iterable[str]) -> set[str]:
-    """Normalize permissions to package format, omitting `filesystem`, which is never deployed."""
+    """Normalize permission strings to the form that agent packages use.
+
+    `filesystem` permissions are omitted, because a deployment never grants them.
+    """
     found = set()
     for name, _, target in (right.partition(":") for right in rights):
         if name == Capability.HTTP_FETCH and target:
@@ -46,7 +49,7 @@ def is_denied(right: str, denied: Iterable[str]) -> bool:
 
 
 def _endpoints_overlap(first: str, second: str) -> bool:
-    """Compare hosts and paths only, as `agents deny` does."""
+    """Return whether two HTTP endpoint rules overlap in host and path, ignoring everything else."""
     rule = EndpointRule.parse(first)
     other = EndpointRule.parse(second)
     return (rule.covers_host(other.host) or other.covers_host(rule.host)) and (

@@ -256,7 +256,10 @@ def _folders(paths: Iterable[str]) -> Iterable[str]:
 
 
 def _check_wanted(wanted: str) -> None:
-    """Raise unless `wanted` is a valid capability. Directories are machine-specific, so invalid."""
+    """Raise unless a package may request `wanted`, a `CAPABILITY[:TARGET]` string.
+
+    A directory is not a valid target, because it is specific to one machine.
+    """
     name, colon, target = wanted.partition(":")
     capability = Capability(name)
     if len(wanted) > 512 or not wanted.isprintable():

@@ -99,7 +99,7 @@ class AgentRecords:
         self._write(agent, "previous", None)
 
     def has(self, agent: str) -> bool:
-        """Return True unless the agent is unknown or purged."""
+        """Return whether the database has a package or deployment record for `agent`."""
         return any(self._row(agent, kind) for kind in _IN_FILES)
 
     def purge(self, agent: str) -> None:
@@ -127,7 +127,11 @@ class AgentRecords:
             self._end_change(agent)
 
     def settle(self, specs: Iterable[AgentSpec], approve: Callable[[str, str], None]) -> None:
-        """Complete or discard each interrupted change, and `approve` the version in `specs`."""
+        """Complete or discard each agent version change that was interrupted.
+
+        `specs`, the configured agents, decide whether the old or the new version stays. `approve`
+        is called with the agent's name and that version's CID.
+        """
         paths = {spec.name: spec.path for spec in specs}
         for agent, change in self.changes().items():
             with self._database.transaction(fsync=True):
@@ -160,14 +164,17 @@ class AgentRecords:
     # --- the files of release 0.2 -----------------------------------------------------------------
 
     def import_files(self) -> None:
-        """Import each readable release 0.2 file that has no row yet."""
+        """Copy the agent records that release 0.2 kept in files into the database.
+
+        Files that are unreadable or already imported are skipped.
+        """
         with self._database.transaction():
             for agent, kind in self._only_in_files():
                 with suppress(RecordUnreadable):  # reported by `unreadable`
                     self._write(agent, kind, self._read(agent, kind))
 
     def unreadable(self) -> Iterator[RecordUnreadable]:
-        """Yield an error for each release 0.2 file that is still in use but cannot be read."""
+        """Yield an error for each unreadable, not yet imported record file from release 0.2."""
         for agent, kind in self._only_in_files():
             try:
                 self._read(agent, kind)

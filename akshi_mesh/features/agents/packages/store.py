@@ -22,7 +22,7 @@ DIGEST_DIGITS: Final = 32  # 128 bits, which keeps paths readable
 
 
 class PackageStore:
-    """The packages of the agent `name`. Every method may raise OSError."""
+    """The directory of one agent's unpacked packages. Every method may raise OSError."""
 
     def __init__(self, home: Home, name: str) -> None:
         assert NAME_PATTERN.fullmatch(name), "a name is a single path component"

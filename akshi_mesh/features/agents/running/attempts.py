@@ -119,7 +119,7 @@ class SecretCleaner(Protocol):
 
 
 class ResultLabels(Protocol):
-    """The labels of the running tasks; see `LabelAdapter`."""
+    """Finalizes a task's data-flow label when the task ends. Implemented by `LabelAdapter`."""
 
     def seal(self, task_id: bytes) -> LabelBits | None: ...
 
@@ -397,7 +397,7 @@ class Attempts:
             self.traces.keep(attempt.task_id, trace)
 
     def _note_trace(self, attempt: StartAttempt, trace: bytes | None) -> None:
-        """Keep the recording of this attempt until the task ends. A later attempt replaces it."""
+        """Keep an attempt's replay recording until its task ends. A later attempt replaces it."""
         if trace is None:
             self._traced.pop(attempt.task_id, None)
         else:
@@ -666,7 +666,7 @@ class TaskChanges(Protocol):
 
 @dataclass(eq=False, repr=False)
 class TaskAdapter:
-    """The `TaskPort`: tasks that this node sends for its agents."""
+    """Lets this node's agents send subtasks to other agents. Implements `TaskPort`."""
 
     mesh: SyncEngine
     tables: TaskStore
@@ -773,7 +773,7 @@ class TaskAdapter:
 
 
 class FoundEntries(Protocol):
-    """The result of a search."""
+    """The journal entries that a search found."""
 
     @property
     def hits(self) -> Sequence[SearchHit]: ...

@@ -189,7 +189,10 @@ class AgentHost:
     def _ports(
         self, permissions: TaskPermissions, search: EntrySearch, approvals: ApprovalPort
     ) -> Ports:
-        """Build the ports that agents call. Optional features add their own later."""
+        """Build the interfaces ("ports") through which the sandbox uses the node's services.
+
+        Optional features add their own later.
+        """
         node = self._node
         tracer = Tracer()
         readers = Readers([str(node.home.path)])

@@ -34,7 +34,7 @@ AT_ONCE: Final = 8  # concurrent requests; removing trust in a peer cancels all 
 
 @dataclass(eq=False, repr=False)
 class CancelRequests:
-    """Sends the requests that agents registered for a task's cancellation (`OnCancelPort`).
+    """Sends the HTTP request that an agent registered in case its task is cancelled.
 
     Start it with ``await nursery.start(requests.run)``.
 
@@ -131,7 +131,7 @@ def _was_given_up(task: TaskView) -> bool:
 
 
 def attach(node: NodeContext) -> None:
-    """Install the `OnCancelPort` on a running node."""
+    """Set up the service that sends agents' registered HTTP requests when a task is cancelled."""
 
     def is_stopped(agent: str) -> bool:
         states = {info["name"]: info["state"] for info in node.status()["agents"]}

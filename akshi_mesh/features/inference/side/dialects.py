@@ -53,7 +53,11 @@ def load(dialect: str) -> None:
 
 
 async def ask(question: Json, client: httpx2.AsyncClient, on_text: Callable[[str], None]) -> Json:
-    """Return the response or `{"error"}`, plus `"param"` or `"words"` for an unsupported prompt."""
+    """Send the prompt in `question` to its model, streaming text to `on_text`. Return the response.
+
+    For an unsupported prompt, the result has the key `error`, plus either `param` (the rejected
+    parameter) or `words` (the error message).
+    """
     try:
         model = _model(question, client)
         prompt = _with_possible_choice(model, question["prompt"])

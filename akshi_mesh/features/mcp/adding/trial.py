@@ -44,7 +44,7 @@ class LoginRequired(NotStarted):
 
 @dataclass(frozen=True, slots=True)
 class _GivenSecrets:
-    """A `SecretsPort` with the values that will go into the vault if the server starts."""
+    """Supplies secrets for an MCP server's test run, before they are stored in the vault."""
 
     values: Mapping[SecretBinding, str] = field(repr=False)
 

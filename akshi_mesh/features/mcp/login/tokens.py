@@ -145,7 +145,11 @@ class Login:
             await self.renew(self.edition)
 
     async def renew(self, edition: int) -> bool:
-        """Refresh the access token if it is still `edition`. Return whether a newer one exists."""
+        """Refresh the OAuth access token, and return whether a newer token now exists.
+
+        `edition` is the version of the token that the caller used. If that token has already been
+        replaced, no request is made.
+        """
         async with self._lock:
             if edition != self.edition:
                 return True
@@ -244,7 +248,10 @@ class Login:
         return self._logins.wall_ms() / 1_000
 
     def _stored(self) -> tuple[OAuthClient | None, int | None]:
-        """Return the client and the time of the next renewal, for the configured URL only."""
+        """Return the stored OAuth client and the time when its token is due for a refresh.
+
+        Return (None, None) unless there is a login for the server's currently configured URL.
+        """
         for text, renew_ms in list(
             self._logins.database.execute(
                 "SELECT client, renew_ms FROM mcp_logins WHERE agent = ? AND server = ?",
