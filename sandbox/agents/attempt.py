@@ -71,6 +71,7 @@ from sandbox.gate import (
     Consult,
     Consume,
     Perform,
+    Prepare,
     Recall,
     Remember,
     Request,
@@ -412,6 +413,9 @@ class Attempt:
                     if isinstance(step, Ask):
                         reply = await self._ask(step, call)
                         await call.wait_admitted()
+                    elif isinstance(step, Prepare):
+                        self._before_slow(call)
+                        await call.prepare()
                     elif isinstance(step, WaitForDisk):
                         reply = await call.wait_with_clock_paused(_wait_for_disk(step.failures))
                     elif step.request.function.is_at_once:
@@ -461,7 +465,7 @@ class Attempt:
         call: OpenHostCall,
         reply: object,
         refused: PortRefused | AuditUnavailable | None,
-    ) -> Perform | Ask | WaitForDisk:
+    ) -> Perform | Prepare | Ask | WaitForDisk:
         """Run the gate's generator `script` until it yields a step that may block, and return it.
 
         Raises:
@@ -470,7 +474,7 @@ class Attempt:
         while True:
             step = script.throw(refused) if refused else script.send(reply)
             reply = refused = None
-            if isinstance(step, Perform | Ask | WaitForDisk):
+            if isinstance(step, Perform | Prepare | Ask | WaitForDisk):
                 return step
             try:
                 reply = self._take(step, call)
@@ -501,7 +505,6 @@ class Attempt:
                     self._priced.discard(request.number)
             case Consume():
                 self._consume(step)
-                call.is_approved = True
             case Reserve():
                 self._reserve(step)
             case Settle():

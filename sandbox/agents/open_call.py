@@ -57,7 +57,6 @@ class OpenHostCall:
         self.number = request.number
         self.is_started = is_started
         self.is_marked = self.is_replayed = self.is_woken = self.needs_flush = False
-        self.is_approved = False
         self.has_rate: bool | None = None
         self.waiting: WaitTerms | None = None
         self.spent: Money | None = None
@@ -74,6 +73,15 @@ class OpenHostCall:
         self.began_ms = node.wall_ms()
         self._is_performed = self._is_held_back = False
         self._woken: trio.Event | None = None
+
+    async def prepare(self) -> None:
+        """Look up what the gate needs for its final decision. Raises PortRefused."""
+        try:
+            await self.request.call.prepare(self)
+        except PortRefused:
+            self._is_performed = True  # The error may quote the server, so it must be labeled.
+            raise
+        await self.wait_admitted()
 
     async def perform(self, target: str) -> str:
         """Perform the call on the `target` that the gate checked, and return the result.

@@ -221,7 +221,6 @@ class CallContext(Protocol):
     sent: dict[str, str]
     spent: Money | None
     reserved: Money | None
-    is_approved: bool  # the call has consumed an approval
 
     @property
     def agent(self) -> AgentSpec: ...
@@ -504,6 +503,9 @@ class HostCall:
     def preview(self, agent: str, ports: "Ports") -> CallPreview:  # noqa: ARG002 - the default
         """Return details of the call that only the node knows, such as its cost and route."""
         return CallPreview()
+
+    async def prepare(self, context: CallContext) -> None:
+        """Look up what a provisional `flow` lacks, without sending guest data. Raises ActFailed."""
 
     async def perform(self, context: CallContext, target: str) -> str:
         """Perform the call on the `target` that `decide` allowed, and return the result.

@@ -320,6 +320,7 @@ class UseTool(HostCall):
             texts=texts,
             leaves=leaves,
             arguments_json=self.asked.arguments_json,
+            is_provisional=names is None,
         )
         return Flow(source, exit, reads=name, writes="" if is_reading else name)
 
@@ -329,31 +330,15 @@ class UseTool(HostCall):
                 context.task.agent, self.asked, still_allowed=context.still_allowed
             )
 
-        if context.agent.labels is not None and not context.is_approved:
-            await self._check_first_call(context)
         return await context.waited(call_tool(), leaves=True)
 
-    async def _check_first_call(self, context: CallContext) -> None:
-        """Check the argument names now, if the tool's schema was unknown at authorization time.
-
-        An argument name that the schema does not declare could carry private data.
-        """
-        tools = _tools(context)
-        agent = context.task.agent
-        if tools.argument_names(agent, self.asked) is None:
-            await context.waited(
-                tools.pin_tools(agent, self.asked.server, still_allowed=context.still_allowed)
+    async def prepare(self, context: CallContext) -> None:
+        """Pin the tool's schema. An argument name that it lacks could carry private data."""
+        await context.waited(
+            _tools(context).pin_tools(
+                context.task.agent, self.asked.server, still_allowed=context.still_allowed
             )
-        names = tools.argument_names(agent, self.asked)
-        if names is None:  # the server has no such tool, which `call_tool` reports
-            return
-        is_declared = all(name in names for name in json.loads(self.asked.arguments_json))
-        if not is_declared and context.refusal(self) is not None:
-            raise ActFailed(
-                FaultCode.NOT_ALLOWED,
-                f"the call has an argument that {self.target} does not declare;"
-                " remove it, or repeat the call to request approval",
-            )
+        )
 
 
 def _decide(agent: AgentSpec, server: str, tool: str | None) -> Allow | Deny:

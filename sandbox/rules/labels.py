@@ -191,6 +191,7 @@ class Egress:
         texts: The tool's text arguments.
         leaves: Both values and texts, with their argument names.
         arguments_json: The tool's complete arguments.
+        is_provisional: The tool has no pinned schema yet, so `values` lacks any undeclared names.
     """
 
     reach: Reach
@@ -202,6 +203,7 @@ class Egress:
     texts: tuple[str, ...] = ()
     leaves: tuple[destinations.ArgumentLeaf, ...] = ()
     arguments_json: str = ""
+    is_provisional: bool = False
 
     @property
     def only_word(self) -> str:

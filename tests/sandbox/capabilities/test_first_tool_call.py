@@ -1,16 +1,16 @@
 """The first call to a tool is checked against its rule although no schema is pinned yet."""
 
 import json
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from identity.trust import Capability
 from sandbox.agent_spec import McpServerSpec
 from sandbox.agents.attempt import Attempt
-from sandbox.errors import FaultCode
+from sandbox.errors import ActFailed, FaultCode
 from sandbox.hostcall import Call
-from sandbox.rules.approvals import ApprovalRule, Approved
+from sandbox.rules.approvals import ApprovalDenied, ApprovalRule, Approved
 from sandbox.rules.labels import Label, LabelRules
 from tests.sandbox.fakes import FakeNode, spec, task
 
@@ -36,13 +36,14 @@ class Server:
 def has_read_private_data(monkeypatch):
     tracker = Mock(label=Label.unknown("files:/notes"), lasting_stores=(), typed_for=lambda *_: "")
     monkeypatch.setattr("sandbox.agents.task_context.TaskContext._new_tracker", lambda _: tracker)
+    return tracker
 
 
-async def post(server, **arguments):
+async def post(server, *, approves=True, **arguments):
     """Return the result of a call, and the number of approvals that it needed."""
 
     async def approve(_question):
-        return Approved("apr-1")
+        return Approved("apr-1") if approves else ApprovalDenied("")
 
     agent = spec(
         mcp_servers=(McpServerSpec("chat", url="https://chat.example", tools=("*",)),),
@@ -66,9 +67,17 @@ async def test_the_rule_applies_from_the_first_call_on():
 
 async def test_an_undeclared_name_does_not_reach_the_server_without_approval():
     server = Server()
-    fault, _ = await post(server, channel="team", rent_is_940=None)
-    assert (fault.code, server.calls) == (FaultCode.NOT_ALLOWED, 0)
-    assert await post(server, channel="team", rent_is_940=None) == ("{}", 1)
+    fault, _ = await post(server, approves=False, channel="team", rent_is_940=None)
+    assert (fault.code, server.calls) == (FaultCode.APPROVAL_DENIED, 0)
+    assert await post(Server(), channel="team", rent_is_940=None) == ("{}", 1)
+
+
+async def test_a_failure_to_pin_fails_the_call_and_labels_the_task(has_read_private_data):
+    server = Server()
+    server.pin_tools = AsyncMock(side_effect=ActFailed(FaultCode.UNAVAILABLE, "the server's text"))
+    fault, _ = await post(server, channel="team")
+    assert (fault.code, server.calls) == (FaultCode.UNAVAILABLE, 0)
+    has_read_private_data.after.assert_called_once()
 
 
 async def test_a_missing_tool_is_left_for_the_port_to_report():
