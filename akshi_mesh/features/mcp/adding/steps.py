@@ -293,7 +293,8 @@ class _Entry:
         ]
         given = {"url": table["url"], "tools": table["tools"], "headers": headers}
         found = self._setup.call(operations.try_url, agent.name, table["name"], **given)
-        if found.needs_login:
+        # A node that still runs 0.4 or earlier reports the status only in its message.
+        if found.needs_login or "HTTP status 401" in found.why:
             raise LoginRequired(found.why)
         if found.why:
             raise NotStarted(found.why)

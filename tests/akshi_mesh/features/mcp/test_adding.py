@@ -10,13 +10,14 @@ import threading
 import tomllib
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 import pytest
 
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.mcp import operations
-from akshi_mesh.features.mcp.adding import permissions
+from akshi_mesh.features.mcp.adding import permissions, steps
+from akshi_mesh.features.mcp.adding.trial import LoginRequired
 from akshi_mesh.features.mcp.setup import Dialog
 from akshi_mesh.program.main import main
 from sandbox.runtimes.native.program import probe
@@ -285,3 +286,13 @@ def test_a_git_server_commits_as_the_user(node, monkeypatch):
     env = next(one["env"] for one in servers if one["name"] == "git")
     assert (env["GIT_AUTHOR_NAME"], env["GIT_COMMITTER_EMAIL"]) == ("Ada L", "bot@example.org")
     node.must("mcp", "remove", "clerk/git")
+
+
+def test_a_node_of_0_4_reports_a_required_login_only_in_its_message():
+    entry = Mock(secrets={})
+    entry._setup.call.return_value = operations.ServerTrial(
+        {}, {}, "it answers with HTTP status 401"
+    )
+    table = {"name": "far", "url": "http://127.0.0.1/mcp", "tools": ["*"]}
+    with pytest.raises(LoginRequired):
+        steps._Entry._try(entry, None, Mock(), table)
