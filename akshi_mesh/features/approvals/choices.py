@@ -256,7 +256,10 @@ def _of_tool(rules: Sequence[ToolLine], texts: Iterable[str]) -> ChoiceDescripti
         cost = f"{_THEN} use this tool on any recipient or file, with anything that it has read."
         return ChoiceDescription("tool", "For any call to this tool", ("every argument",), cost)
     if first.folder:
-        cost = f"{_THEN} do this to any file in or below that folder, except hidden files."
+        cost = (
+            f"{_THEN} do this to any file in or below that folder, except hidden files."
+            " One call can combine it with other folders that this tool may use."
+        )
         return ChoiceDescription("folder", f"For the folder {readable(first.folder)}", free, cost)
     if first.place == DEFAULT or first.where == "{}":
         server = readable(first.scope.removeprefix("call-tool ").partition("/")[0])
