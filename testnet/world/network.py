@@ -61,8 +61,8 @@ class Map:
 
     island: dict[int, int] = field(default_factory=dict)
 
-    def reachable(self, first: int, other: int) -> bool:
-        return self.island.get(first, 0) == self.island.get(other, 0)
+    def reachable(self, one: int, other: int) -> bool:
+        return self.island.get(one, 0) == self.island.get(other, 0)
 
     def split(self, nodes: int, dice: random.Random) -> None:
         """Split the nodes into two islands."""

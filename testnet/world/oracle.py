@@ -67,9 +67,9 @@ class Oracle:
         # For each site, the process and its row-write count at the last check of its task ledgers.
         self._balanced: dict[str, tuple[Process, int]] = {}
 
-    def check(self, claim: bool, message: str) -> None:
+    def check(self, claim: bool, words: str) -> None:
         if not claim:
-            raise PromiseBroken(message)
+            raise PromiseBroken(words)
 
     # --- observed events ------------------------------------------------------------------------
 
