@@ -37,7 +37,10 @@ class FootprintItem:
 def footprint(home: Home, config: Path | None, *, delete_data: bool) -> list[FootprintItem]:
     """Return the node's files in the order of removal, followed by the files that are kept."""
     config_text, agents = _read_config(config or home.last_config() or home.config_path)
-    kinds = {unit_path(home): "service", shared_cache(os.environ): "cache"}
+    cache = shared_cache(os.environ)
+    # The cache contains the default home if XDG_CACHE_HOME and XDG_DATA_HOME are the same.
+    holds_node = any(_is_node(Home(path.parent)) for path in cache.rglob(home.security.name))
+    kinds = {unit_path(home): "service", cache: _FOREIGN if holds_node else "cache"}
     for path in _children(servers_folder() / "packages"):
         kinds[path] = "MCP environment" if f"/{path.name}/" in config_text else _FOREIGN
     for path in _children(folder_of(home, "").parent):
@@ -56,7 +59,6 @@ def footprint(home: Home, config: Path | None, *, delete_data: bool) -> list[Foo
     items = []
     for path, kind in kinds.items():
         if os.path.lexists(path):
-            # The cache contains the home if XDG_CACHE_HOME and XDG_DATA_HOME are the same.
             is_kept = kind in kept_kinds or home.path.is_relative_to(os.path.realpath(path))
             items.append(FootprintItem("keep" if is_kept else "remove", kind, str(path)))
     return sorted(items, key=lambda item: item.action == "keep")

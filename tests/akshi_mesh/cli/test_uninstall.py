@@ -3,6 +3,7 @@
 import io
 import json
 import os
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -119,3 +120,18 @@ def test_a_home_inside_the_cache_is_kept(home, monkeypatch):
     assert main(["init", "--home", str(inner)]) == 0
     assert main(["uninstall", "--yes", "--home", str(inner)]) == 0
     assert Home(inner).exists
+
+
+def test_another_nodes_home_inside_the_cache_is_kept():
+    other = shared_cache(os.environ) / "other"
+    assert main(["init", "--home", str(other)]) == 0
+    assert main(["uninstall", "--yes"]) == 0
+    assert Home(other).exists
+
+
+def test_a_running_node_is_stopped_first(home, monkeypatch, programs):
+    with ExitStack() as node:
+        node.enter_context(home.lock())
+        monkeypatch.setattr("akshi_mesh.features.node.commands.stop", lambda _: node.close())
+        assert main(["uninstall", "--yes"]) == 0
+    assert not any(path.exists() for path in programs)
