@@ -8,6 +8,8 @@ import subprocess
 import sys
 import tempfile
 from pathlib import Path
+from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -151,3 +153,11 @@ def test_commands_do_not_guess_between_testnets_or_use_those_of_others(directory
 def test_links_through_a_broker_cannot_be_cut():
     with pytest.raises(UsageError, match="broker"):
         LocalMesh([]).cut("node-1")
+
+
+def test_cutting_one_link_leaves_the_other_links_of_both_nodes(monkeypatch):
+    monkeypatch.setattr("testnet.mesh.wait_for", Mock())
+    nodes = [SimpleNamespace(name=name, stderr_lines=[]) for name in "abc"]
+    proxies = Mock()
+    LocalMesh(nodes, proxies).cut("a", "b")
+    proxies.cut.assert_called_once_with("a", "b")

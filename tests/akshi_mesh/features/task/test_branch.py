@@ -528,3 +528,12 @@ def test_nothing_is_sent_to_a_node_that_would_take_it_for_a_prompt(command, ends
     ends.session.call = lambda *_, **__: responses.pop()
     with pytest.raises(CommandFailed, match=r"server runs release 0\.3\.0"):
         command(ends.session, "server/coder", conversation="fix")
+
+
+def test_turns_that_a_forced_push_replaced_do_not_come_back(ends):
+    ends.turn("echo 1 > a", "Unwanted")
+    ends.checkout()
+    ends.owner(f"git switch -qC coder/fix main; echo 2 > b; {COMMIT} Mine")
+    ends.push(is_forced=True)
+    ends.checkout()
+    assert ends.subjects(TRACKING) == ["Mine"]

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 import trio
 import trio.testing
+from structlog.testing import capture_logs
 
 from akshi_mesh.api.errors import Unavailable
 from akshi_mesh.config.section import WrongValue
@@ -244,6 +245,22 @@ async def test_with_a_certificate_only_tls_is_answered(tmp_path: Path) -> None:
         await browser.log_in()
         assert KEY in (await browser.ask("/")).text
         assert (await browser.ask("/logout", form={"csrf": await browser.csrf()})).status == 303
+
+
+async def test_a_renewed_certificate_is_served(tmp_path, monkeypatch):
+    monkeypatch.setattr("akshi_mesh.process.certificate.CHECK_INTERVAL_S", 0.01)
+    server_tls(tmp_path, ["akshi.localhost"])
+    cert = str(tmp_path / "ca.pem")
+    key = str(tmp_path / "key.pem")
+    config = DashboardConfig(port=0, host="akshi.localhost", tls_cert=cert, tls_key=key)
+    async with serving(config=config) as browser:
+        with capture_logs() as events, trio.fail_after(30):
+            server_tls(tmp_path, ["akshi.localhost"])
+            while not any(event["event"] == "tls.reloaded" for event in events):
+                await trio.sleep(0.01)
+        browser.tls = ssl.create_default_context(cafile=cert)
+        await browser.log_in()
+        assert KEY in (await browser.ask("/")).text
 
 
 async def test_a_broken_certificate_is_a_reason(tmp_path: Path) -> None:
