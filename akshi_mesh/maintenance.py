@@ -64,11 +64,17 @@ class Maintenance:
                 await trio.sleep(10 * TICK_S)
 
     def renew_attestations(self) -> None:
-        """Attest all agents again at the next tick, because the clock was wrong at the last one."""
+        """Schedule new attestations of all agents' keys for the next maintenance run.
+
+        Call this if the current attestations were signed while the clock was wrong.
+        """
         self._is_attested = False
 
     async def attest_new(self, spec: AgentSpec) -> None:
-        """Attest a new agent immediately, because the node may stop before the next tick."""
+        """Sign an attestation that a new agent's key belongs to this node.
+
+        This does not wait for the next maintenance run, because the node may stop before then.
+        """
         try:
             await self._attest(spec)
         except StorageUnavailable:  # the next tick tries again, and reports it

@@ -192,10 +192,10 @@ class MessageRouter:
         self._engine.flush()
 
     def _try_writing(self, act: Callable[[], None]) -> bool:
-        """Call `act`; return False if it failed because the disk cannot be written.
+        """Call `act`, and return False if it failed because the disk is not writable.
 
-        In that case no message was acknowledged or lost. The error of a damaged database is not
-        caught here: it ends the node.
+        In that case no message was acknowledged or lost. Database corruption is not caught, and
+        stops the node.
         """
         try:
             self._deliver_deferred()
@@ -251,7 +251,10 @@ class MessageRouter:
         self._deliver_or_defer(peer, partial(self._engine.link_room, peer))
 
     def _deliver_or_defer(self, peer: bytes, deliver: Callable[[], None]) -> None:
-        """Pass an event of a link to the engine, or queue it until the disk can be written."""
+        """Call `deliver` to pass a link event to the sync engine.
+
+        If the disk is not writable, queue the call until it is.
+        """
         if not self._try_writing(deliver):
             self._deferred.append((peer, deliver))
 
@@ -353,9 +356,9 @@ class MessageRouter:
             event.set()
 
     async def wait_changed(self, subjects: Iterable[bytes | str]) -> None:
-        """Wait for the next change of any of these tasks, by id, or journals, by name.
+        """Wait until any of `subjects`, which are task IDs or journal names, next changes.
 
-        Check their state before you wait.
+        Earlier changes are not reported, so check the current state first.
         """
         event = trio.Event()
         subjects = set(subjects)
@@ -452,7 +455,10 @@ class Change:
 def commit_together(
     engine: SyncEngine, waiting: Sequence[Change], *, is_late: Callable[[], bool]
 ) -> int:
-    """Commit changes in one transaction until `is_late` is true. Return how many were handled."""
+    """Apply the `waiting` database changes in one transaction, and return how many were handled.
+
+    Stops early once `is_late()` is true. Each change stores its own result or exception.
+    """
     made = 0
     commits = engine.commits
     try:

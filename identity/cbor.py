@@ -161,7 +161,10 @@ def loads(data: bytes, *, size_max: int = SIZE_MAX, values_max: int = VALUES_MAX
 
 
 def _has_more_values(data: bytes, values_max: int) -> bool:
-    """Return whether `data` has more than `values_max` heads (RFC 8949 §3)."""
+    """Return whether the CBOR `data` has more than `values_max` items, without decoding them.
+
+    Nested items and map keys count.
+    """
     at = 0
     end = len(data)
     for _ in range(values_max):

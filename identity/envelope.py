@@ -465,7 +465,7 @@ def _read_payload(kind: Kind, data: bytes) -> _Payload:
 
 
 def _check_payload(kind: Kind, fields: Mapping[Any, object]) -> _Payload:
-    """Check the rules for every payload, then the rules of `kind`."""
+    """Validate and return an envelope's payload fields, including the rules specific to `kind`."""
     if not _FIELDS.issuperset(fields) or None in fields.values():
         raise Malformed("envelope", "a payload field is null, or its key is not one of 1 to 7")
     get = fields.get
@@ -524,7 +524,10 @@ def _is_topic(topic: object) -> bool:
 
 @functools.lru_cache(maxsize=8)  # a process uses one network; tests use a few
 def _aad_item(network: str) -> bytes:
-    """Return the external_aad as a byte string: it is signed but not sent."""
+    """Encode the COSE `external_aad` that binds a signature to `network`.
+
+    It is signed, not sent.
+    """
     return byte_string(cbor.dumps(["akshi-mesh/envelope", 1, network]))
 
 

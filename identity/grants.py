@@ -277,7 +277,7 @@ def _open_link(
 
 
 def _check_narrower(link: GrantHop, parent: GrantHop) -> None:
-    """Refuse a hop that allows more than its parent."""
+    """Reject a delegated grant `link` that allows more than the `parent` grant it derives from."""
     if link.until_ms > parent.until_ms:
         raise grant_refused("a delegated grant outlives its parent grant")
     for right in sorted(link.rights):

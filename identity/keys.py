@@ -147,7 +147,7 @@ class SigningKey:
         return self.sign(message)
 
     def x25519_secret(self) -> bytes:
-        """Return the X25519 secret of the handshake: 32 bytes (clamped hash of the seed)."""
+        """Convert this key to the 32-byte X25519 secret key that handshakes use."""
         return sodium.crypto_sign_ed25519_sk_to_curve25519(self._secret)
 
     def derive_agent(self, name: str, generation: int) -> "SigningKey":

@@ -355,7 +355,10 @@ def _appointment(data: bytes, registrar: bytes, network: str) -> Appointment:
 
 
 def _open(part: envelope.Unopened, audience: bytes | None, network: str) -> Envelope:
-    """Verify an envelope as of its time of issue; `_check_time` compares that with the clock."""
+    """Verify a certificate's envelope without checking that it is valid at the current time.
+
+    `_check_time` makes that check separately.
+    """
     try:
         issued_ms = envelope.own_payload(part.data)[0]
         opened = envelope.open_envelope(part, network=network, me=audience, now_ms=issued_ms)

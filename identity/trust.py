@@ -208,9 +208,9 @@ class TrustStore:
         return self._with({**self._trusted, public_key: less})
 
     def without_approving(self, public_key: bytes) -> "TrustStore":
-        """Return a copy in which this node cannot approve requests.
+        """Return a copy of the store in which the node `public_key` cannot approve requests.
 
-        Raises TrustRefused if it already cannot.
+        Raises TrustRefused if it did not have that permission.
         """
         trusted = self._trusted.get(public_key)
         if trusted is None or not trusted.approves:
@@ -287,8 +287,9 @@ class TrustStore:
         return self._with({k: t for k, t in self._trusted.items() if k != public_key})
 
     def revoke(self, public_key: bytes) -> "TrustStore":
-        """Return a copy that permanently rejects this key and its negation, which shares its
-        secret.
+        """Return a copy of the store that permanently rejects `public_key`.
+
+        The negated Ed25519 point is rejected too, because the same secret can sign for it.
         """
         out = {public_key, twin(public_key)}
         rest = {key: trusted for key, trusted in self._trusted.items() if key not in out}

@@ -34,13 +34,19 @@ class Moment:
 
 
 def is_correction(wall_ms: int, high_ms: int) -> bool:
-    """Return whether `high_ms`, the highest time seen, comes from a clock that was ahead."""
+    """Return whether the wall clock appears to have been corrected after running far ahead.
+
+    That is the case if the current time `wall_ms` is plausible, but more than CORRECTION_MS before
+    `high_ms`, the highest time seen.
+    """
     return wall_ms >= EARLIEST_MS and high_ms - wall_ms > CORRECTION_MS
 
 
 def latest_ms(wall_ms: int, high_ms: int) -> int:
-    """Return the time to use for expiry checks: normally the later of the two, unless the clock was
-    corrected.
+    """Return the time to use for expiry checks.
+
+    This is the later of the current time `wall_ms` and the highest time seen, `high_ms`. If
+    `high_ms` came from a clock that was far ahead, it is ignored.
     """
     return wall_ms if is_correction(wall_ms, high_ms) else max(wall_ms, high_ms)
 

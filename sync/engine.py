@@ -281,7 +281,7 @@ class SyncEngine:
     # --- links ----------------------------------------------------------------------------------
 
     def link_up(self, peer: bytes) -> None:
-        """Handle a new link: send the hello, then let both engines continue their work."""
+        """Greet a newly connected peer, and notify the task and journal engines."""
         self._greet(peer)
         self.handle_task_event(LinkUp(peer))
         if peer != self.me:
@@ -390,7 +390,7 @@ class SyncEngine:
         return TakenMessages(handled, complaints)
 
     def _dispatch(self, event: task_events.Event | _FromPeers, now: Moment) -> bool:
-        """Pass the event to its engine; return False if it breaks the protocol."""
+        """Pass an event to the task or journal engine. Return False on a protocol violation."""
         if isinstance(event, _HelloArrived):
             self.support.remember(event.peer, event.hello)
             supports = journal_events.PeerSupports(

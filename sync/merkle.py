@@ -200,10 +200,12 @@ def peak_ranges(size: int) -> Sequence[tuple[int, int]]:
 
 
 def join_path(before: Frontier, rights: Sequence[bytes], *, size: int) -> list[bytes]:
-    """Return the audit path of leaf `before.size`, whose left siblings are the peaks of `before`.
+    """Assemble a leaf's Merkle audit path from its left and right sibling hashes.
+
+    `before` is the frontier of all earlier leaves, which supplies the left siblings.
 
     Raises:
-        JournalError: more or fewer hashes on the right than a tree of `size` has there.
+        JournalError: `rights` has the wrong length for a tree of `size` leaves.
     """
     lefts = list(before.peaks)
     waiting = list(reversed(rights))

@@ -88,7 +88,10 @@ class Part:
 
 @dataclass(frozen=True, slots=True)
 class Ranking:
-    """The best hits in one slice of the index. If set, `after` is the next slice's `below`."""
+    """The best search hits in one slice of the index.
+
+    If `after` is set, pass it as `Part.below` to search the next slice.
+    """
 
     hits: list[SearchHit]
     after: int | None = None
@@ -466,7 +469,10 @@ def _entries(
 
 
 def _end(index: Database, last: str, params: Sequence[Any], part: Part) -> int | None:
-    """Return the row ID at which the next slice starts, or None if `part` covered all matches."""
+    """Return the row ID at which a search continues after the slice `part`, or None at the end.
+
+    `last` is the SQL query that finds the slice's last match.
+    """
     return None if part.depth < 1 else index.value(last, (*params, part.depth - 1))
 
 

@@ -26,7 +26,11 @@ def lacks_of(agent: "AgentInfo") -> list[Lack]:
 
 
 def readiness(agent: "AgentInfo") -> str:
-    """Return an agent's state, or a status from UNABLE or FAILING if it runs but cannot work."""
+    """Return the status to display for an agent.
+
+    This is its state, unless a prerequisite is missing (such as "no-model") or several tasks in a
+    row have failed (`FAILING`).
+    """
     if lacks := lacks_of(agent):
         return lacks[0]["state"]
     is_failing = agent["state"] == "ready" and agent.get("failed_in_row", 0) >= FAILURES_IN_ROW
@@ -34,7 +38,7 @@ def readiness(agent: "AgentInfo") -> str:
 
 
 def in_words(state: str) -> str:
-    """Describe a status from UNABLE or FAILING as a phrase for use in a message.
+    """Turn a problem status from `readiness` into a phrase for use in a message.
 
     >>> in_words("no-model")
     'lacks its model'

@@ -32,7 +32,10 @@ class SaveOptions:
 
 
 def save_options(folder: Path | None, if_exists: IfExists) -> SaveOptions | None:
-    """Combine the two flags, or return None if nothing is to be saved. Raises UsageError."""
+    """Combine the `--save` and `--if-exists` options, or return None without `--save`.
+
+    Raises UsageError if only `--if-exists` was set.
+    """
     if folder is None and if_exists != "rename":
         raise UsageError("--if-exists has no effect without --save", hint="add --save DIR")
     return None if folder is None else SaveOptions(folder, if_exists)
@@ -195,9 +198,9 @@ def _has(path: Path, data: bytes) -> bool:
 
 
 def ends_without_answer(turns: Sequence[Mapping[str, Any]]) -> list[str]:
-    """Return one string per message: the outcome if it is the last of an unsuccessful task.
+    """Return a failure note, or an empty string, for each conversation message in `turns`.
 
-    The string is empty for all other messages.
+    The last message of each unsuccessful task gets a note with the task's ID, state and reason.
     """
     last = {turn["task_id"]: turn for turn in turns}
 

@@ -15,7 +15,7 @@ Device = Annotated[
 
 
 def require_name(conversation: str | None) -> str:
-    """Return `conversation`, or raise UsageError because `--device` was given without one."""
+    """Return the conversation name that `--device` requires. Raise UsageError if it is missing."""
     if not conversation:
         hint = "akshi-node task conversations --all"
         raise UsageError("--device needs the name of a conversation", hint=hint)
@@ -30,7 +30,10 @@ def shown_name(conversation: Mapping[str, Any], name_of: Callable[[str], str]) -
 
 
 def expiry_column(conversation: Mapping[str, Any]) -> tuple[str, ...]:
-    """Return a column with the deletion time. Piped output has none, because scripts parse it."""
+    """Return a table cell that shows when a conversation will be deleted.
+
+    If stdout is not a terminal, return no cell, because scripts rely on the existing columns.
+    """
     if not sys.stdout.isatty():
         return ()
     expires_ms = conversation.get("expires_ms")

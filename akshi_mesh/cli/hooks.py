@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 class CommandHooks:
-    """The hooks that are available to commands."""
+    """Callbacks through which a CLI command uses an optional feature without importing it."""
 
     def __init__(self) -> None:
         # Implements `status --approvals`.

@@ -21,7 +21,7 @@ _KEPT_PEERS: Final = "_AKSHI_KEPT_PEERS"
 
 @dataclass(slots=True)
 class StartOptions:
-    """The `--listen` and `--peer` options of `run`. Once saved, they are read from the file."""
+    """The `--listen` and `--peer` options of `run`, and whether to save them to runtime.toml."""
 
     session: Session
     listen: str | None
@@ -33,7 +33,11 @@ class StartOptions:
     def of(
         cls, session: Session, *, listen: str | None, peers: tuple[str, ...], keep: bool, init: bool
     ) -> Self:
-        """Collect the options. With `init`, the address is saved only if the file has none."""
+        """Collect the options of `run`, and decide which to save to the configuration file.
+
+        `keep` saves `listen` and `peers`. `init` saves `listen` unless the file has another
+        address.
+        """
         listen = None if _KEPT_LISTEN in os.environ else listen
         peers = () if _KEPT_PEERS in os.environ else peers
         keeps_listen = listen is not None and (

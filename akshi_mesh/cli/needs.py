@@ -34,7 +34,11 @@ class Needs:
     def asked(
         self, spend: str | None, whose: str = "the other node"
     ) -> tuple[list[str], str | None]:
-        """Prompt the user, and return the capabilities and daily budget that they allow."""
+        """Ask the user which of the needed capabilities tasks from the node `whose` may use.
+
+        Return the accepted capabilities and the daily budget. If `spend` is given, it is the
+        budget.
+        """
         start = f"For tasks from {whose}, may {self.agents}"
         caps = [cap for cap in self.capabilities if click.confirm(f"{start} use {cap}?", err=True)]
         for name in self._unreadable(caps):
@@ -49,7 +53,10 @@ class Needs:
         return caps, spend
 
     def missing(self, caps: Sequence[str], spend: str | None) -> tuple[list[str], list[str]]:
-        """Return the needs that `caps` and `spend` do not cover, and the options that would."""
+        """Compare the agents' needs with the granted capabilities `caps` and daily budget `spend`.
+
+        Return the unmet needs, and the command-line options that would grant them.
+        """
         given = {cap.partition(":")[0] for cap in caps} | ({"spend"} if spend else set())
         missing = [capability for capability in self.capabilities if capability not in given]
         options = [f"--cap {capability}" for capability in missing]

@@ -39,7 +39,7 @@ def never_asking() -> Iterator[None]:
 
 
 def ask() -> str:
-    """Return the passphrase of the node's key."""
+    """Return the passphrase that decrypts the node's key."""
     return _ask("node key is")
 
 

@@ -57,7 +57,11 @@ class StepPrinter:
         self._seen = task.get("step_count", 0)
 
     def show(self, task: TaskInfo) -> None:
-        """Print new steps, stopping at the count in `task` to keep them in order with its text."""
+        """Print the task's steps that started or finished since the last call.
+
+        Steps beyond `task["step_count"]` are left for later, to stay in order with the streamed
+        text.
+        """
         count = task.get("step_count", 0)
         self.has_steps = bool(count)
         if count <= self._seen and not self._running:

@@ -7,7 +7,10 @@ from akshi_mesh.cli import output
 
 
 def note_under_way(ask: Callable[[], str]) -> None:
-    """Print the actions in progress, if there are any. `ask` fetches them from the node."""
+    """Print the in-progress actions that the node will wait for, if there are any.
+
+    `ask` fetches their description from the node.
+    """
     from akshi_mesh.api.errors import NotFound
 
     with suppress(NotFound):  # Older releases do not wait for actions.

@@ -58,7 +58,10 @@ class KeptDefaults:
         }
 
     def settle(self, config: Config) -> None:
-        """Record the configured items on the first start after an upgrade, and drop stale rows."""
+        """Record which configured items, such as agents, keep an older release's default settings.
+
+        Items are recorded on the first start after an upgrade. Stale records are dropped.
+        """
         written: dict[_Key, Defaults | None] = {}
         _with_kept(config, lambda kind, name, key: written.setdefault((kind, name), key))
         # An agent with an approval from after the migration was added by this release.
@@ -97,11 +100,14 @@ class KeptDefaults:
         return found
 
     def apply(self, config: Config) -> Config:
-        """Return `config` with the preserved defaults filled in. This is thread-safe."""
+        """Return `config` with older releases' defaults applied to the items that keep them.
+
+        This is thread-safe.
+        """
         return _with_kept(config, self.release_of) if self._releases else config
 
     def of_agent(self, spec: AgentSpec) -> AgentSpec:
-        """Return `spec` with its preserved defaults filled in."""
+        """Return the agent's `spec` with an older release's defaults applied, if it keeps them."""
         return _agent(spec, self.release_of)
 
     def release_of(self, kind: str, name: str, key: Defaults | None = None) -> Defaults | None:
@@ -118,7 +124,7 @@ class KeptDefaults:
         self._store(others if release == NEW_DEFAULTS else others | {(kind, name): release})
 
     def forget_agent(self, name: str) -> None:
-        """Let a later agent with this name have today's defaults."""
+        """Forget an agent's old defaults, so that a new agent of that name gets current ones."""
         self.keep(AGENT, name, NEW_DEFAULTS)
 
     def _store(self, releases: Mapping[_Key, Defaults]) -> None:

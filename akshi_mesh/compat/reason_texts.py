@@ -64,7 +64,7 @@ _POOL_ENDS: Final[dict[str, PoolEnd]] = {
 
 
 def always_in(why: str) -> str:
-    """Extract the scope of an "always" rule from an approval's `why`, or return an empty string."""
+    """Extract the scope of an "always allow" rule from an approval's reason text, or return ""."""
     return why.removeprefix(_ALWAYS) if why.startswith(_ALWAYS) else ""
 
 
@@ -113,7 +113,11 @@ def _list_after(kind: str, read: str) -> tuple[str, ...]:
 
 
 def _values_of(approval: Approval) -> tuple[str, ...]:
-    """Return the destination values in an MCP tool call. An unparsable call gets no rule."""
+    """Return the destinations named in the arguments of the MCP tool call under approval.
+
+    Other calls have none. An unparsable call yields `destinations.ANY`, so that it gets no allow
+    rule.
+    """
     if approval.subject.function != "mcp.call-tool":
         return ()
     try:

@@ -38,7 +38,10 @@ class _OthersFirstFinder:
 
 
 def _is_installed_namespace(spec: "ModuleSpec") -> bool:
-    """Tell a namespace package from a data directory, or from one next to the running script."""
+    """Return whether `spec` is an installed namespace package.
+
+    A directory without Python files, or next to the running script, does not count.
+    """
     script_folder = None if sys.flags.safe_path else os.path.abspath(sys.path[0])
     return any(
         file.endswith(".py")

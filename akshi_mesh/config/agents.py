@@ -181,7 +181,11 @@ def _refuse_replaceable(root: Section, agents: Collection[AgentSpec]) -> None:
 
 
 def why_replaceable(written: str, agents: Iterable[AgentSpec], files: ConfigFiles) -> str:
-    """Return an error message if an MCP server could replace the path, or an empty string."""
+    """Return an error message if an MCP server could swap the path `written` for a symlink.
+
+    That is possible if a server of one of `agents` may write to a parent directory. Otherwise
+    return "".
+    """
     writable = {path for spec in agents for server in spec.mcp_servers for path in server.write}
     if "\0" in written or not files.leads_through(written, writable):
         return ""

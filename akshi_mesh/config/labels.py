@@ -10,7 +10,7 @@ from sandbox.rules.labels import LabelRules
 
 
 def read_labels(agent: Section) -> LabelRules | None:
-    """Return an agent's label rules, or None if it has no [agents.labels] section."""
+    """Parse an agent's data flow rules from [agents.labels]. Return None without that section."""
     table = agent.table("labels")
     if "labels" not in agent:
         return None
@@ -21,8 +21,10 @@ def read_labels(agent: Section) -> LabelRules | None:
 
 
 def check_sources(table: Section, spec: AgentSpec, agents: Collection[AgentSpec]) -> None:
-    """Report `trusted` and `public` sources that the agent cannot read or an MCP server can
-    write.
+    """Validate the data sources that an agent's labels declare as `trusted` or `public`.
+
+    A source that the agent cannot read gets a warning. One that an MCP server can write is an
+    error.
     """
     folders = folders_of(spec)
     for key in ("trusted", "public"):
@@ -38,7 +40,7 @@ def check_sources(table: Section, spec: AgentSpec, agents: Collection[AgentSpec]
 
 
 def folders_of(spec: AgentSpec) -> dict[str, str]:
-    """Map the label source name of each directory that the agent can read to its path."""
+    """Return the paths of the directories that the agent can read, keyed as `files:/NAME`."""
     folders = {f"files:/{mount_name(path)}": path for path in spec.filesystem_allowed}
     return folders | ({f"files:/{spec.repository_name}": spec.workspace} if spec.workspace else {})
 

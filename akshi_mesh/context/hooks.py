@@ -170,7 +170,7 @@ async def _no_model(_agent: str, _name: str) -> ModelTraits:
 
 
 class NodeHooks:
-    """The hooks of a running node."""
+    """Callbacks through which a running node uses optional features without importing them."""
 
     def __init__(self) -> None:
         # Each agent's schedule. Use `str` to format one.

@@ -100,7 +100,10 @@ class TrustedNodes(Protocol):
         """Return the other nodes that are currently known to have `tag`."""
 
     def has_entry(self, public_key: bytes) -> bool:
-        """Return True if the trust file has a valid entry for a node; a grant does not count."""
+        """Return whether the trust file has a valid entry for a node.
+
+        A node that is trusted only because it presented a signed grant has no entry.
+        """
 
     def is_own_device(self, public_key: bytes) -> bool:
         """Return whether a valid trust file entry marks the node as one of the owner's devices."""
@@ -111,7 +114,10 @@ class TrustedNodes(Protocol):
     def covers(self, public_key: bytes, act: str, target: str) -> bool: ...
 
     def sponsor_of(self, public_key: bytes) -> bytes:
-        """Return the node whose quota `public_key` shares through a grant or a fleet."""
+        """Return the key whose resource quota the node `public_key` is charged to.
+
+        Nodes that are admitted through a delegated grant or a fleet share a quota.
+        """
 
     def add(
         self,

@@ -86,7 +86,11 @@ class AgentChat:
         yield ModelPart(reply=reply)
 
     def _guarded(self, text: str) -> str:
-        """Append `text` to the response, and return the part that is safe to send now."""
+        """Append `text` to the response, and return the part that can be sent now.
+
+        Unless the client may receive images, possible Markdown images are buffered and turned into
+        links.
+        """
         self._sent.append(text if self._caller.gets_images else self._guard.write(text))
         return self._sent[-1]
 
@@ -95,7 +99,7 @@ class AgentChat:
         return await call(self._caller, operations.wait, task_id, wait_s=wait_s, shown=shown)
 
     async def _begin(self) -> tuple[TaskInfo, str]:
-        """Send a task or a reply.
+        """Send the user's new messages as a task, or as the reply to the agent's open question.
 
         Return the task and the text that its agent has streamed so far.
         """

@@ -206,7 +206,7 @@ class ClientShares:
         self._asked_s: dict[str, float] = {}
 
     def for_request(self, client: str) -> LoopShare:
-        """Mark `client` as active and return its share."""
+        """Mark the API client as active, and return its budget of event loop time."""
         if client not in self._shares:
             is_alone = partial(self._is_alone, client)
             self._shares[client] = LoopShare(share=CLIENT_SHARE, takes_idle_time=is_alone)

@@ -33,7 +33,10 @@ _CONTEXT: Final = "chat-"
 
 
 def message_id_of(transcript: Transcript) -> str:
-    """Return a new id for the new messages of `transcript`."""
+    """Generate a unique A2A message ID that embeds hashes of the chat's messages.
+
+    The hashes let a later request be matched to the same conversation.
+    """
     messages = transcript.earlier + transcript.new
     return f"{digest_of(messages)}-{''.join(_marks(messages))}-{secrets.token_hex(8)}"
 
@@ -41,7 +44,10 @@ def message_id_of(transcript: Transcript) -> str:
 async def continued(
     api: Api, caller: Caller, target: str, transcript: Transcript
 ) -> tuple[str, Turn | None]:
-    """Return the id of the conversation with the agent `target`, and its last message."""
+    """Find the stored conversation with the agent `target` that a chat request continues.
+
+    Return its context ID and last message, or a new context ID and None if nothing matches.
+    """
     earlier = transcript.earlier
     prefix = f"{_CONTEXT}{digest_of((earlier or transcript.new)[:1])}-"
     found = None
@@ -72,8 +78,9 @@ async def _repeated(
 async def _replied_to(
     api: Api, caller: Caller, target: str, earlier: Sequence[ChatMessage]
 ) -> tuple[str, Turn] | None:
-    """Return the waiting conversation that best matches `earlier`, preferring the newest on a
-    tie.
+    """Find the conversation whose open question is the last message of the history `earlier`.
+
+    Return its context ID and that question, or None. The best match wins, and the newest on a tie.
     """
     before = earlier[:-1]
     digest = digest_of(before)
@@ -133,7 +140,10 @@ def _likeness(
 
 
 def _repeats(role: str, marks: list[str], sent: list[str]) -> bool:
-    """Return whether the marks for `role` in `marks` are a suffix of those in `sent`."""
+    """Return whether the message hashes in `marks` are a suffix of those in `sent`.
+
+    Only messages of one `role` are compared: "u" for the user, or "a" for the assistant.
+    """
     ours, theirs = ([mark for mark in all_ if mark[0] == role] for all_ in (sent, marks))
     return theirs == ours[max(0, len(ours) - len(theirs)) :]
 

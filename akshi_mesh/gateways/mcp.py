@@ -200,7 +200,10 @@ class McpServer:
     # --- tools ------------------------------------------------------------------------------------
 
     async def _list_agents(self, caller: Caller, _: Json) -> object:
-        """List agent addresses first, for programs, followed by descriptions for models."""
+        """Return an MCP tool result that lists the agents that `caller` may use.
+
+        The first content block has only addresses, for programs. Descriptions follow, for models.
+        """
         agents = await described_agents(self._api, caller)
         result = tool_result(encode([agent["agent"] for agent in agents]))
         if described := [agent for agent in agents if len(agent) > 1]:

@@ -143,9 +143,10 @@ class ModelServer:
         return await self._api.call(caller, operations.models)
 
     async def _agent(self, caller: Caller, model: str) -> str | None:
-        """Resolve `model` to an agent that the client may use.
+        """Return the agent address that a request's `model` names, if the client may use that
+        agent.
 
-        A route with that name takes precedence.
+        Otherwise return None. A configured model with the same name takes precedence.
         """
         target = self._find(model) if caller.agents and "/" in model else None
         if target is None or not caller.may_send_to(target) or model in await self._routes(caller):
@@ -310,7 +311,10 @@ class ModelServer:
 def _read_unless_for_agent(
     read: Callable[[object], ProgramRequest], body: object
 ) -> ProgramRequest | Json:
-    """Return the request in `body`; or `body` itself if its model may be the name of an agent."""
+    """Parse the JSON `body` with `read`, unless its `model` could name an agent.
+
+    A `model` that contains a slash could, and `body` is then returned unparsed.
+    """
     if isinstance(body, dict) and isinstance(body.get("model"), str) and "/" in body["model"]:
         return body
     return read(body)
@@ -334,7 +338,7 @@ def _no_model(name: str) -> _Refused:
 
 
 def _check(reply: ModelReply) -> Json:
-    """Return the answer, or raise _Refused if there is none."""
+    """Return the model's response from `reply`, or raise _Refused if the call produced none."""
     if reply.answer is None:
         raise _Refused(_refusal(reply))
     return reply.answer

@@ -94,9 +94,9 @@ class Transcript:
 
     @property
     def earlier_documents(self) -> list[Json]:
-        """The latest documents from earlier user messages, marked as such.
+        """The most recent files attached to earlier user messages, except images, audio and video.
 
-        Media files are excluded.
+        Each is an A2A part with `earlier` set in its metadata.
         """
         files = [
             file for message in self.earlier if message.role == "user" for file in message.files

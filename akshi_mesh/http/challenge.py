@@ -79,7 +79,7 @@ class Challenge:
 
     @property
     def terms(self) -> str:
-        """The offer's payment terms, without the echoed x402 fields."""
+        """The offer's payment terms, without the x402 `resource` and `extensions` fields."""
         return self.opaque.partition("\n")[0]
 
     @property

@@ -73,9 +73,9 @@ COINS: Final = tuple(
 
 
 def find_coin(contract: object, network: object) -> Coin | None:
-    """Return the coin with this contract on `network`, a name or an id.
+    """Return the known payment token with this contract address, or None.
 
-    Without a network, the contract must exist on only one.
+    `network` is a blockchain's name or ID. If it is None, the address must match exactly one token.
     """
     found = [
         coin

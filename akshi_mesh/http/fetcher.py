@@ -57,7 +57,7 @@ _HARMLESS = frozenset({"accept", "accept-language", "content-type", "user-agent"
 
 @dataclass(frozen=True, slots=True)
 class _Sending:
-    """A request to send: the guest's, or one that follows a redirect."""
+    """An HTTP request to send: the agent's original one, or one that follows a redirect."""
 
     url: Url
     method: str
@@ -174,7 +174,11 @@ class Fetcher:
             raise ActFailed(FaultCode.NOT_ALLOWED, f"the request contains the secret {found}")
 
     def _refuse_parts(self, request: OutboundRequest) -> None:
-        """Reject requests for partial content, which could read a secret in unredactable pieces."""
+        """Reject a request for partial content if the server knows one of the node's credentials.
+
+        An agent could otherwise read the credential back in fragments that redaction would not
+        recognize.
+        """
         header = cutting_header(request.headers)
         if header is not None and self._may_show_a_credential(request, request.url):
             why = f"a request to a server that gets a credential may not have the header {header}"
@@ -187,7 +191,7 @@ class Fetcher:
             raise unusable("in a form that cannot be scanned for credentials")
 
     def _may_show_a_credential(self, request: OutboundRequest, url: Url) -> bool:
-        """Return whether the server knows a credential that the guest must not read."""
+        """Return whether the server knows a secret or payment proof hidden from the agent."""
         return request.payment is not None or self._secrets.are_known_to(url)
 
     async def _exchange(

@@ -168,8 +168,9 @@ class _Reader:
         return True
 
     def _name_file(self) -> None:
-        """Start a new file for a hunk without a `diff --git` header, which `git am` also
-        applies.
+        """Start a new file entry for a hunk that has no `diff --git` header.
+
+        `git am` applies such hunks too, so they must be shown as changes.
         """
         before = self.files[-1]
         if not before.name:

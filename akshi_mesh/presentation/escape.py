@@ -65,7 +65,7 @@ def escaped(character: str) -> str:
 
 
 def unhidden(text: str) -> str:
-    """Return `text` with escapes for the joiners and variation selectors that no script needs."""
+    """Escape invisible Unicode joiners and variation selectors, unless needed to render `text`."""
 
     def shown(run: re.Match[str]) -> str:
         needed = _NEEDED.match(text, run.start())

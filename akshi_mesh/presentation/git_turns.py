@@ -8,17 +8,17 @@ from sandbox.runtimes.native.in_jail.acp.akshi_git import KEY
 
 
 def is_git_request(turn: Turn) -> bool:
-    """Return True for a request to fetch or push. Only a sender can mark a task as one."""
+    """Return whether a conversation message starts a task that requests a git fetch or push."""
     return turn["kind"] == "task" and is_git_message(turn["message"])
 
 
 def is_git_message(message: Mapping[str, Any]) -> bool:
-    """Return True if the A2A Message of a task asks to fetch or push."""
+    """Return whether a task's A2A Message requests a git fetch or push."""
     return _git_metadata(message) is not None
 
 
 def shown_turns(turns: Sequence[Turn]) -> list[Turn]:
-    """Return `turns` without the fetches, and without the pushes that have changed nothing."""
+    """Return a conversation's messages, omitting all git fetches and any no-op pushes."""
     answers = {turn["task_id"]: turn for turn in turns if turn["kind"] == "answer"}
     hidden = {
         request["task_id"]

@@ -83,8 +83,9 @@ class ImageGuard:
         return safe
 
     def _add(self, text: str) -> str:
-        """Append to the paragraph, and return the text before the first possible insertion
-        point.
+        """Append `text` to the current paragraph, and return the part that can be shown now.
+
+        Everything from the first possible Markdown image onward is buffered.
         """
         before = self._last
         joined = self._last + text
@@ -119,7 +120,11 @@ class ImageGuard:
         return held
 
     def _blanks(self, paragraph: "_Paragraph") -> list[int]:
-        """Return the offsets at which `paragraph` needs a space, and record its labels."""
+        """Return the offsets at which to insert a space to disable the paragraph's Markdown images.
+
+        Also record its link labels, because an image and its definition can be in different
+        paragraphs.
+        """
         text = paragraph.text
         ends = paragraph.ends
         labels = paragraph.labels

@@ -129,7 +129,10 @@ def write_brokers(
 
 @contextmanager
 def _locked(path: Path) -> Iterator[None]:
-    """Lock the file itself, because a separate lock file could alter a native agent's directory."""
+    """Lock the configuration file during the block, if that is possible within LOCK_WAIT_S_MAX.
+
+    No separate lock file is created, because it could alter a native agent's source directory.
+    """
     until_s = time.monotonic() + LOCK_WAIT_S_MAX
     while time.monotonic() < until_s:
         try:

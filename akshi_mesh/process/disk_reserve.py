@@ -37,9 +37,9 @@ class DiskReserve:
             return 0
 
     def fill(self) -> None:
-        """Extend the reserve to its full size if twice the missing space is free.
+        """Grow the reserve file to its full size, if that uses at most half of the free disk space.
 
-        On a small disk, the first reserve takes at most a quarter of the free space.
+        Otherwise an empty reserve takes a quarter of the free space.
         """
         missing = self._size - self.held_bytes
         try:

@@ -302,9 +302,9 @@ class Home:
 
     @property
     def code_path(self) -> Path:
-        """The directory of stored agent code.
+        """The directory in which the node stores agents' code.
 
-        It avoids the name `code`, which the owner may use.
+        It is not named `code`, because the owner may already have such a directory in the home.
         """
         return self.path / "kept-code"
 
@@ -500,7 +500,10 @@ class Home:
 
     @property
     def has_lost_database(self) -> bool:
-        """Whether node.db is missing or empty, or was earlier and the loss is unacknowledged."""
+        """Whether this home once had a database, but node.db is now missing or empty.
+
+        A recorded loss also counts, until it is acknowledged.
+        """
         # Older releases wrote no marker, but the reserve file shows that their node has run.
         had_one = self.kept_path.exists() or self.reserve_path.exists()
         return self.lost_path.exists() or (had_one and not self._has_database())

@@ -153,7 +153,10 @@ def _for_python(urls: Sequence[Url]) -> dict[str, str]:
 
 
 def _add(found: Indexes, installer: str, text: str) -> Url | None:
-    """Add the rules of one index; return its URL, or None if an agent cannot use it."""
+    """Add rules to `found` that allow the package index at the URL `text`.
+
+    Return the parsed URL, or None if an agent cannot use the index.
+    """
     bare = _USER.sub("://", text, count=1)
     try:
         index = Url.parse(bare)

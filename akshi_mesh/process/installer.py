@@ -70,7 +70,10 @@ def find_program(name: str, environ: Mapping[str, str]) -> str | None:
 
 
 def data_folder(name: str) -> Path:
-    """Return a directory for installed programs, outside the home, which jails must not see."""
+    """Return the directory `name` in the user's XDG data directory, for installed programs.
+
+    It is outside the node's home, because sandboxed programs must not see the home.
+    """
     data = os.environ.get("XDG_DATA_HOME", "")
     base = Path(data) if data.startswith("/") else Path.home() / ".local/share"
     return Path(os.path.realpath(base / name))

@@ -193,7 +193,10 @@ class AuditLog:
                     self._grow(seq)
 
     def _grow(self, size: int) -> None:
-        """Write the hash of every full tile that has none yet."""
+        """Extend the stored Merkle tree to cover an audit log of `size` records.
+
+        This stores the root of each newly completed tile, which is a group of TILE_WIDTH hashes.
+        """
         level = 1
         hashes = size >> TILE_BITS
         while hashes:

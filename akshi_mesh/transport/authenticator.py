@@ -254,7 +254,11 @@ class Authenticator:
         return Connection(peer, address, stream, writer, reader, reader.feed(bytes(buffer)))
 
     def _check_listener(self, peer: bytes, chain: bytes) -> None:
-        """Store the listener's membership, and raise DialFailed if it is still not trusted."""
+        """Raise DialFailed unless the dialed peer is trusted.
+
+        The fleet membership `chain` that it presented is stored first, since that may make it
+        trusted.
+        """
         why = self.members().take(peer, chain) if chain else "it presented no membership"
         if not self._is_trusted(peer):
             did = Did(peer)
@@ -390,7 +394,10 @@ class Authenticator:
         ticket: int,
         read: Callable[[Responder, bytes], Initiation],
     ) -> tuple[Initiation, Connection]:
-        """Perform the handshake as the responder. The first record proves message 1 is fresh."""
+        """Perform the handshake as the responder, and return the caller's payload and connection.
+
+        The caller's first encrypted record proves that its handshake message was not a replay.
+        """
         answering = Responder(
             key=self._key, network=self._network, ephemeral_secret=secrets.token_bytes(32)
         )
@@ -497,7 +504,10 @@ async def _receive_message(
 async def _first_record(
     stream: trio.abc.Stream, reader: RecordReader, data: bytes
 ) -> list[tuple[int, bytes]]:
-    """Return the messages in the first record; `data` is its start."""
+    """Read the first encrypted record after the handshake, and return its (type, body) messages.
+
+    `data` holds the bytes that were already read from `stream`.
+    """
     while not (arrived := reader.feed(data)):
         try:
             data = bytes(await stream.receive_some(_CHUNK_BYTES))
@@ -540,7 +550,9 @@ class HandshakeTimestamps:
         return timestamp
 
     def accept(self, peer: bytes, timestamp: int) -> bool:
-        """Store `timestamp` as the highest accepted from `peer`, or return False if it is not.
+        """Store a handshake `timestamp` from `peer`.
+
+        Return False unless it is the highest so far.
 
         Also returns False if the disk is not writable, because the same timestamp could then be
         accepted again after a crash.

@@ -193,10 +193,13 @@ class InvitationExchange(Protocol):
         """Return the invitation secret to prove to `peer`, or empty bytes."""
 
     def why_not(self, peer: bytes, invitation: bytes) -> str | None:
-        """Return None if `invitation`, a public key, admits the authenticated `peer`."""
+        """Return why an invitation does not admit the authenticated `peer`, or None if it does.
+
+        `invitation` is the invitation's public key.
+        """
 
     def take(self, peer: bytes, invitation: bytes) -> None:
-        """Trust `peer`, which has connected with `invitation`, if that is still valid."""
+        """Trust `peer` if the invitation that it connected with is still valid."""
 
 
 class NoInvitations:

@@ -121,7 +121,10 @@ class BrokerSession:
                 await service(self)
 
     def take(self, delivery: BrokerMessage) -> None:
-        """Handle a message from the connection."""
+        """Pass a broker message to its subscription's handler.
+
+        A permission error instead fails the pending requests that it affects.
+        """
         if handler := self._handlers.get(delivery.subscription):
             handler(delivery)
         elif delivery.status == DENIED:

@@ -284,7 +284,10 @@ class Brokers:
                         stream.close()
 
     async def _stand_by(self, broker: _Broker) -> None:
-        """Only exchange probes until the older duplicate node is gone. Raises BrokerLost."""
+        """Wait until an earlier-started node with our key has left the broker.
+
+        Until then, only duplicate detection probes are exchanged. Raises BrokerLost.
+        """
         connect = await load_client()
         copies = broker.copies
         async with connect(self.access(broker.url), copies.subject) as connection:

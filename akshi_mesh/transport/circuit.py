@@ -115,7 +115,7 @@ class LinkSubject(NamedTuple):
 
 
 class UnreadBudget:
-    """The limit on unread bytes, shared by all circuits on one connection."""
+    """The limit on unread bytes, shared by all peer streams on one broker connection."""
 
     def __init__(self, bytes_max: int) -> None:
         self.left_bytes = bytes_max
@@ -152,7 +152,10 @@ class CircuitStream(trio.abc.Stream):
         self._event = trio.lowlevel.ParkingLot()
 
     def take(self, delivery: BrokerMessage) -> None:
-        """Handle a message on the subject of this end."""
+        """Buffer the data in a broker message for reading.
+
+        The stream ends if the message is empty, is out of sequence, or exceeds the buffer limit.
+        """
         data = delivery.data
         expected = (self._role ^ DIALLER) | self._received % DIALLER
         if len(data) <= NUMBER_BYTES:

@@ -72,7 +72,7 @@ class DuplicateNodeDetector:
         return self._probes - self._earlier_at <= UNANSWERED_MAX
 
     async def run(self, publish: Callable[[str, bytes], None]) -> NoReturn:
-        """Send probes over one connection."""
+        """Probe for another node with our key, sending each probe to the broker with `publish`."""
         backoff = Backoff(PROBE_S, PROBE_S_MAX)
         quiet = 0
         while True:
@@ -86,11 +86,14 @@ class DuplicateNodeDetector:
                 await self._suspicion.wait()
 
     def suspect(self) -> None:
-        """Send the next probe early."""
+        """Send the next probe early, because another node may be using our key."""
         self._suspicion.notify()
 
     def take(self, data: bytes) -> bytes | None:
-        """Handle a message on `subject`, and return the answer to it, if any."""
+        """Handle a duplicate detection probe or its response.
+
+        Return the reply to publish, or None.
+        """
         content = data[:-_PART_BYTES]
         if len(data) != _MESSAGE_BYTES or not hmac.compare_digest(self._run.sealed(content), data):
             return None

@@ -270,7 +270,10 @@ class Card(Record):
 
     @classmethod
     def in_place_of(cls, grant: bytes) -> Self | None:
-        """Decode a card from the `grant` field, or return None. A card is a map, a grant is not."""
+        """Decode the handshake's `grant` field as a fleet membership `Card`, or return None.
+
+        The field can hold either a card or a grant chain. Only a card is encoded as a CBOR map.
+        """
         return cls.decode(grant) if grant[:1] in (b"\xa0", b"\xa1") else None
 
 
@@ -293,7 +296,7 @@ class Initiation(Record):
 
     @property
     def invitation(self) -> bytes:
-        """Return the public key of the invitation, or nothing."""
+        """The public key of the invitation that the caller presents, or empty bytes."""
         return self.proof[:KEY_BYTES]
 
     def check(self) -> None:
@@ -516,12 +519,12 @@ class Responder:
         return initiation
 
     def accept(self, version: int, chain: bytes = b"") -> tuple[bytes, Keys]:
-        """Return message 2 that accepts the caller, and the keys."""
+        """Accept the caller. Return the second handshake message and the session keys."""
         message = self._noise.write(Response(self._me, self._peer, version, chain).encode())
         return message, Keys(*self._noise.split(), version)
 
     def refuse(self, refusal: Refusal) -> bytes:
-        """Return message 2 that refuses the caller."""
+        """Return the second handshake message, which tells the caller why it was refused."""
         return self._noise.write(Response(self._me, self._peer, refusal).encode())
 
 

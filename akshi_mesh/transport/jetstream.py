@@ -52,7 +52,7 @@ def letter_subject(receiver: bytes, *, sender: bytes) -> str:
 
 
 def permissions(name: str, *, api: str = API) -> list[str]:
-    """Return the subjects to which the node `name` must be allowed to publish, for mail."""
+    """Return the NATS subjects that the node `name` must publish to, to send and fetch mail."""
     return [
         f"{LETTERS}.*.{name}",
         f"{api}.CONSUMER.INFO.{STREAM}.{name}",

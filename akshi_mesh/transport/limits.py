@@ -126,9 +126,11 @@ class HalfOpen:
         self._open.pop(ticket, None)
 
     def _oldest(self) -> int:
-        """Pick a connection to evict: the oldest silent one from the source with the most.
+        """Return the ticket of the half-open connection to evict.
 
-        That way an unlimited source, such as loopback, cannot crowd out the others.
+        Among those that have sent no handshake message, pick the oldest from the source address
+        that has the most, so that one source cannot crowd out the others. If there are none, pick
+        the oldest overall.
         """
         waiting = {
             ticket: half.source for ticket, half in self._open.items() if not half.has_message_1

@@ -379,7 +379,10 @@ class Link:
         self._queued.wake()
 
     async def _deliver_lane(self, lane: int, on_wait: Callable[[], None]) -> None:
-        """Deliver the messages of one lane until it is empty, and return their bytes as credit."""
+        """Deliver all received messages in one flow control lane, and credit them to the sender.
+
+        `on_wait` is called if the message handler has to wait.
+        """
         inbox = self._inbox
         while inbox.queues[lane]:
             if self._why is not None:  # deliver nothing after the end of the link
@@ -401,7 +404,7 @@ class Link:
                 await self._share.settle()
 
     def _was_too_long(self, used_s: float, count: int) -> bool:
-        """Return whether a delivery of `count` messages should have been smaller."""
+        """Return whether `used_s` was too long to block the event loop for `count` messages."""
         if used_s > _USEFUL_TURN_S:
             return True
         return used_s > _TURN_S and count > 1 and not self._share.takes_idle_time()

@@ -400,7 +400,7 @@ class Links:
         self.close(peer, why)
 
     def close(self, peer: bytes, why: str) -> None:
-        """Close the link to `peer`, if any. It is dialled again if it is kept or needed."""
+        """Close the link to `peer`, if any. A permanent or still needed link is then redialed."""
         if live := self._current.get(peer):
             self._close(live, why)
 
@@ -625,7 +625,10 @@ class Links:
         self._failures[peer] = failure
 
     async def _deliver(self, number: int, messages: list[tuple[int, bytes]]) -> Messages | None:
-        """Pass the messages of a peer to the relay or to the sink; return those left for later."""
+        """Dispatch messages received on link `number`, and return any that are not handled yet.
+
+        Relayed traffic goes to the `Relay`, and everything else to the `LinkSink`.
+        """
         live = self._live[number]
         if any(itertools.starmap(_is_use, messages)):
             live.used_at = trio.current_time()
@@ -742,7 +745,10 @@ class Links:
         return self.is_neighbour(peer) and self.send(peer, message_type, body)
 
     def _report_neighbours(self) -> None:
-        """Notify the reconnect policy on the first direct link or broker, or losing the last."""
+        """Tell the reconnect policy when relaying becomes possible or impossible.
+
+        Relaying needs at least one directly connected peer or configured broker.
+        """
         exist = bool(self.brokers.urls) or any(map(self.is_neighbour, self._current))
         if exist != self.has_neighbours:
             self.has_neighbours = exist

@@ -117,7 +117,7 @@ class NatsWire(Transport):
         self._websocket = websocket
 
     async def connect(self, uri: Any, buffer_size: int, connect_timeout: int) -> None:
-        """Do nothing: the wire is connected."""
+        """Do nothing, because the socket is already connected when nats-py calls this."""
 
     async def connect_tls(
         self,

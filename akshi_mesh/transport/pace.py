@@ -23,7 +23,10 @@ BEHIND_BYTES_MAX: Final = 16_384  # a pong behind more data than this includes q
 
 
 class Pace:
-    """The limit for the bytes in flight in one lane; it is at least `bytes_min`."""
+    """Adapts the limit on a link's unacknowledged bytes to its recent throughput.
+
+    The limit applies to one flow control lane, and is at least `bytes_min`.
+    """
 
     def __init__(self, *, bytes_min: int, round_trip_s: float | None) -> None:
         self._bytes_min = bytes_min
@@ -34,7 +37,10 @@ class Pace:
         self._is_measuring = False
 
     def flight_bytes_max(self, credit: int, now: float) -> int:
-        """Count the `credit` that has just arrived, and return the new limit."""
+        """Record that the peer acknowledged `credit` bytes.
+
+        Return the new limit on bytes in flight.
+        """
         self._credits.append((now, credit))
         self._bytes += credit
         return self._limit(since=now - 2 * (self._round_trip_s or 0))

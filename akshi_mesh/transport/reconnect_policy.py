@@ -275,7 +275,7 @@ class ReconnectPolicy:
         return []
 
     def wake(self, now: float) -> list[Effect]:
-        """Return the dials that are due."""
+        """Return a `Dial` effect for each connection attempt that should start at `now`."""
         effects: list[Effect] = []
         due: list[bytes] = []
         while self.deadline <= now:

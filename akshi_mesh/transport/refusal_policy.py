@@ -98,7 +98,7 @@ class SharedKeys:
         return came_back
 
     def saw_another(self, peer: bytes, now: float) -> None:
-        """Record that the second node has tried to connect again."""
+        """Record that a second node using `peer`'s key has tried to connect again."""
         self._until[peer] = now + SHARED_S
 
     def is_shared(self, peer: bytes, now: float) -> bool:

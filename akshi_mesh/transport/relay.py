@@ -281,7 +281,12 @@ class Relay:
         )
 
     def _is_in_time(self, sponsor: bytes, to: bytes) -> bool:
-        """Charge the rate limit for circuits from `sponsor` to `to`. Return False if exceeded."""
+        """Count a new relayed connection to the node `to`.
+
+        Return False if it exceeds the rate limit.
+
+        `sponsor` is the node whose quota the connection uses.
+        """
         now_s = self._clock_s()
         openings = self._openings.setdefault(
             (sponsor, to), TokenBucket(burst=OPENINGS_BURST, per_s=OPENINGS_PER_S, now_s=now_s)
@@ -289,11 +294,11 @@ class Relay:
         return openings.take(now_s)
 
     def _has_too_many_unopened(self, peer: bytes) -> bool:
-        """Return whether so many circuits are backlogged toward `peer` that no more may open."""
+        """Return whether `peer` has too many backlogged relayed connections to open another."""
         return len(self._waiting.get(peer, ())) >= CIRCUITS_PER_PEER_MAX
 
     def leave(self, stream: RelayStream, circuit: bytes) -> None:
-        """Close this node's end of a circuit."""
+        """Close this node's end of a circuit (a connection relayed by a peer)."""
         if self._ends.get((stream.via, circuit)) is stream:
             del self._ends[stream.via, circuit]
             self.send_frame(stream.via, Frame(RelayKind.CLOSE, circuit))
@@ -370,7 +375,7 @@ class Relay:
             self.send_frame(self._end_passage(receiver, circuit), Frame(RelayKind.CLOSE, circuit))
 
     def _end_passage(self, peer: bytes, circuit: bytes) -> bytes:
-        """Remove a relayed circuit, and return its other end."""
+        """Stop relaying `peer`'s connection `circuit`, and return the node at its other end."""
         other = self._passages.pop((peer, circuit))
         del self._passages[other, circuit]
         for end in (peer, other):

@@ -339,7 +339,10 @@ class SendQueue:
         self._transport.append(message)
 
     def handled(self, lane: int, size: int) -> bool:
-        """Count received bytes as handled. Return True if it is time to send credit."""
+        """Count `size` received bytes as handled.
+
+        Return whether to send flow control credit now.
+        """
         self._handled[lane] += size
         return self._handled[lane] >= CREDIT_THRESHOLD_BYTES
 
@@ -412,11 +415,14 @@ class SendQueue:
 
     @property
     def has_refused(self) -> bool:
-        """Return True if a lane has refused a message since `has_room_again` was last True."""
+        """Return whether `put` has rejected a message since `has_room_again` last returned True."""
         return self._refused
 
     def has_room_again(self) -> bool:
-        """Return True, once, if a lane has refused a message and both are at most half full now."""
+        """Return whether to tell senders to resume after `put` rejected a message.
+
+        This returns True once, when both send queues have drained to half of their capacity.
+        """
         if self._refused and max(self._queued) <= QUEUE_BYTES_MAX // 2:
             self._refused = False
             return True
@@ -469,5 +475,5 @@ class ReceiveQueue:
         return sum(HEADER_BYTES + len(body) for _, body in messages)
 
     def handled(self, lane: int, size: int) -> None:
-        """Free `size` bytes of the window, after the node has handled them."""
+        """Free `size` bytes of a lane's receive window, after the node has handled them."""
         self._unhandled[lane] -= size

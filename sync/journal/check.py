@@ -235,9 +235,10 @@ def _batches(
 def _by_proof(
     database: SqlConnection, store: JournalStore, log: Log, proven: Frontier, network: str
 ) -> tuple[Frontier, str | None]:
-    """Verify a forked log's tail against its fork proof.
+    """Verify the entries of a forked log that no checkpoint covers, using its stored fork proof.
 
-    Return the verified frontier and any error.
+    `proven` is the Merkle frontier of the entries verified so far. Return the new frontier, and an
+    error message or None.
     """
     raw = store.proof(log)
     if raw is None:

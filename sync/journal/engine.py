@@ -240,7 +240,7 @@ class JournalWriter:
         self._store.accept_forks(author)
 
     def rolled_back(self) -> None:
-        """Check for unsigned and staged entries again after a failed transaction."""
+        """Invalidate the cached state of unsigned and staged entries after a rollback."""
         self._staging = None
         self.may_have_unsealed = True
 

@@ -286,7 +286,7 @@ class HybridClock:
 
 @dataclass(frozen=True, slots=True, order=True)
 class Previous(Record):
-    """The last known head of the author's previous log."""
+    """The epoch, last known size and Merkle root of the author's previous log."""
 
     epoch: Epoch
     size: Size
@@ -380,7 +380,11 @@ class _Leaves(_Heads):
 
 @dataclass(frozen=True, slots=True)
 class Branch:
-    """One side of a fork: the leaf at the index, and the hashes to the right of its path."""
+    """One of a forked log's two histories.
+
+    It holds a signed checkpoint, the hash of the first differing entry, and the right-hand sibling
+    hashes of that entry's Merkle inclusion proof.
+    """
 
     checkpoint: bytes
     leaf: bytes

@@ -37,7 +37,7 @@ class ForkLocated:
 
 @dataclass(frozen=True, slots=True)
 class UnsignedEntries:
-    """The histories agree, so the peer sent entries that the author did not sign."""
+    """The search found no fork, so the peer must have sent entries that the author never signed."""
 
 
 @dataclass(slots=True)
@@ -116,7 +116,10 @@ class ForkSearch:
         search: _Search,
         now_s: float,
     ) -> Outcome:
-        """Compare the verified path of the peer with our tree."""
+        """Compare the peer's verified Merkle path with our copy of `log`, to narrow down a fork.
+
+        Return the next probe to send, or the result of the search.
+        """
         theirs, ours = heads
         if leaf.index < log.whole_from:
             raise EntriesRemoved(f"entry {leaf.index} is not stored on this node")
@@ -155,7 +158,10 @@ class ForkSearch:
 
 
 def leaf_at(store: JournalStore, log: Log, index: int) -> Leaf | None:
-    """Build the response to a probe, or None if the leaf has no checkpoint or precedes a gap."""
+    """Return the hash and Merkle inclusion proof of entry `index`, for a peer locating a fork.
+
+    Return None if no checkpoint covers the entry, or if it is before the end of a gap in the log.
+    """
     over = store.checkpoint_over(log, index)
     if over is None or index < log.whole_from:
         return None

@@ -44,7 +44,7 @@ class MemberPolicy(Protocol):
         """
 
     def is_keeper(self, peer: bytes, journal: str) -> bool:
-        """Return whether `peer` may supply the entries of all current and former members."""
+        """Return whether `peer` may supply any current or former fleet member's entries."""
 
     def only_writes(self, peer: bytes, journal: str) -> bool:
         """Return whether this node is write-only for `journal`, and wants only its own logs from

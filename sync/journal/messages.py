@@ -74,9 +74,9 @@ Signed = Annotated[bytes, Length(1, SIGNED_BYTES_MAX)]
 
 @dataclass(frozen=True, slots=True)
 class Names(Record):
-    """The journals that the sender shares.
+    """A message that lists the journals that the sender shares.
 
-    For those in `only_own`, it wants only its own node's logs.
+    For journals in `only_own`, the sender wants to receive only the logs that its own node wrote.
     """
 
     names: Annotated[tuple[str, ...], 1, Length(0, NAMES_MAX)]
@@ -99,9 +99,9 @@ class Digest(Record):
 
 @dataclass(frozen=True, slots=True)
 class Have(Record):
-    """The sender's logs, sorted by ID.
+    """A message that summarizes the logs that its sender has, sorted by log ID.
 
-    With `bounds`, the list is complete for that inclusive range.
+    If `bounds` is set, the list is complete for that inclusive range of IDs.
     """
 
     rows: tuple[Row, ...]
@@ -162,7 +162,7 @@ class Entries(Record):
 
     @property
     def has_room_for_membership(self) -> bool:
-        """Whether a membership fits in this message. It may not if the fork proof is very large."""
+        """Whether a fleet membership certificate fits in this message beside any fork proof."""
         return len(self.proof or b"") <= SIGNED_BYTES_MAX - CHAIN_BYTES_MAX
 
     @property

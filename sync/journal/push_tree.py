@@ -40,7 +40,10 @@ class PushTree:
         self._learned: dict[tuple[bytes, Writer], bool] = {}  # whether the peer is eager
 
     def eager(self, writer: Writer, peers: Collection[bytes]) -> list[bytes]:
-        """Return the peers to push to, given all connected `peers` that share the journal."""
+        """Choose which peers get `writer`'s new entries immediately.
+
+        `peers` are all connected peers that share the journal.
+        """
         near = self._near(peers)
         others = [peer for peer in peers if peer not in near]
         eager = [peer for peer in near if self._learned.get((peer, writer), True)]
@@ -67,7 +70,10 @@ class PushTree:
         self._learned.clear()
 
     def _near(self, peers: Collection[bytes]) -> list[bytes]:
-        """Return this node's parent and children in the heap, or all peers if there are few."""
+        """Return this node's parent and children in the broadcast tree, or all `peers` if few.
+
+        The tree is the sorted list of node keys, read as a heap with BRANCHES children per node.
+        """
         if len(peers) <= BRANCHES:
             return list(peers)
         heap = sorted([self._me, *peers])

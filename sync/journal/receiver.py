@@ -48,8 +48,9 @@ class Gap:
 
 @dataclass(frozen=True, slots=True)
 class NotAdmitted:
-    """The author may not write here, although an attestation from a trusted node could change
-    that.
+    """The received entries were not stored, because their author may not write to the journal.
+
+    A later attestation of the author by a trusted node could change that.
     """
 
     log: LogName
@@ -302,8 +303,9 @@ class EntryReceiver:
         return log is None or (log.frozen_at is None and len(self._store.holes(log)) < HOLES_MAX)
 
     def _checked_at_fork(self, log: Log) -> Log:
-        """Mark a log as disputed if it reached its fork point with a history that matches neither
-        branch.
+        """Return `log`, marked as disputed if its entries contradict its fork proof.
+
+        This is checked once the log has all entries before the fork.
         """
         raw = self._store.proof(log) if log.size == log.frozen_at else None
         if raw is None:
@@ -337,10 +339,10 @@ class EntryReceiver:
         return Stored(log, times, fresh)
 
     def _two_heads(self, log: Log, head: Checkpoint) -> ForkProof | None:
-        """Return a new fork proof if `head` and a stored checkpoint disagree about the previous
-        log.
+        """Return a new fork proof if the checkpoint `head` contradicts a stored one, or None.
 
-        The peer that sent `head` is not at fault, since it may not have seen the other checkpoint.
+        They contradict each other if they name different predecessors for `log`. The peer that sent
+        `head` is not at fault, since it may not have seen the other checkpoint.
         """
         if log.previous == head.previous:
             return None

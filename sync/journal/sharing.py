@@ -103,7 +103,11 @@ class Sharing:
         return tuple(sorted(shared)[:NAMES_MAX])
 
     def send_names(self, link: "JournalLink") -> Effect:
-        """Return the effect that announces `link.mine`. The peer then forgets our refusals."""
+        """Return the effect that tells a peer which journals this node shares with it.
+
+        That message makes the peer forget which logs we refused, so our record of them is cleared
+        too.
+        """
         link.refusals_sent.clear()
         link.asked.clear()
         only_own = tuple(name for name in link.mine if self._members.only_writes(link.peer, name))
@@ -144,7 +148,10 @@ class Sharing:
         return rows
 
     def _carried(self, link: "JournalLink", first: bytes, last: bytes) -> list[_Listed]:
-        """Return the logs in an ID range, omitting those that a write-only side does not want."""
+        """Return the logs with IDs from `first` to `last` that may be synced over `link`.
+
+        A node that only writes to a journal does not receive other nodes' logs of it.
+        """
         narrow = link.only_mine | link.only_theirs
         if not link.shared <= narrow:
             logs = self._logs[self._between(first, last)]
@@ -172,7 +179,7 @@ class Sharing:
         )
 
     def is_level(self, link: "JournalLink", journal: str) -> bool:
-        """Return whether the peer is in sync with us, including our own logs of `journal`."""
+        """Return whether the peer is in sync on `journal`, and has refused none of our logs."""
         refused = (author for name, author in link.refused if name == journal)
         return (
             link.is_level
@@ -268,7 +275,10 @@ class Sharing:
         self.tree.learn((log.name.journal, log.name.author), link.peer, is_eager=is_eager)
 
     def had_already(self, link: "JournalLink", log: Log) -> list[Effect]:
-        """Tell a peer that its push was not needed, once for each writer and budget period."""
+        """Tell a peer that this node already had the entries of `log` that it pushed.
+
+        This is sent at most once per journal and author in each rate limit period.
+        """
         if not remember(link.budget.repeated, (log.name.journal, log.name.author)):
             return []
         return [link.send_effect(Have((Row(log.id, log.size, tag(log)),), None))]
@@ -394,7 +404,10 @@ class JournalLink:
             self.announce_at = min(self.announce_at, now_s + ANNOUNCE_S)
 
     def may_look(self, rows: int) -> bool:
-        """Count rows against the peer's budget; return False if the budget is used up."""
+        """Charge the peer for examining `rows` log summaries.
+
+        Return False if it is over its limit.
+        """
         if self.budget.looked >= max(LOOKED_MAX, 4 * self.rows):
             return False
         self.budget.looked += LOOK_ROWS + rows

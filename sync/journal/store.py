@@ -121,7 +121,7 @@ JOURNALS_SCHEMA: Final = (
 
 @dataclass(frozen=True, slots=True)
 class Log:
-    """A stored log: its verified entries, and whether it is frozen."""
+    """The stored state of one author's append-only log. `frozen_at` is set if it has forked."""
 
     row: int
     id: bytes
@@ -270,7 +270,7 @@ class JournalStore:
         )
 
     def last_head(self, journal: str, author: bytes) -> Previous | None:
-        """Return the head of the author's latest log in this journal."""
+        """Return the epoch, size and Merkle root of the author's latest log, or None."""
         row = self._db.row(
             "SELECT l.epoch, l.size, l.root FROM journal_logs l"
             " JOIN journal_names n ON n.id = l.journal"
@@ -297,7 +297,10 @@ class JournalStore:
         )
 
     def count_sponsored_log(self, sponsor: bytes) -> None:
-        """Charge a delegate's log to `sponsor`. The charge outlasts the delegated grant."""
+        """Count one more log against the quota of `sponsor`, which delegated access to its author.
+
+        The log still counts after the delegated grant has ended.
+        """
         self._db.execute(
             "INSERT INTO journal_sponsors VALUES (?, 1) ON CONFLICT DO UPDATE SET logs = logs + 1",
             (sponsor,),
@@ -433,7 +436,11 @@ class JournalStore:
             )
 
     def _thin(self, log: Log, size: int, total: int) -> None:
-        """Delete the latest checkpoint if the gap that this leaves still fits in one message."""
+        """Delete the log's latest checkpoint if a new one makes it unnecessary.
+
+        The new checkpoint covers `size` entries and `total` bytes. The entries between the
+        remaining checkpoints must still fit in one message.
+        """
         last = self._db.rows(
             "SELECT size, total_bytes FROM journal_checkpoints WHERE log = ? AND size <= ?"
             " ORDER BY size DESC LIMIT 2",
@@ -480,7 +487,10 @@ class JournalStore:
         return None
 
     def checkpoint_over(self, log: Log, index: int) -> Checkpoint | None:
-        """Return the smallest stored checkpoint, of any branch, that covers `index`."""
+        """Return the earliest stored checkpoint that covers entry `index` of `log`, or None.
+
+        If the log has forked, the checkpoint may belong to any branch.
+        """
         data = self._db.value(
             "SELECT data FROM journal_checkpoints WHERE log = ? AND size > ? ORDER BY size LIMIT 1",
             (log.row, index),
@@ -562,8 +572,9 @@ class JournalStore:
         return [Hole(Frontier.parse(*row[:2]), Frontier.parse(*row[2:])) for row in rows]
 
     def holes_to_fill(self, after: int, limit: int) -> list[tuple[int, bytes, int]]:
-        """Return (gap ID, log ID, start) for gaps after the ID `after`, except those from local
-        removal.
+        """Return (gap ID, log ID, first index) for ranges of missing entries to request from peers.
+
+        Only gap IDs above `after` are listed. Entries that this node removed itself are left out.
         """
         return self._db.rows(
             "SELECT h.id, l.key, h.start FROM journal_holes h CROSS JOIN journal_logs l"
@@ -582,9 +593,10 @@ class JournalStore:
         return self._replace_holes(log, (), [Hole(log.frontier, base)])
 
     def fill(self, log: Log, hole: Hole, edge: Frontier, batch: Batch, over: Checkpoint) -> Log:
-        """Store verified entries in a gap, starting at the frontier `edge`.
+        """Store a verified `batch` of entries in the gap `hole`, and return the updated log.
 
-        `over` is their checkpoint.
+        `edge` is the Merkle frontier just before the batch, and `over` is a checkpoint that covers
+        it.
         """
         journal = self._db.value("SELECT journal FROM journal_logs WHERE id = ?", (log.row,))
         self._insert(replace(log, frontier=edge), journal, batch)
@@ -914,9 +926,9 @@ class JournalStore:
         )
 
     def commit(self, task_id: bytes) -> list[bytes]:
-        """Mark a task's staged entries for `release`.
+        """Mark a task's staged journal entries as committed, so that `release` returns them.
 
-        Return their nonces, or [] if already marked.
+        Return the entries' nonces, or [] if they were already marked.
         """
         rows = self._db.rows(
             "SELECT nonce FROM journal_staged WHERE task = ? ORDER BY number", (task_id,)

@@ -217,7 +217,10 @@ class JournalView:
     def staged(
         self, journal: str, task_id: bytes, *, skip: int = 0, limit: int = -1
     ) -> list[Staged]:
-        """Return the entries that a task has staged; they follow all entries of `read`."""
+        """Return the entries that a task has written to `journal` but that are not published yet.
+
+        They are ordered after all entries that `read` returns.
+        """
         rows = self._db.rows(
             "SELECT journal, author, nonce, originator, tag, text FROM journal_staged"
             " WHERE task = ? AND journal = ? ORDER BY number LIMIT ? OFFSET ?",

@@ -121,12 +121,10 @@ class Wants:
     def ahead(
         self, log: bytes, peer: bytes, size: int, count: int, now_s: float
     ) -> tuple[int, int]:
-        """Return how many pipelined requests to send, and their `until`.
+        """Plan further pipelined requests to `peer`, which has just sent `count` entries of `log`.
 
-        Call this before `arrived`.
-
-        `size` is the log's new size, and `count` is the number of entries just received from
-        `peer`.
+        `size` is the log's new size. Return the number of requests to send, and the entry index at
+        which they stop. Call this before `arrived`.
         """
         want = self._wants.get(log)
         if want is None or want.asked != peer or peer not in self._recent or not count:

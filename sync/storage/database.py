@@ -305,9 +305,9 @@ class Database:
         self._is_flush_required = True
 
     def defer_flush(self) -> None:
-        """Like `require_flush`, but also override `fsync=True`.
+        """Let the current transaction commit without blocking on fsync, even with `fsync=True`.
 
-        The caller awaits the flush later.
+        Messages to peers still wait until it is on disk. The caller awaits the flush later.
         """
         self._is_flush_required = self._is_flush_deferred = True
 

@@ -94,7 +94,8 @@ def _progress_count(database: "Database") -> None:
 def _questions(database: "Database") -> None:
     """Format 7: the outbox may hold questions and replies, which an older release cannot read.
 
-    Only a home of release 0.1 takes this step, so it is marked here: compat/kept_defaults.py.
+    Only databases from release 0.1 run this migration, so it also records that they keep that
+    release's default settings. See akshi_mesh/compat/kept_defaults.py.
     """
     database.execute(KEPT_DEFAULTS)
     database.execute("INSERT OR IGNORE INTO kept_defaults VALUES ('home 0.1', '')")
@@ -128,8 +129,9 @@ def _pools(database: "Database") -> None:
 def _labels(database: "Database") -> None:
     """Format 10: labels, denials and other tables that release 0.2 would ignore.
 
-    Releases 0.2 and 0.3 both wrote format 9, but only 0.3 created `kept_defaults`. A start creates
-    that table, so each home is marked here, with its agents: akshi_mesh/compat/kept_defaults.py.
+    This also records whether the node and its agents keep the default settings of 0.2 or 0.3. Both
+    releases wrote format 9, but only 0.3 created `kept_defaults`, so they must be told apart before
+    startup creates that table. See akshi_mesh/compat/kept_defaults.py.
     """
     is_unstarted = not _columns(database, "peer_support")  # only offline commands have run
     has_records = is_unstarted and _columns(database, "agent_records")

@@ -134,7 +134,10 @@ class QuestionTable:
         return self._one(task_id, "AND call = ?", call)
 
     def by_reply_id(self, task_id: bytes, message_id: str) -> StoredQuestion | None:
-        """Return the question whose locally serialized reply has this message id, or None."""
+        """Return the task's question whose reply has this message ID, or None.
+
+        This matches a JSON prefix, so it is reliable only for replies that this node serialized.
+        """
         head = f'{{"messageId":{json.dumps(message_id, ensure_ascii=False)},'
         return self._one(task_id, "AND substr(reply, 1, length(?2)) = ?2", head)
 
@@ -147,7 +150,7 @@ class QuestionTable:
         return self._where(task_id, "ORDER BY number DESC LIMIT ?", count)[::-1]
 
     def offered(self, task_id: bytes) -> list[StoredQuestion]:
-        """Return the questions that have a row in the outbox."""
+        """Return the task's questions that are in the outbox, or whose replies are."""
         return self._where(task_id, "AND outbox IS NOT NULL")
 
     def names(self, task_id: bytes, text: str) -> bool:
@@ -206,7 +209,11 @@ class OwnerRetention(NamedTuple):
         return {account_of_client(None), OF_DEVICES, *map(account_of_peer, self.nodes())}
 
     def covers(self, conversation: Conversation) -> bool:
-        """Return whether this is a named conversation of the owner, or an agent's copy of one."""
+        """Return whether the owner's retention limits apply to `conversation`.
+
+        They apply to conversations that the owner named, and to the receiving agent's copies of
+        them.
+        """
         if TASK_ID.fullmatch(conversation.context_id):
             return False
         if conversation.account in (account_of_client(None), OF_DEVICES):
@@ -377,7 +384,7 @@ class ConversationTable:
         return None if age_ms is None else conversation.updated_ms + age_ms
 
     def owner_bytes(self) -> int:
-        """Return the size of the largest of the owner's accounts."""
+        """Return the bytes used in the fullest of the owner's conversation quota accounts."""
         owner = self.owner_retention
         return max(map(self._size_of, owner.accounts())) if owner else 0
 

@@ -527,7 +527,10 @@ class TaskEngine:
 
 
 def _must_date_again(outgoing: Outgoing, now: Moment) -> bool:
-    """Return whether an envelope was signed while our clock was ahead, and cannot simply wait."""
+    """Return whether a queued envelope needs a new timestamp because our clock was far ahead.
+
+    A task that is dated less than DATE_WAIT_MS in the future just waits until that time instead.
+    """
     issued_ms, _ = own_payload(outgoing.data)
     waits = outgoing.kind is Kind.TASK and issued_ms - now.wall_ms < DATE_WAIT_MS
     return is_correction(now.wall_ms, issued_ms) and not waits

@@ -100,7 +100,7 @@ class AttemptLost:
 
 @dataclass(frozen=True, slots=True)
 class TaskParked:
-    """An attempt stopped because its task was parked with `ReceivedTable.park`."""
+    """An attempt to run a task stopped, because `ReceivedTable.park` suspended the task."""
 
     task_id: bytes
 

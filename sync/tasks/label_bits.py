@@ -25,7 +25,7 @@ class LabelBits(NamedTuple):
 
 
 def bits_in(text: str) -> LabelBits | None:
-    """Return the label in a Message or Task, or None if it is absent or malformed.
+    """Return the data flow label in an A2A Message or Task, or None if absent or malformed.
 
     >>> bits_in('{"metadata":{"akshi":{"label":{"outside":true,"private":false}}}}')
     LabelBits(outside=True, private=False)
@@ -36,7 +36,10 @@ def bits_in(text: str) -> LabelBits | None:
 
 
 def with_bits(task: str, bits: LabelBits) -> str:
-    """Add the label to a Task built by `result_task`, whose metadata is always its last field."""
+    """Add the data flow label `bits` to the metadata of an A2A Task's JSON.
+
+    `task` must come from `result_task`, which writes any metadata last.
+    """
     metadata = compact(bits.metadata)
     if task.endswith("}}"):
         return f"{task[:-2]},{metadata[1:]}}}"

@@ -104,7 +104,7 @@ class OutgoingMail:
             self.notify(row.peer)
 
     def answered(self, peer: bytes, number: int) -> None:
-        """Stop posting an envelope that was acknowledged or dropped."""
+        """Stop mailing the envelope in outbox row `number`, which was acknowledged or dropped."""
         if peer in self._peers:
             self._again.get(peer, set()).add(number)
             sql = "DELETE FROM tasks_posted WHERE peer = ? AND number = ?"
@@ -234,8 +234,9 @@ class OutgoingMail:
         return row is not None and not row.kept and needs_link(row.data)
 
     def may_have_arrived(self, task: SentTask) -> bool:
-        """Return whether an unacknowledged task may have reached the peer, whose reply would be
-        mailed.
+        """Return whether an unacknowledged task may have reached its peer.
+
+        If so, the response may still arrive by mail, that is, through a broker's mailbox.
         """
         if task.outbox is None or task.peer == self._me:
             return False
@@ -279,9 +280,10 @@ class OutgoingMail:
         return row[0], row[1]
 
     def _fill_window(self, peer: bytes, room_bytes: int) -> bool:
-        """Move the next outbox envelopes into the mail window.
+        """Select the peer's next outbox envelopes for mailing, up to the limit on unacknowledged
+        mail.
 
-        Return whether more remain to scan.
+        Return whether more rows remain to scan.
         """
         count, size_bytes = self._window(peer)
         rows = self._store.outbox.after(peer, self._after.get(peer, 0), _READ_ROWS)

@@ -399,7 +399,7 @@ def _required_name(value: dict[str, Any], field: str, what: str) -> None:
 
 
 def _name(value: dict[str, Any], field: str, what: str) -> None:
-    """Refuse an id that is present but empty or too long."""
+    """Raise MalformedTask if the optional ID `value[field]` is not a string of valid length."""
     if field not in value:
         return
     name = value[field]

@@ -22,7 +22,10 @@ MOVES_MAX: Final = 3  # a task that crashes its node can affect at most four mem
 
 
 class MovableTask(NamedTuple):
-    """An at-least-once task assigned to `member`. `former` holds its previous members."""
+    """A pool task that may be reassigned to another node, and so may run more than once.
+
+    `member` is the node that has it now, and `former` holds the nodes that had it before.
+    """
 
     id: bytes
     pool: bytes
@@ -63,7 +66,10 @@ class MovableTable:
         return [MovableTask(row[0], row[1], row[2], row[3], _keys(row[4])) for row in rows]
 
     def leave(self, task: MovableTask) -> tuple[bytes, int]:
-        """Record that a task is leaving its current member. Return its body and expiry."""
+        """Record that a pool task is being reassigned to another node.
+
+        Return its body and expiry.
+        """
         former = b"".join(sorted(task.former | {task.member}))
         sql = "UPDATE tasks_movable SET former = ? WHERE id = ? RETURNING body, until_ms"
         ((body, until_ms),) = self._db.rows(sql, (former, task.id))

@@ -307,18 +307,18 @@ class Delivery:
             link.more = True
 
     def room(self, peer: bytes) -> tuple[int, int]:
-        """Return how many rows may be read for this peer now, and the row to start after."""
+        """Return how many envelopes may be sent to `peer` now, and the last outbox row read."""
         link = self._links.get(peer)
         if link is None or link.full or not link.more:
             return 0, 0
         return max(0, self._limits.window - link.in_flight), link.after
 
     def read(self, peer: bytes, number: int) -> None:
-        """Note that the rows up to `number` have been read."""
+        """Record that the peer's outbox has been read up to row `number`."""
         self._links[peer].after = max(self._links[peer].after, number)
 
     def exhausted(self, peer: bytes) -> None:
-        """Note that all rows have been read."""
+        """Record that the peer's outbox has no unread rows left."""
         self._links[peer].more = False
 
     def is_next(self, peer: bytes) -> bool:

@@ -29,7 +29,10 @@ NOT_SHARED: Final = "only own devices of the agent's node may continue each othe
 
 
 class OwnDevices:
-    """Decides who may continue whose conversation, and keeps the owner's copy of each."""
+    """Lets the owner continue a conversation from any of their devices.
+
+    It checks that a peer is such a device, and stores the owner's copy of each conversation.
+    """
 
     def __init__(self, table: ConversationTable, *, me: bytes) -> None:
         self.is_own: Hook[[bytes], bool] = Hook(lambda _peer: False)

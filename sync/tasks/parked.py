@@ -61,7 +61,7 @@ class ParkedTasks:
 
     @property
     def counts(self) -> Counter[str]:
-        """The number of parked tasks per agent."""
+        """The number of parked (suspended) tasks per agent."""
         if self._counts is None:
             rows = self._db.rows("SELECT agent, count(*) FROM tasks_parked GROUP BY agent")
             self._counts = Counter(dict(rows))
@@ -77,7 +77,7 @@ class ParkedTasks:
             self._db.execute("INSERT INTO tasks_parked_keys VALUES (?, ?)", (key, task_id))
 
     def take(self, task_id: bytes, agent: str) -> bool:
-        """Unpark a task. Return False if it was not parked."""
+        """Remove a task from the parked (suspended) tasks. Return False if it was not parked."""
         if not self.counts[agent]:
             return False
         self._db.execute("DELETE FROM tasks_parked WHERE task_id = ?", (task_id,))
@@ -99,7 +99,10 @@ class ParkedTasks:
         self.on_wake(key)
 
     def due(self, agent: str, now_ms: int, limit: int) -> list[bytes]:
-        """Return tasks of the agent whose wait is over, the woken ones first."""
+        """Return the IDs of the agent's parked (suspended) tasks that are ready to resume.
+
+        Tasks that were explicitly woken come before those whose wait timed out.
+        """
         if not self.counts[agent]:
             return []
         rows = self._db.rows(
@@ -116,7 +119,7 @@ class ParkedTasks:
         return min((at for at in times if at is not None), default=NEVER_MS)
 
     def find(self, task_id: bytes) -> tuple[str, int] | None:
-        """Return what a parked task waits for, and until when; None if it is not parked."""
+        """Return what a parked (suspended) task waits for and until when, or None if not parked."""
         if not self.counts:
             return None
         row = self._db.row("SELECT why, until_ms FROM tasks_parked WHERE task_id = ?", (task_id,))

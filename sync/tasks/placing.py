@@ -61,7 +61,10 @@ class Placing:
         self.on_change()
 
     def _member_of_first(self, task: SentTask) -> bytes | None:
-        """If `task` uses an earlier task's ID as its context ID, return that task's member."""
+        """Return the pool member that got the earlier task that `task` follows up on, or None.
+
+        A follow-up uses the earlier task's ID as its context ID.
+        """
         if not _TASK_ID.fullmatch(task.context_id or ""):
             return None
         first = self._store.sent.get(bytes.fromhex(task.context_id or ""))
@@ -136,7 +139,9 @@ class Placing:
         return [Changed(task.id), *effects, *sending]
 
     def settle(self, task: SentTask) -> None:
-        """Remove a task from the assignment queue once it has finished or its member may have
+        """Remove a pool task from the assignment queue, and unblock the rest of its conversation.
+
+        Call this once the task has finished, or the node that it was assigned to may have received
         it.
         """
         order = self.orders.get(task.id)

@@ -81,9 +81,9 @@ def node_of(key: bytes) -> str:
 
 
 class OrderQueue(NamedTuple):
-    """Identifies the queued tasks for one agent in a pool.
+    """Identifies a queue of tasks that wait for assignment to a node in `pool` that runs `agent`.
 
-    `home` selects those pinned to a member.
+    If `home` is set, the queue holds the tasks that must go to that node.
     """
 
     pool: bytes

@@ -26,7 +26,10 @@ PIECES_A_TURN: Final = 32  # signing them takes 3 ms
 
 @dataclass(slots=True)
 class _Text:
-    """One task's streamed text. The task's sender uses only `text` and `is_broken`."""
+    """One task's streamed output text, and how much of it has been sent.
+
+    The node that receives the text uses only `text` and `is_broken`.
+    """
 
     peer: bytes
     text: str = ""

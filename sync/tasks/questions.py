@@ -57,7 +57,10 @@ class NewReply(NamedTuple):
 
 
 def reply_key(task_id: bytes) -> bytes:
-    """Return the wakeup key for a reply. Questions and results use the bare task ID instead."""
+    """Return the key that wakes a suspended task when its question gets a reply.
+
+    It differs from the bare task ID, which signals that task's questions and result.
+    """
     return b"reply " + task_id
 
 
@@ -80,7 +83,7 @@ class _QuestionSide:
     def _put(
         self, task: SentTask | ReceivedTask, question: StoredQuestion, now: Moment
     ) -> list[Effect]:
-        """Store `question`, and send it or, if it has one, its reply."""
+        """Store `question` and send it to the peer. If it has a reply, send the reply instead."""
         if question.reply is None:
             kind = Kind.QUESTION
             body = QuestionBody(question.number, question.message).encode()
@@ -109,9 +112,10 @@ class _QuestionSide:
     def _prepare_reply(
         self, task: SentTask | ReceivedTask, order: NewReply, *, is_open: bool
     ) -> tuple[str, StoredQuestion | None]:
-        """Validate a reply, and return its Message and question.
+        """Validate the reply `order`, and return its A2A Message and the question that it answers.
 
-        The question is None for a duplicate.
+        The question is None if the same reply is already stored. `is_open` is false if the task has
+        ended.
         """
         message = dialogue.message_within(
             task.id,

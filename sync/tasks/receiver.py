@@ -314,8 +314,9 @@ class TaskReceiver:
         return [*self._finish(task, outcome, now, label), *self._fill_slots(task.agent, now)]
 
     def parked(self, task_id: bytes, now: Moment) -> list[Effect]:
-        """Free a newly parked task's slot, and finish the task if it was cancelled in the
-        meantime.
+        """Free the concurrency slot of a task that was just parked (suspended).
+
+        If the task was cancelled or its agent removed in the meantime, end it.
         """
         if task_id not in self._running:
             return []
@@ -644,7 +645,11 @@ class TaskReceiver:
         return None
 
     def _round_robin_key(self, agent: str, turn: _Turn) -> list[tuple[bool, Any]]:
-        """Return a round-robin sort key that starts just after the last choice at each level."""
+        """Return a sort key for choosing among the agent's task queues in round-robin order.
+
+        `turn` is a queue's quota owner, peer and origin. At each of these levels, values after the
+        one chosen last sort first.
+        """
         place = []
         for depth, step in enumerate(turn):
             last = self._last_turn.get((agent, turn[:depth]))
@@ -790,7 +795,11 @@ class _Offer:
         return cls(envelope, task_id, body, body_hash, message.context_id, message.title)
 
     def row(self, now: Moment, *, copy: bool = False) -> ReceivedTask:
-        """Build the row to store. A `copy` never runs, so it omits the message and provenance."""
+        """Build the database row for this received task.
+
+        `copy` marks a duplicate that will never run, so its message and delegation chain are
+        omitted.
+        """
         assert self.envelope.expires_ms is not None, "task envelopes always expire"
         return ReceivedTask(
             id=self.task_id,

@@ -114,9 +114,9 @@ class ReceivedTask(NamedTuple):
 
     @property
     def named_context(self) -> DeviceContext | None:
-        """The other device's conversation that this task continues.
+        """The device and conversation name in this task's `device:KEY/NAME` context ID.
 
-        Always None for delegated tasks.
+        None for any other context ID, and for delegated tasks.
         """
         named = DeviceContext.parse(self.context_id)
         return None if named is None or self.chain else named
@@ -213,9 +213,10 @@ class Queue(NamedTuple):
 
     @classmethod
     def of(cls, peer: bytes, provenance: str) -> Self:
-        """Return a task's queue.
+        """Return the scheduling queue for a task from `peer`.
 
-        The first hop that contains a slash is its originating agent or client.
+        `provenance` is the task's serialized delegation chain. Its first element with a slash names
+        the originating agent or API client.
         """
         before, slash, rest = provenance.partition("/")
         name, quote, _ = rest.partition('"')

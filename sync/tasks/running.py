@@ -171,7 +171,11 @@ class RunningTasks:
         )
 
     def rest(self, task_id: bytes, *, is_for_person: bool) -> None:
-        """Record that a task is only waiting, so that crashes are not counted against it."""
+        """Record that a task is only waiting, so that it is not blamed if the node crashes.
+
+        `is_for_person` means that it waits for a user, in which case stopping the node does not
+        pause it.
+        """
         self.release(task_id)
         # Keep a row so that `stop` pauses the task, unless it is waiting for a user.
         if not is_for_person:

@@ -243,8 +243,10 @@ class TaskSender:
         return None
 
     def _require_own_conversation(self, order: NewTask) -> None:
-        """Reject a conversation from a removed client, since the peer identifies clients only by
-        name.
+        """Raise SubmitRefused if a task would continue the conversation of a removed API client.
+
+        Peers identify clients only by name, so a new client with that name would inherit the
+        history.
         """
         if order.client is None or order.context_id is None:
             return
@@ -505,7 +507,10 @@ class TaskSender:
         return body, body_hash, title
 
     def _scope(self, order: NewTask) -> Scope | None:
-        """Return the task's scope, omitting pool targets if the peer is too old to parse them."""
+        """Return the permission limits to send with a task, or None if it has none.
+
+        Capabilities that refer to a pool are omitted if the peer is too old to parse them.
+        """
         scope = order.scope
         if scope is None or not any(cap.names_pool for cap in scope.caps):
             return scope

@@ -131,9 +131,9 @@ class TaskStore:
         )
 
     def all_peers(self) -> PeerTotals:
-        """Return the delivery counters summed over all peers.
+        """Return the task delivery counters, summed over all peers.
 
-        Delegated grants can create very many.
+        The sum is computed in SQL, because delegated grants can create very many peers.
         """
         self._write_accounts()
         row = self._db.row(
@@ -168,7 +168,7 @@ class TaskStore:
         self._db.execute("UPDATE tasks_clock SET high_ms = max(high_ms, ?)", (wall_ms,))
 
     def correct_clock(self, wall_ms: int) -> None:
-        """Lower the stored high-water marks after a fast clock was corrected."""
+        """Reset the stored latest-seen times to `wall_ms`, after a fast clock was corrected."""
         self._write_accounts()
         self._forget_accounts()
         self._db.execute("UPDATE tasks_clock SET high_ms = ?", (wall_ms,))
@@ -238,9 +238,10 @@ class SentTable:
         return None if row is None else SENT.read(row)
 
     def get_for(self, task_id: bytes, author: bytes) -> SentTask | None:
-        """Like `get`, but return None for a pool task that is not assigned to `author`.
+        """Return the sent task that a message from the node `author` refers to, or None.
 
-        That member is not necessarily misbehaving: a restored database may predate the assignment.
+        A pool task that is not assigned to `author` also gives None. That node may be honest: a
+        restored database may predate the assignment.
         """
         task = self.get(task_id)
         return None if task and task.pool is not None and task.peer != author else task

@@ -122,7 +122,7 @@ class TaskViews:
     def get(self, task_id: bytes, role: Role | None = None) -> TaskView:
         """Look up a task, or raise UnknownTask.
 
-        For a local task, the default is its sending side.
+        `role` selects the "sent" or "received" record. If both exist, the default is the sent one.
         """
         if role != "received" and (sent := self._store.sent.get(task_id)) is not None:
             return _view_sent(sent)
@@ -216,7 +216,7 @@ class TaskViews:
         return task.peer, task.chain
 
     def parked_for(self, task_id: bytes) -> str | None:
-        """Return what a parked task waits for, or None if it is not parked."""
+        """Return what a parked (suspended) task waits for, or None if it is not parked."""
         found = self._store.parked.find(task_id)
         return None if found is None else found[0]
 

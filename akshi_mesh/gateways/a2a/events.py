@@ -75,9 +75,10 @@ class EventWriter:
         self._after = after
 
     def events(self, step: TaskStep) -> list[tuple[str, Json]]:
-        """Return the events of one step as (ID, event) pairs.
+        """Convert one task update to (event ID, A2A event) pairs.
 
-        Only the final step has several events, so their IDs cannot collide with a later step's.
+        Only a task's final update produces several events, so their consecutive IDs cannot collide
+        with those of a later update.
         """
         number, _, offset = step.cursor.partition(".")
         first = int(offset or 0) * _STEPS_MAX + int(number)

@@ -238,7 +238,10 @@ def _decoded(body: bytearray, content: _Content) -> Iterator[bytes]:
 
 
 def _from_base64(text: str) -> bytes:
-    """Decode either alphabet. With `altchars`, Python 3.15 deprecates the standard one."""
+    """Decode standard or URL-safe base64.
+
+    This avoids `altchars`, with which Python 3.15 deprecates input in the standard alphabet.
+    """
     return base64.b64decode(text.replace("-", "+").replace("_", "/"), validate=True)
 
 

@@ -76,7 +76,7 @@ class SentMessage:
 
 
 def read_sent(params: Json) -> SentMessage:
-    """Return the message of SendMessage or SendStreamingMessage."""
+    """Parse and validate the parameters of an A2A SendMessage or SendStreamingMessage request."""
     message = _field(params, "message", dict)
     if _enum(message, "role", ROLES) != "ROLE_USER":
         raise _wrong("message.role", "expected ROLE_USER")
@@ -148,7 +148,10 @@ def _hash(text: str) -> str:
 
 
 def _part(part: Any) -> Json:
-    """Normalize a part to canonical ProtoJSON, keeping empty content only if there is no other."""
+    """Normalize an A2A message part to canonical ProtoJSON.
+
+    An empty content field is kept only if the part has no other content.
+    """
     if type(part) is not dict:
         raise _wrong("message.parts", "expected objects")
     given = [key for key in CONTENT if key in part and (part[key] is not None or key == "data")]
@@ -194,7 +197,7 @@ def read_list(params: Json) -> ListRequest:
 
 
 def read_id(params: Json, name: str = "id") -> str:
-    """Return the id in the parameters of an operation on one task."""
+    """Return the required ID field `name` from an A2A request's parameters."""
     return _field(params, name, str)
 
 

@@ -93,7 +93,7 @@ def _destination_of(url: str) -> str:
 
 
 def _restrain(tokens: Sequence[Token]) -> None:
-    """Keep the text from changing the outline or the style of the page."""
+    """Rewrite Markdown tokens in place so that they cannot add headings or styles to the page."""
     for token in tokens:
         if token.type in {"heading_open", "heading_close"}:
             token.tag = "p"

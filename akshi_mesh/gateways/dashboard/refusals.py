@@ -72,7 +72,10 @@ async def offers_of(view: View, lines: Iterable[AuditLine]) -> list[Offer]:
 
 
 async def offers_of_task(view: View, task: TaskInfo, lines: Iterable[AuditLine]) -> list[Offer]:
-    """Return the rules for the refused calls of a task, or for the refusal of the task itself."""
+    """Suggest permissions that would allow a refused task, or the calls that it was refused.
+
+    `lines` are the task's audit records.
+    """
     offers = await offers_of(view, lines)
     # Only the command at the end of a hint is stable; the text before it is not.
     _, program, arguments = task["hint"].partition("akshi-node ")
@@ -92,7 +95,7 @@ async def offers_of_task(view: View, task: TaskInfo, lines: Iterable[AuditLine])
 
 
 def is_explained(why: str, offers: Iterable[Offer], *, sender: str, agent: str) -> bool:
-    """Return whether `why` reports a refusal that one of the offers already describes."""
+    """Return whether a suggested permission in `offers` would fix the error message `why`."""
     commands = _commands(why.removesuffix('"'), sender, agent)
     return any(offer.command in commands for offer in offers)
 
@@ -156,7 +159,7 @@ async def _for_agent(view: View, command: str, agent: str, rule: str, *, is_here
 
 
 def _spelled(name: str, target: str) -> str:
-    """Normalize a target to the form that `agents caps` prints."""
+    """Normalize a capability's `target`, such as a URL, to the form that `agents caps` prints."""
     try:
         return str(EndpointRule.parse(target)) if name == "http_fetch" else target
     except MalformedInput:

@@ -201,7 +201,7 @@ class Dashboard:
         self._pages = frozenset(route.path for route, _ in ROUTES if "GET" in (route.methods or ()))
 
     def pairing_link(self, name: str | None, *, is_limited: bool) -> DashboardLink:
-        """Return a new link that pairs a browser."""
+        """Return a new login link that pairs a browser, so that it stays logged in."""
         return self.link(NewPairing(name, is_limited))
 
     def link(self, pairing: NewPairing | None = None) -> DashboardLink:
@@ -364,7 +364,7 @@ class Dashboard:
         return response
 
     async def _unused(self, status: NodeStatus) -> frozenset[str]:
-        """Return the pages that the menu leaves out."""
+        """Return the pages to hide from the navigation menu."""
         spent = None
         if has("spend", "operations"):
             with suppress(ControlError):  # on failure, keep the page so that it can show the error

@@ -59,7 +59,10 @@ class BrowserSession:
 
 @dataclass(frozen=True, slots=True)
 class NewPairing:
-    """The pairing that a login link will create. If `name` is None, one is generated."""
+    """The settings for a browser that a login link will pair, that is, keep logged in.
+
+    If `name` is None, one is generated.
+    """
 
     name: str | None
     is_limited: bool

@@ -136,7 +136,7 @@ EVENTS: Final = {
 
 
 def change_in_words(line: AuditLine, names: Mapping[str, str]) -> str:
-    """Describe a record that is not about a host call."""
+    """Describe an audit record of a change, such as new trust, as opposed to an agent's call."""
     if line["event"] == "admitted":
         return f"and use {line['detail'].rpartition(' may use ')[2] or 'nothing'}"
     if line["event"] not in SENTENCES:

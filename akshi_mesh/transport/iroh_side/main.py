@@ -167,7 +167,7 @@ class _Carrier:
         local: socket.socket,
         opening: Coroutine[Any, Any, tuple[iroh.Connection, iroh.BiStream]],
     ) -> None:
-        """Open a stream, and carry its bytes until either end closes it."""
+        """Await the QUIC stream from `opening`, and bridge it to `local` until either closes."""
         with local:
             local.setblocking(False)
             opened = asyncio.create_task(asyncio.wait_for(opening, OPEN_S))

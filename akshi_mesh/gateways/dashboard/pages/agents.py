@@ -79,7 +79,11 @@ async def agents(view: View) -> Response:
 
 
 def _mark(approval: str | None) -> str:
-    """Return `asks` if every use needs approval, `may` if otherwise granted, or an empty string."""
+    """Return the marker to display for a capability, given its approval rule.
+
+    It is "asks" if every use needs approval, "" if the capability is not granted (None), and
+    otherwise "may".
+    """
     if approval is None:
         return ""
     return "asks" if approval.startswith("always") else "may"

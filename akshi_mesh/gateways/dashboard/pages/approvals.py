@@ -69,7 +69,7 @@ def _plain(name: str) -> str:
 
 
 def _risk(field: str, capability: str) -> tuple[str, str, str]:
-    """Return the name, the tier and the points of `http_fetch.method.POST: medium 10`."""
+    """Split a risk rating like `http_fetch.method.POST: medium 10` into (label, tier, points)."""
     name, _, rated = field.rpartition(": ")
     tier, _, points = rated.partition(" ")
     name = name.removeprefix(f"{capability}.")
@@ -147,9 +147,10 @@ async def approval(view: View) -> Response:
 
 
 async def in_full(view: View, info: ApprovalInfo) -> dict[str, Any]:
-    """Return the template variables for a request shown in a chat.
+    """Return the template variables for an approval request that is shown inside a chat.
 
-    Only one that `fits` can be approved there.
+    The variable `fits` is true if the request is short enough to be shown in full and approved
+    there.
     """
     fits = not info["is_cut"] and len(info["request"]) <= IN_PLACE_BYTES_MAX
     found = asked(info, in_words(info) if fits else in_short(info), view)
@@ -219,7 +220,11 @@ async def _once(view: View, shown: bytes) -> str:
 
 
 async def _always(view: View, shown: bytes) -> str:
-    """Save the displayed rule, approve this request, and reload the configuration."""
+    """Approve a request with "Allow always", and return the confirmation to display.
+
+    `shown` is the hash of the request that the user saw. For a local agent, the configuration is
+    reloaded to activate the new rule.
+    """
     after = view.form.get("rule", "")
     rule = await view.call(operations.always, _id(view), hash=shown, after=after)
     if view.path.get("node") not in {"self", view.node["did"]}:

@@ -162,7 +162,7 @@ async def conversation(view: View) -> Response:
 
 
 async def _offers(view: View, last: Turn) -> list[Offer]:
-    """Suggest rules for the calls refused during the last task, even if it succeeded."""
+    """Suggest permissions that would allow the calls refused during the chat's last task."""
     if not last["state"]:
         return []
     info = await view.call(operations.get, last["task_id"])
@@ -173,7 +173,11 @@ async def _offers(view: View, last: Turn) -> list[Offer]:
 def _without_repeated_refusals(
     view: View, turns: Sequence[Turn], tools: dict[str, TaskWork], offers: Sequence[Offer]
 ) -> tuple[list[Turn], dict[str, TaskWork]]:
-    """Keep one report of each refusal: its offer, else the task's failure, else the call."""
+    """Return `turns` and `tools` filtered so that the chat reports each refused call only once.
+
+    A suggested permission in `offers` takes precedence, then the task's failure message, then the
+    call itself.
+    """
     is_offered = partial(
         is_explained, offers=offers, sender=view.node["did"], agent=view.path["agent"]
     )
@@ -206,8 +210,10 @@ async def _last_diff(view: View, turns: Sequence[Turn]) -> tuple[str, Diff | Non
 
 
 def _last_asked(turns: Sequence[Turn]) -> Turn | None:
-    """Return the last task for resending, unless it is a git request, whose text would go to the
-    model.
+    """Return the message that started the conversation's last task, so that it can be resent.
+
+    Return None if there is none, or if it is a git fetch or push, whose text would be resent as a
+    model prompt.
     """
     last = next((turn for turn in reversed(turns) if turn["kind"] == "task"), None)
     return None if last is None or is_git_request(last) else last
@@ -247,7 +253,7 @@ def _messages(turns: Sequence[Turn], target: str, name: str) -> list[dict[str, A
 
 
 def _key(turn: Turn) -> str:
-    """Return a stable message key that the agent cannot choose."""
+    """Return a stable identifier for a chat message, hashed so that the agent cannot choose it."""
     named = json.dumps([turn["task_id"], turn["kind"], turn["at_ms"], turn["message"]["messageId"]])
     return hashlib.blake2b(named.encode(), digest_size=8).hexdigest()
 

@@ -125,7 +125,7 @@ async def verify(view: View) -> Response:
 
 
 async def append(view: View) -> Response:
-    """Write an entry as this node."""
+    """Append the submitted text to a journal, with this node as its author."""
     name = view.path["name"]
     text = view.form.get("text", "")
     tag = view.form.get("tag", "")

@@ -57,7 +57,7 @@ async def _held(view: View) -> dict[int, str]:
 
 
 async def check(view: View) -> Response:
-    """Check the machine again."""
+    """Rerun the system check, and redirect to its results."""
     await view.call(operations.machine, again=True)
     return view.go("/machine", flash="Checked.")
 

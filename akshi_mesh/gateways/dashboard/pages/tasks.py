@@ -193,7 +193,7 @@ def _question_or_result(info: TaskInfo) -> tuple[list[dict[str, Any]], str]:
 
 
 async def _chat_of(view: View, task_id: str) -> dict[str, Any] | None:
-    """Return the conversation in which the owner can reply to a task, with its paths."""
+    """Return the chat in which the owner can reply to a task, with its dashboard URLs, or None."""
     found = await view.call(operations.conversation_of, task_id) if "/chat" in view.pages else None
     if found is None:
         return None
