@@ -131,6 +131,10 @@ class _OngoingDial:
     known: tuple[Address, ...]  # the addresses of the peer when it began
 
 
+def _default_hint(_peer: bytes, failure: HostUnreachable) -> str | None:
+    return failure.hint
+
+
 class Links:
     """The links of a node; start with ``await nursery.start(partial(links.run, listen=...))``.
 
@@ -179,9 +183,7 @@ class Links:
         self._me = key.public_key
         self._is_trusted = is_trusted
         self.may_dial: Hook[[bytes], bool] = Hook(is_trusted)
-        self.hint_if_moved: Hook[[bytes, HostUnreachable], str | None] = Hook(
-            lambda _, failure: failure.hint
-        )
+        self.hint_if_moved: Hook[[bytes, HostUnreachable], str | None] = Hook(_default_hint)
         self._had_link = had_link
         self.demand = Demand()
         self._sink = sink
