@@ -7,12 +7,11 @@ sender's machine. It must work on Python 3.8 without dependencies. Spec: docs/sp
 from __future__ import annotations
 
 import os
-import re
 import subprocess
 import tempfile
 import threading
 from collections.abc import Iterable, Mapping, Sequence
-from fnmatch import translate
+from fnmatch import fnmatchcase
 from pathlib import Path
 
 KEY = "akshi.git"  # the metadata key in a git request, and in the text part of its response
@@ -39,7 +38,9 @@ _RUN_UNASKED = (
     *(".claude/*", ".cursor/*", ".codex/*", ".qwen/*", ".gemini/*", ".opencode/*"),
     *("opencode.json*", ".mcp.json"),
 )
-_RUN_UNASKED_PATH = re.compile("|".join(translate(f"*/{pattern}") for pattern in _RUN_UNASKED))
+# Each pattern with its longest literal part. A substring test rules out most paths much faster than
+# fnmatch does, which matters for a bundle with many files.
+_RUN_UNASKED_GLOBS = [(max(glob.split("*"), key=len), f"*/{glob}") for glob in _RUN_UNASKED]
 
 
 class GitFailed(Exception):
@@ -207,7 +208,12 @@ def is_run_unasked(path: str) -> bool:
     """
     name = f"/{path.casefold()}"
     # With a trailing slash, this also matches a symlink in place of a directory such as .vscode.
-    return bool(_RUN_UNASKED_PATH.match(name) or _RUN_UNASKED_PATH.match(f"{name}/"))
+    directory = f"{name}/"
+    return any(
+        fnmatchcase(name, glob) or fnmatchcase(directory, glob)
+        for literal, glob in _RUN_UNASKED_GLOBS
+        if literal in directory
+    )
 
 
 def listed(names: Sequence[str]) -> str:
