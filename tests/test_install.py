@@ -3,6 +3,7 @@
 import os
 import subprocess
 import sys
+import sysconfig
 import tempfile
 import zipfile
 from collections.abc import Iterator
@@ -50,13 +51,26 @@ class Home:
         return done.stdout
 
 
-def test_the_wheel_has_license_notices_and_claims_no_common_name(wheel):
+def test_the_wheel_has_license_notices_and_claims_no_common_package(wheel):
     with zipfile.ZipFile(wheel) as archive:
         names = archive.namelist()
     outside = {name for name in names if "akshi_mesh" not in name.partition("/")[0]}
     assert "testnet/components/echo.wasm" in outside
-    assert all(name.endswith(".wasm") for name in outside)
+    redirects = {"identity.py", "sync.py", "testnet.py"}
+    assert all(name.endswith(".wasm") for name in outside - redirects)
     assert any(name.endswith("/licenses/cpython.txt") for name in names)
+
+
+def test_the_public_packages_import_where_pth_files_are_not_read(wheel, tmp_path):
+    """This is the layout that `pip install --target` leaves."""
+    with zipfile.ZipFile(wheel) as archive:
+        archive.extractall(tmp_path / "target")
+    home = Home(tmp_path, cache=tmp_path)
+    home.environment["PYTHONPATH"] = f"{tmp_path / 'target'}:{sysconfig.get_path('purelib')}"
+    check = "assert 'target' in identity.__file__ and '_akshi_identity' not in sys.modules"
+    for first in ("identity.keys", "sync.clock", "akshi_mesh.client"):
+        home.type(sys.executable, "-S", "-c", f"import sys, {first}, identity; {check}")
+    assert "heal" in home.type(sys.executable, "-S", "-m", "testnet", "--help")
 
 
 def check_coexistence(home, environment):
@@ -69,6 +83,7 @@ def check_coexistence(home, environment):
     (site / "zoo.pth").write_text("editable")
     for name in ("identity/__init__.py", "editable/sandbox/__init__.py", "sync/a.py", "testnet.py"):
         (site / name).parent.mkdir(parents=True, exist_ok=True)
+        (site / name).unlink(missing_ok=True)  # uv hard-links installed files to its cache.
         (site / name).write_text("MINE = 1")
     theirs = "identity, sandbox, sync.a, testnet"
     for order in (f"{theirs}, akshi_mesh.client", f"akshi_mesh.client, {theirs}"):

@@ -2,6 +2,7 @@
 
 `identity`, `sandbox`, `sync` and `testnet` are common names. The wheel installs them in a private
 directory, so that they never overwrite another distribution's files (see also `site_hook.py`).
+Where Python does not read our .pth file, the small modules in `redirects/` lead there instead.
 
 If another module shadows one of them, that module keeps the name. Ours is then loaded under an
 alias such as `_akshi_sync`, and only the `import` statements in our own modules are redirected.
@@ -11,10 +12,11 @@ import builtins
 import os
 import sys
 from collections.abc import Sequence
+from importlib import import_module
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
-from importlib.util import find_spec, spec_from_file_location
+from importlib.util import find_spec, module_from_spec, spec_from_file_location
 from types import ModuleType
-from typing import Any, Final
+from typing import Any, Final, cast
 
 _COMMON_NAMES: Final = ("identity", "sandbox", "sync", "testnet")
 _PREFIX: Final = "_akshi_"
@@ -40,11 +42,30 @@ def own_name(module: str) -> str:
     return _PREFIX + module if module.partition(".")[0] in _hidden else module
 
 
+def follow_redirect(name: str, *, as_main: bool) -> None:
+    """Replace the module `name` from `redirects/` with our package, and run it if `as_main`."""
+    spec = PathFinder.find_spec(name, [_ROOT])
+    assert spec is not None, f"the package {name} is missing from the installation"
+    if _hidden:
+        spec = _OwnPackageFinder().find_spec(name, None) or spec
+    sys.modules[name] = module_from_spec(spec)
+    cast(SourceFileLoader, spec.loader).exec_module(sys.modules[name])
+    if as_main:
+        import runpy
+
+        runpy.run_module(name, run_name="__main__", alter_sys=True)
+
+
 def _is_hidden(name: str) -> bool:
     if name in sys.modules:
+        spec = getattr(sys.modules[name], "__spec__", None)
         folders = getattr(sys.modules[name], "__path__", None)
     else:
-        folders = getattr(find_spec(name), "submodule_search_locations", None)
+        spec = find_spec(name)
+        folders = getattr(spec, "submodule_search_locations", None)
+    is_sibling = spec and spec.origin == os.path.join(os.path.dirname(_PACKAGE), f"{name}.py")
+    if _IS_WHEEL and is_sibling and import_module("_akshi_mesh_site").is_redirect(spec):
+        return False
     ours = os.path.join(_ROOT, name)
     return not any(
         folder == ours or os.path.realpath(folder) == os.path.realpath(ours)

@@ -17,7 +17,8 @@ if TYPE_CHECKING:
     from types import ModuleType
 
 _NAMES = ("identity", "sandbox", "sync", "testnet")
-_PRIVATE = os.path.join(os.path.dirname(__file__), "akshi_mesh", "_packages")
+_SITE = os.path.dirname(__file__)
+_PRIVATE = os.path.join(_SITE, "akshi_mesh", "_packages")
 
 
 class _OthersFirstFinder:
@@ -29,12 +30,42 @@ class _OthersFirstFinder:
             return None
         from importlib.machinery import PathFinder
 
-        others = [entry for entry in sys.path if entry != _PRIVATE]
         for finder in sys.meta_path[sys.meta_path.index(self) + 1 :]:
-            spec = finder.find_spec(name, others if finder is PathFinder else None, target)
+            spec = (
+                _find_other(name) if finder is PathFinder else finder.find_spec(name, None, target)
+            )
             if spec and (spec.origin or _is_installed_namespace(spec)):
                 return spec
-        return None
+        return PathFinder.find_spec(name, [_PRIVATE])
+
+
+def is_redirect(spec: "ModuleSpec | None") -> bool:
+    """Return whether `spec` is one of our top-level modules from `compat/redirects`."""
+    if spec is None or spec.submodule_search_locations is not None:
+        return False
+    try:
+        with open(spec.origin or "", "rb") as file:
+            return b"akshi_mesh.compat.shadowing import follow_redirect" in file.read(512)
+    except OSError:
+        return False
+
+
+def _find_other(name: str) -> "ModuleSpec | None":
+    """Search `sys.path` as if our package and its redirect module were not installed."""
+    from importlib.machinery import ModuleSpec, PathFinder
+
+    others = [entry for entry in sys.path if entry != _PRIVATE]
+    spec = PathFinder.find_spec(name, others)
+    if not is_redirect(spec):
+        return spec
+    spec = PathFinder.find_spec(name, [entry for entry in others if entry != _SITE])
+    if spec and spec.origin:
+        return spec
+    # The redirect also hides a namespace package in its own directory.
+    portions = list(spec.submodule_search_locations or ()) if spec else []
+    namespace = ModuleSpec(name, None, is_package=True)
+    namespace.submodule_search_locations = [os.path.join(_SITE, name), *portions]
+    return namespace
 
 
 def _is_installed_namespace(spec: "ModuleSpec") -> bool:
