@@ -247,7 +247,7 @@ class Job:
     def first_turn(self):
         """Go from two empty homes to a branch with the repair."""
         added = self.type_through("agents add")
-        assert "way out" in added
+        assert "exfiltration channel" in added
         assert "coder ready" in added, added
         answer = self.type_through("task send")
         for said in ("return a - b", "INSTALLED", "passed", "1 file changed", "/akshi/home"):

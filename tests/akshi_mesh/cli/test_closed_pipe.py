@@ -8,6 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from akshi_mesh.cli import output
+from akshi_mesh.cli.answers import SaveOptions
 from akshi_mesh.cli.session import print_report
 from akshi_mesh.errors import CommandFailed
 from akshi_mesh.features.task.follow import follow
@@ -39,7 +40,13 @@ def test_the_files_of_an_answer_are_saved(closed, monkeypatch, tmp_path):
     result = {"artifacts": [{"parts": [{"raw": "aGk=", "filename": "a.txt"}]}]}
     task = {"id": "ab", "final": True, "state": COMPLETED, "text": "done", "result": result}
     node = SimpleNamespace(download=lambda *_: b"hi")
-    follow(SimpleNamespace(as_json=False, node=lambda: node), task, "1s", tmp_path, stream=None)
+    follow(
+        SimpleNamespace(as_json=False, node=lambda: node),
+        task,
+        "1s",
+        SaveOptions(tmp_path),
+        stream=None,
+    )
     assert (tmp_path / "a.txt").read_bytes() == b"hi"
 
 

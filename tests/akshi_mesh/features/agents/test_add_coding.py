@@ -71,7 +71,7 @@ def adding(start, *options):
 
 def test_another_agent_is_tried_and_gets_the_indexes_that_its_owner_takes(node, at):
     done = node.must(*adding("./agent http://akshi.internal/v1/responses", "--indexes", "--labels"))
-    assert "way out" in done.err
+    assert "exfiltration channel" in done.err
     (agent,) = agents_of(node)
     assert (agent["protocol"], agent["workspace"]) == ("acp", str(at / "shop"))
     assert agent["endpoints"]["allowed"] == ["index index.example/simple"]

@@ -69,8 +69,9 @@ def test_a_person_chooses_an_agent_and_talks_with_it(ann, tmp_path):
         terminal.see("| 8 before")
         terminal.see("you>")
         terminal.press(CTRL_D)
-        terminal.see("chat bob/clerk --conversation")
+        terminal.see("chat bob/clerk")
         assert terminal.process.wait() == 0
+    assert "chat bob/clerk --conversation" in "".join(terminal.rows)  # The hint wraps.
     assert (tmp_path / "out" / "back.txt").read_bytes() == b"cba" * 40_000
     assert terminal.screen.title == ""
     assert [row[:4] for row in terminal.rows if "forged" in row] == ["  | "] * 2

@@ -18,7 +18,7 @@ TOKEN = "s3cr3t-token-of-the-owner-0123456789"
 async def test_an_answer_with_a_number_that_nobody_can_read_is_refused_and_not_waited_for() -> None:
     digits = b"7" * 5_000
     (message,) = await messages_in(b'{"jsonrpc":"2.0","id":1,"result":{"n":' + digits + b"}}")
-    with pytest.raises(ActFailed, match="a number is not finite"):
+    with pytest.raises(ActFailed, match="a number that is not finite"):
         await bounded(message["result"], FaultCode.UNKNOWN)
 
 
