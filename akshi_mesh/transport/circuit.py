@@ -122,11 +122,13 @@ class UnreadBudget:
 
 
 class CircuitStream(trio.abc.Stream):
-    """One end of a circuit. Sending never waits: the windows of the link bound what is queued.
+    """One end of a byte stream that is carried in broker messages.
+
+    Sending never blocks, because the link's flow control already limits the queued data.
 
     Args:
         here: the subject on which this end receives.
-        role: DIALLER or 0.
+        role: DIALLER for the initiator, or 0 for the responder.
         leave: called once, when the circuit has ended.
     """
 

@@ -159,10 +159,10 @@ class LoginRefused(BrokerLost):
 
 
 class MailRefused(AkshiError):
-    """A broker's JetStream refuses a request, or does not answer. Links still work there.
+    """A JetStream request was refused or got no response. Links through the broker still work.
 
     Attributes:
-        code: JetStream's `err_code`, the status of NATS, or 0.
+        code: JetStream's `err_code`, a NATS status code, or 0 if there is neither.
     """
 
     def __init__(self, why: str, *, hint: str | None = None, code: int = 0) -> None:

@@ -29,7 +29,7 @@ _OOM_SCORE_MAX: Final = "1000"  # the maximum oom_score_adj; raising it needs no
 
 
 class Jail(Enum):
-    """The confinement profile, which determines a process's permissions besides its channel."""
+    """A confinement profile: what a process may do besides using its IPC channel."""
 
     WORKER = auto()  # no other permissions
     TEMPLATE = auto()  # fork when the zygote requests it

@@ -82,7 +82,7 @@ class OwnDevices:
             self._table.add(copy._replace(title=kept.title), history)
 
     def keep(self, task: ReceivedTask, kind: str, message: str, now: Moment) -> None:
-        """Append a task's message to the owner's copy of the conversation, if the task is in it."""
+        """Append `message` to the owner's chat history, if that history already includes `task`."""
         if task.context_id is None or not self.is_owners(task):
             return
         if self._table.has_task(self.copy_of(task.agent, task.context).key, task.id):

@@ -103,7 +103,7 @@ class Form(NamedTuple):
 
     @property
     def pattern(self) -> str:
-        """The substring that matches this term in the output of `terms_of`."""
+        """The term with spaces as word boundaries, for substring search in `terms_of(text)`."""
         return f" {self.term}" + " " * (not self.is_prefix)
 
 

@@ -6,7 +6,7 @@ from akshi_mesh.api.operation import Operation
 from akshi_mesh.feature import each
 
 PAGE = Path(__file__).parents[3] / "docs" / "reference" / "operations.md"
-BEGIN = "| --- | --- | --- |\n"
+BEGIN = "| Operation | Arguments | Description |\n| --- | --- | --- |\n"
 
 
 def _row(module: str, operation: Operation[..., object]) -> str:
