@@ -116,7 +116,10 @@ class AttemptInterrupted:
 
 @dataclass(frozen=True, slots=True)
 class AttemptParked:
-    """The task released its worker to wait. A new attempt starts when it is woken."""
+    """The outcome of a task that was suspended to wait, freeing its worker process.
+
+    The task runs again, as a new attempt, when it is woken.
+    """
 
 
 Outcome = AttemptCompleted | AttemptFailed | AttemptCancelled | AttemptInterrupted | AttemptParked
@@ -131,7 +134,10 @@ class EndedTask:
 
 
 class CallMemory(Protocol):
-    """Stores the host call results of unfinished tasks, for replay. They end with the task."""
+    """Stores the results of an agent's calls to the node, so a retried task can replay them.
+
+    They are only kept until the task ends.
+    """
 
     def transaction(self, *, durable: bool = False) -> AbstractContextManager[None]:
         """Commit the block's changes atomically. If `durable`, the caller then awaits `flushed`."""
@@ -145,7 +151,7 @@ class CallMemory(Protocol):
         """Store a call's result in the open transaction, at most once per call number."""
 
     def conclude(self, task_id: bytes, number: int, answer: bytes) -> None:
-        """Replace a call's stored result, in the open transaction."""
+        """Replace the stored result of the task's host call `number`, in the open transaction."""
 
     @property
     def has_suspects(self) -> bool:
@@ -159,12 +165,15 @@ class CallMemory(Protocol):
 
 
 class ParkingPort(Protocol):
-    """Stores tasks that wait without a worker. Each method writes in the open transaction."""
+    """Stores parked tasks: those that are suspended while they wait, without a worker process.
+
+    Each method writes in the open database transaction.
+    """
 
     def park(
         self, task_id: bytes, *, keys: Iterable[bytes], until_ms: int | None, why: str
     ) -> None:
-        """Schedule the task to run again when one of `keys` is woken, or at `until_ms`."""
+        """Suspend the task until an event identified by one of `keys` occurs, or `until_ms`."""
 
     def rest(self, task_id: bytes, *, is_for_person: bool) -> None:
         """Mark the task as only waiting, so that crashes are not blamed on it until it resumes.
@@ -202,7 +211,9 @@ class ModulePort(Protocol):
     """Tracks which component the owner has approved for each agent."""
 
     def changed(self, spec: AgentSpec, cid: str) -> ModuleProblem | None:
-        """Return why `cid` must be refused, or None if it is approved or the agent is new.
+        """Return why the agent may not run the code whose content ID is `cid`.
+
+        Return None if the owner approved that code, or if the agent is new.
 
         Raises:
             AuditUnavailable: The approvals cannot be read.
@@ -302,7 +313,10 @@ class PermissionsPort(Protocol):
     """Looks up the permissions of the nodes that requested a task."""
 
     def permissions(self, run: TaskRun) -> tuple[Permissions, ...]:
-        """Return the permissions of each node in the task's origin; () for the owner's own work."""
+        """Return the permissions of each node on whose behalf the task `run` is running.
+
+        The result is empty for a task that this node's owner requested.
+        """
 
 
 class OpenWorkspace(Protocol):
@@ -310,10 +324,13 @@ class OpenWorkspace(Protocol):
 
     @property
     def label(self) -> Label | None:
-        """The combined data flow label of the workspace's tasks, or None if any was unlabeled."""
+        """The untrusted and private sources that the workspace's tasks have read.
+
+        None if that was not tracked for one of the tasks.
+        """
 
     def keep_label(self, label: Label | None) -> None:
-        """Replace the workspace's data flow label, and persist it."""
+        """Store `label` as the record of the untrusted and private data in the workspace."""
 
 
 class WorkspacePort(Protocol):

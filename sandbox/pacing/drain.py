@@ -65,7 +65,7 @@ class OpenActs:
 
     @contextmanager
     def job(self, agent: str, what: str) -> Iterator[Callable[[bool], None]]:
-        """Make a graceful shutdown wait for the block, which runs a whole workspace task.
+        """Make a graceful shutdown wait for the block, which runs a coding agent's whole task.
 
         Yields a function that marks the task as idle or busy. A shutdown does not wait while it is
         idle.
@@ -108,7 +108,10 @@ class OpenActs:
         self._drains.append(None)
 
     async def wait_arrived(self, agent: str | None = None) -> None:
-        """Wait until no action is in flight. The caller must apply a timeout."""
+        """Wait until `agent` has no external action, such as an HTTP request, in flight.
+
+        None means all agents. The caller must apply a timeout.
+        """
         while self._under_way(agent):
             while self._under_way(agent):
                 await self._changed.wait()
@@ -135,7 +138,11 @@ class OpenActs:
 
 @asynccontextmanager
 async def queued_for(limiter: trio.CapacityLimiter) -> AsyncIterator[None]:
-    """Hold a token from `limiter`. While waiting for it, the current action counts as queued."""
+    """Hold a token from `limiter` during the block.
+
+    While it waits for the token, the current external action (such as a model request) counts as
+    queued rather than in flight.
+    """
     act = _current.get()
     if act is None:
         async with limiter:

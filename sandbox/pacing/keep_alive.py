@@ -21,7 +21,11 @@ COMMENT: Final = b": \n\n"  # an SSE comment, which clients ignore
 
 @dataclass(frozen=True, slots=True)
 class StreamEnd(Generic[ResponseT]):
-    """How to finish: send the response `whole` if streaming has not started, else `piece`."""
+    """The two possible endings of an HTTP response that may be streamed.
+
+    `whole` is the complete response to send if streaming has not started. Otherwise `piece` is sent
+    as the last chunk.
+    """
 
     whole: ResponseT
     piece: bytes

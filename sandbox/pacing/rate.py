@@ -90,7 +90,11 @@ class LineLimit:
         self._left_out = 0
 
     def take(self, now_s: float) -> int | None:
-        """Return the number of lines dropped before this one; None if it is also dropped."""
+        """Try to admit one log line at the time `now_s`.
+
+        Return None if it must be dropped, or else how many were dropped since the last admitted
+        line.
+        """
         if not self._budget.take(now_s):
             self._left_out += 1
             return None
@@ -179,7 +183,10 @@ class LoopShare:
         self._waiting = 0  # tasks that wait for idle time
 
     def also_for(self, *, takes_idle_time: Callable[[], bool]) -> "LoopShare":
-        """Return a `LoopShare` with the same time budget, but a different `takes_idle_time`."""
+        """Return a `LoopShare` that draws on the same event loop time budget as this one.
+
+        `takes_idle_time` returns whether the new one may exceed the budget while the loop is idle.
+        """
         other = LoopShare(takes_idle_time=takes_idle_time, clock_s=self._clock_s)
         other._budget = self._budget
         return other
@@ -221,9 +228,10 @@ class LoopShare:
                 meter.task_exited(task)
 
     def take_over(self) -> None:
-        """Charge the rest of the current `charged` block, if any, to this share instead.
+        """Charge the current task's event loop time to this budget instead of its previous one.
 
-        A server calls this once it has identified the client.
+        This only has an effect inside a `charged` block. A server calls it once it has identified
+        the client.
         """
         outer = _charged.get()
         if outer is not None and outer is not self:

@@ -107,7 +107,10 @@ class _Workbook:
         yield from ()
 
     def rows(self, name: str, part: str, more: list[Block]) -> Iterator[dict[int, str] | Remark]:
-        """Yield each row's non-empty cells, then append the sheet's other content to `more`."""
+        """Yield the non-empty cells of each row of the sheet `name`, stored in ZIP member `part`.
+
+        Afterward, append the sheet's comments, drawings, header and footer to `more`.
+        """
         self._lacks_results = self._lacks_texts = False
         margins = list[Block]()
         count = 0

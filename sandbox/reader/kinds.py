@@ -83,7 +83,7 @@ def findings_in(file: IO[bytes], kind: str, name: str, depth: int = 0) -> Iterat
 
 
 def _blocks(file: IO[bytes], kind: str, name: str, depth: int) -> Iterator[Block]:
-    """Yield a file's blocks, importing each parser library on first use."""
+    """Yield a file's paragraphs, headings and tables, importing each parser on first use."""
     file.seek(0)
     if kind in ("other", "unsupported"):
         raise NotReadable("this kind of file is not read", "save it as PDF, docx or text")

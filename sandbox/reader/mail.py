@@ -48,7 +48,7 @@ _POLICY: Final = email.policy.default.clone(header_factory=_header)
 
 
 def mail_blocks(data: bytes, read_attached: ReadAttached) -> Iterator[Block]:
-    """Yield the blocks of each email, with its subject as a heading."""
+    """Yield the content of each email in `data`, with its subject as a heading."""
     data = data.removeprefix(b"\xef\xbb\xbf").lstrip()
     mails = _NEXT_MAIL.split(data) if data.startswith(b"From ") else [data]
     for number, mail in enumerate(filter(bytes.strip, mails), 1):

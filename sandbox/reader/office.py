@@ -77,7 +77,7 @@ class Archive:
         return _key(name) in self._parts
 
     def check_size(self) -> None:
-        """Check the size of all non-media parts, before another library decompresses them."""
+        """Check the size of all non-media ZIP members, before another library unpacks them."""
         self._count(sum(info.file_size for key, info in self._parts.items() if "media/" not in key))
 
     def open(self, name: str) -> IO[bytes]:
@@ -94,7 +94,7 @@ class Archive:
         return root
 
     def elements(self, name: str, *wanted: str) -> Iterator[Element]:
-        """Stream the `wanted` elements of a part. Each is cleared after it has been yielded."""
+        """Stream the `wanted` XML elements of the ZIP member `name`, clearing each after use."""
         with self.open(name) as part:
             events = etree.iterparse(part, tag=[f"{{*}}{tag}" for tag in wanted], **_PARSING)
             for _, element in events:
@@ -111,7 +111,7 @@ class Archive:
             yield Remark(f"it is damaged, so text may be missing ({names})", SAVE_AGAIN)
 
     def related(self, name: str = "") -> dict[str, tuple[str, str]]:
-        """Return the relationships of the part `name`, as {ID: (type, target part)}."""
+        """Return what the ZIP member `name` links to, as {relationship ID: (type, member)}."""
         folder, last = posixpath.split(name)
         listing = posixpath.join(folder, "_rels", f"{last}.rels")
         found = {}
@@ -143,12 +143,15 @@ def _key(name: str) -> str:
 
 
 def relationship_of(element: Element) -> str:
-    """Return the id by which an element refers to another part."""
+    """Return the relationship ID by which an Office XML element links to another ZIP member."""
     return next((value for key, value in element.items() if key.endswith("}id")), "")
 
 
 def marks_in(properties: Element | None, marks: int = PLAIN) -> int:
-    """Apply a run's, style's or font's `properties` to the formatting flags `marks`."""
+    """Return the formatting flags `marks`, updated from an Office XML `properties` element.
+
+    The flags record formatting such as strikethrough and superscript.
+    """
     if properties is None:
         return marks
     for prop in properties:  # Word and Excel

@@ -71,7 +71,10 @@ ItemT = TypeVar("ItemT")
 
 
 def guarded(items: Iterable[ItemT], part: str = "it", page: int = 0) -> Iterator[ItemT | Remark]:
-    """Yield from `items`, converting any error into a warning about `part`."""
+    """Yield from `items`. If that raises an error, yield a warning instead and stop.
+
+    `part` and `page` tell the user which part of the document could not be read.
+    """
     try:
         yield from items
     except NotReadable as unreadable:

@@ -75,7 +75,11 @@ def _letter(letters: Any, at: int) -> str:
 
 
 def _placed_accent(letters: Any, text: str, at: int) -> dict[int, str]:
-    """Return the edits that combine a separately drawn accent, as in TeX, with its letter."""
+    """Combine the accent at `text[at]` with the letter on which the PDF draws it.
+
+    TeX draws accents separately. Return the replacements for `text`, by character index. `letters`
+    is PDFium's text page.
+    """
     left, _, right, _ = letters.get_charbox(at)
     for other in (at + 1, at - 1, at + 2, at - 2):
         between = range(min(at, other) + 1, max(at, other))

@@ -18,7 +18,7 @@ Box = tuple[float, float, float, float]  # left, bottom, right, top
 
 
 def notes_on(page: Any, letters: Any, form: Any) -> Iterator[str | Remark]:
-    """Yield a line for each filled field and each note, and a remark for an attached file."""
+    """Yield a PDF page's filled form fields and annotations as text, and warn of attachments."""
     with _annotations(page) as annotations:
         fields = [_box_of(annot) for kind, annot in annotations if kind == raw.FPDF_ANNOT_WIDGET]
         for kind, annot in annotations:
@@ -49,7 +49,10 @@ def _annotations(page: Any) -> Iterator[list[tuple[int, Any]]]:
 
 
 def _field(field: Any, form: Any, label: Callable[..., str]) -> Iterator[str]:
-    """Yield a form field as a line of text. Without a `form`, use only the widget's entries."""
+    """Yield a PDF form field's label and value as a line of text, unless the field is empty.
+
+    If PDFium's `form` handle is missing, only the annotation's own name and value are used.
+    """
     kind = raw.FPDF_FORMFIELD_UNKNOWN
     name = _entry(field, b"T")
     value = _entry(field, b"V")
@@ -74,7 +77,10 @@ def _named(label: str, name: str) -> str:
 
 
 def _label(letters: Any, box: Box, fields: list[Box], *, is_behind: bool = False) -> str:
-    """Return a field's label: the text to its left (or right), up to the next field."""
+    """Return the text that labels the PDF form field at `box`.
+
+    This is the text to its left (to its right if `is_behind`), up to the nearest of `fields`.
+    """
     left, bottom, right, top = box
     beside = [field for field in fields if field[1] < (bottom + top) / 2 < field[3]]
     if is_behind:

@@ -38,7 +38,10 @@ _NO_TEXT: Final = Remark("no text is found in it", SAVE_AGAIN)
 
 
 def main() -> NoReturn:
-    """Serve until the node closes the pipe. With the argument `shut`, confine itself first."""
+    """Extract text from documents on request, until the node closes the pipe.
+
+    With the command-line argument `shut`, the process sandboxes itself first.
+    """
     node = _Node(sys.stdin.buffer, os.fdopen(os.dup(1), "wb", buffering=0))
     if "shut" in sys.argv:
         from sandbox.reader.confinement import confine_reader
@@ -153,7 +156,7 @@ class Reading:
             self._pdf.close()
 
     def answer(self, request: ReadRequest) -> bytes:
-        """Return the next sections and notes as JSON."""
+        """Return the document's next batch of text sections and warnings, as JSON."""
         sections = list[bytes]()
         remarks = list[Remark]()
         size = 0

@@ -51,7 +51,10 @@ def is_text(data: bytes) -> bool:
 
 
 def decoded(data: bytes, declared: str = "") -> tuple[str, list[Remark]]:
-    """Decode `data`, and return the text and any warnings. `declared` is only a hint."""
+    """Decode `data`, and return the text and any warnings.
+
+    `declared` is the encoding that the file claims. It is ignored if the data looks like Unicode.
+    """
     encoding = _wide_encoding(data[:_LOOK_BYTES])
     doubts = []
     if not encoding and _is_utf8(data):

@@ -127,7 +127,7 @@ class Risk:
 
 
 class RiskTable:
-    """Maps risk fields to tiers, as in ``http_fetch.method.GET = "medium"``.
+    """Assigns risk tiers to call properties, as in ``http_fetch.method.GET = "medium"``.
 
     A key ending in ``.*`` covers everything below it. An exact key wins over any wildcard, and
     otherwise the longest match wins.
@@ -163,7 +163,10 @@ class RiskTable:
         return [(key, *self._lines[key]) for key in sorted(self._lines)]
 
     def judge(self, field: str) -> RiskRatedField:
-        """Return a field's tier and weight. A field without an entry is high risk."""
+        """Return the risk tier and weight of a call property, such as `http_fetch.method.GET`.
+
+        A property that matches no entry is high risk.
+        """
         found = self._known.get(field)
         if found is None:
             found = RiskRatedField(field, *self._line(field))
@@ -172,7 +175,7 @@ class RiskTable:
         return found
 
     def assess(self, fields: Sequence[str]) -> Risk:
-        """Return the risk of a call with these fields. Cost: under 1 µs for each field."""
+        """Return the risk of a call with the properties `fields`. Takes under 1 µs for each."""
         names = tuple(dict.fromkeys(map(legible, fields)))
         if len(names) > FIELDS_MAX:
             capability = names[0].partition(".")[0]
@@ -282,14 +285,17 @@ RULE_DEFAULT: Final = ApprovalRule()
 
 
 def nonce_of(task_id: bytes, number: int) -> bytes:
-    """Return the nonce that identifies a task's call. It is the same in every attempt."""
+    """Return a nonce that ties an approval to the task's host call with this sequence number.
+
+    It stays the same when the task is retried.
+    """
     digest = hashlib.blake2b(task_id, digest_size=HASH_BYTES, person=_NONCE_LABEL)
     digest.update(number.to_bytes(8, "big"))
     return digest.digest()
 
 
 def digest_of(data: bytes) -> bytes:
-    """Return the SHA-256 digest that represents a request or body in a `Subject`."""
+    """Return the SHA-256 digest that ties an approval to an exact request or request body."""
     return hashlib.sha256(data).digest()
 
 
@@ -341,14 +347,15 @@ class Subject(Record):
 
     @property
     def is_deployment(self) -> bool:
-        """Whether this is another node's request to change an agent, which only the owner may
-        answer.
+        """Whether the action is another node's request to change an agent on this node.
+
+        Only this node's owner may approve that.
         """
         return self.function.startswith(f"{DEPLOYMENT}.")
 
     @property
     def hash(self) -> bytes:
-        """The domain-separated SHA-256 of the encoded subject, to which an approval is bound."""
+        """The domain-separated SHA-256 of this action. An approval is only valid for this hash."""
         return hashlib.sha256(_SUBJECT_LABEL + self.encode()).digest()
 
 
@@ -388,7 +395,7 @@ class Question:
 
 @dataclass(frozen=True, slots=True)
 class Approved:
-    """Enough operators approved; pass `id` to `consume`."""
+    """Enough operators approved the action. Pass `id` to `ApprovalPort.consume` before acting."""
 
     id: str
 
@@ -602,7 +609,9 @@ class Approval(Record):
         return after
 
     def check_vote(self, *, approves: bool, subject: bytes) -> None:
-        """Check that an operator who has seen `subject` can still vote in this way.
+        """Check that an operator can still approve (or, if not `approves`, deny) this request.
+
+        `subject` is the hash of the action that the operator was shown.
 
         Raises:
             ApprovalRefused: the vote is for another subject, or approves an incomplete request.
@@ -616,7 +625,10 @@ class Approval(Record):
             raise ApprovalClosed(self.id, state=self.state.value)
 
     def counting(self, entitled: Callable[[str], bool]) -> Self:
-        """Return the approval without the votes of former operators, if it is still pending."""
+        """Return this approval request with only the votes of operators that `entitled` accepts.
+
+        A request that is no longer pending is returned unchanged.
+        """
         votes = tuple(vote for vote in self.votes if entitled(vote.operator))
         return replace(self, votes=votes) if self.state is ApprovalState.PENDING else self
 

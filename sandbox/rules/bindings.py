@@ -18,7 +18,7 @@ _REMOVED: Final = object()
 def bound_arguments(
     arguments: Mapping[str, object], free: Collection[KeyPath]
 ) -> dict[str, object]:
-    """Return the tool arguments that a `where` allow rule compares.
+    """Return the arguments of a tool call that must equal those in an allow rule's `where` clause.
 
     This omits free-text arguments such as `body`, and those at the paths in `free`.
 

@@ -285,10 +285,11 @@ class Reservation:
     state: ReservationState = ReservationState.RESERVED
 
     def commit(self, actual: Money) -> tuple["Reservation", int]:
-        """Settle at the cost `actual`; return the change of the day's total in micro-units.
+        """Record that the call cost `actual`.
 
-        A reservation that is already unknown stays so: it counts the reserved or the paid amount,
-        whichever is greater.
+        Return the updated reservation, and the change in the day's spending in micro-units. A
+        reservation that is already committed, or marked as having an unknown outcome, keeps that
+        state, and its amount can only grow.
         """
         assert actual.currency == self.money.currency, "currencies are never mixed"
         match self.state:
@@ -320,5 +321,8 @@ class Reservation:
 
 
 def day_of(wall_ms: int, highest: int) -> int:
-    """Return the UTC day to charge. It is never before `highest`, even if the clock is set back."""
+    """Return the UTC day (days since 1970) against which spending at `wall_ms` counts.
+
+    It is never before `highest`, the latest day seen, even if the clock is set back.
+    """
     return max(wall_ms // DAY_MS, highest)

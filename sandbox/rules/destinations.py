@@ -43,7 +43,7 @@ KeyPath = tuple[str, ...]  # the object keys leading to a value, without list in
 
 
 class LeafKind(Enum):
-    """The role of a string found in a tool's arguments."""
+    """Whether a string in a tool call's arguments is free text, another value, or a key."""
 
     TEXT = auto()
     VALUE = auto()
@@ -61,7 +61,11 @@ class ArgumentLeaf(NamedTuple):
 def leaves_of(
     arguments: Mapping[str, object], names: Collection[str] | None = None
 ) -> tuple[ArgumentLeaf, ...]:
-    """Flatten a tool's arguments. `names` are those declared in its schema, or None if unknown."""
+    """Flatten a tool call's nested arguments into strings, each with its path.
+
+    `names` are the argument names in the tool's schema, or None if unknown. An undeclared name is
+    itself included in the result.
+    """
     found: list[ArgumentLeaf] = []
     for key, value in arguments.items():
         if names is not None and key not in names:
@@ -146,10 +150,11 @@ def covers(
 
 
 def covers_offline(places: Collection[str], arguments: Mapping[str, object], typed: str) -> bool:
-    """Like `covers`, with the more lenient checks for a server without network access.
+    """Return whether the allowed destinations `places` cover a call to an offline MCP server.
 
-    Nothing can leak to such a server, so undeclared argument names, empty list items and bare host
-    names such as README.md do not count. Rules from release 0.3 rely on this.
+    `typed` is the user's own text, whose URLs the call may repeat. Nothing can leak through a
+    server without network access, so unlike `covers`, this ignores undeclared argument names, empty
+    list items and bare host names such as README.md. Rules from release 0.3 rely on this.
     """
     values: list[str] = []
     texts: list[str] = []
@@ -177,7 +182,10 @@ def _has_all(places: Collection[str], values: Sequence[str]) -> bool:
 
 
 def has_untyped_url(texts: Sequence[str], typed: str) -> bool:
-    """Like `has_untyped_link`, but only count links with a scheme, a path or "www."."""
+    """Return whether `texts` contain a URL that is not in `typed`, the user's own text.
+
+    Only links with a scheme, a path or "www." count, not bare host names.
+    """
     urls = {url.rstrip(".,;:!?") for text in texts for url in _EXPLICIT_URL.findall(text)}
     return not all(is_typed(url, typed) for url in urls)
 
@@ -210,7 +218,7 @@ def _is_plain(value: str) -> bool:
 
 
 def check_destinations(values: Sequence[str]) -> None:
-    """Raise MalformedInput unless `values` look like destinations that a rule could name.
+    """Raise MalformedInput unless these tool argument values can be written into allow rules.
 
     An agent chose the values, so none may look like a pattern to the user who reads the rule.
     """

@@ -53,7 +53,7 @@ class Label:
 
     @classmethod
     def from_outside(cls, source: str) -> Self:
-        """Return the label of an untrusted, public source."""
+        """Return the data flow label that marks data from `source` as untrusted but not private."""
         return cls.of(source, is_outside=True, is_private=False)
 
     @classmethod
@@ -84,7 +84,7 @@ class LabelRules:
     Attributes:
         trusted: Sources that only the owner writes.
         public: Sources without private data.
-        allow: Call scopes, or for tools, any `ToolLine`.
+        allow: Rules that exempt calls from approval, such as `GET https://example.org`.
     """
 
     trusted: tuple[str, ...] = ()
@@ -106,7 +106,10 @@ class LabelRules:
 
 
 def _expected_source(line: str) -> str:
-    """Return "" if `line` is a valid source, or else a description of the expected syntax."""
+    """Check an entry of `trusted` or `public` in [agents.labels], which names a data source.
+
+    Return "" if it is valid, or else a description of the expected syntax.
+    """
     if line.lower().startswith(("http://", "https://")):
         return _expected_origin(line)
     forms = "files:/FOLDER, https://HOST, mcp:SERVER, peer:NAME, client:NODE/NAME, journal:NAME"
@@ -182,9 +185,9 @@ class Egress:
     """Where a call sends data.
 
     Attributes:
-        reach: Selects the row of `ASKS`.
+        reach: How far the call's effects extend, which determines when it needs approval.
         place: The destination, in the same syntax as a source.
-        scopes: The `allow` entries that match the call. "Always" writes the first.
+        scopes: The `allow` entries that match the call. Approving with "always" adds the first.
         is_tool: The destination is in `values` rather than in the scope.
         is_reading: The call is a GET or a read-only tool, so a user-typed value can exempt it.
         values: Anything that may determine the destination: a URL and headers, or tool arguments.
@@ -216,7 +219,7 @@ NO_EXIT: Final = Egress(Reach.STAYS)
 
 
 class Carrier(StrEnum):
-    """The kinds of host call result that arrive with a data flow label of their own."""
+    """The kinds of host call result that carry their own list of untrusted and private sources."""
 
     HISTORY = "history"
     REPLY = "reply"
@@ -288,7 +291,10 @@ def is_allowed(rules: LabelRules, exit: Egress, typed: str = "") -> bool:
 
 
 def remedy(exit: Egress) -> str:
-    """Return a suffix for an error message, suggesting an allow rule for the call."""
+    """Return an error message suffix that explains how to exempt a call from approval.
+
+    `exit` describes where the call sends data.
+    """
     line = exit.scopes[0] + (f"{destinations.TO}DESTINATION" if exit.is_tool else "")
     return f"; to send it without approval, add {line!r} to [agents.labels] allow"
 

@@ -18,7 +18,9 @@ _Text = Annotated[str, Utf8Length(0, TEXT_BYTES_MAX)]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Objection(Record):
-    """Why a task's label requires approval for a call. Lists and strings are truncated to fit.
+    """Why a call needs approval, given the untrusted or private data that its task has read.
+
+    Long lists and strings are truncated.
 
     All strings except those in `stores` may be controlled by the agent.
 

@@ -40,7 +40,7 @@ __all__ = [
 
 @dataclass(frozen=True, slots=True)
 class Permissions:
-    """The permissions that one party's grant or scope gives a task.
+    """What a task may do on behalf of one of its requesters, such as a peer or an API client.
 
     Attributes:
         who: The party, as named at the start of a refusal message.
@@ -101,7 +101,9 @@ def permissions_of_client(name: str, scope: Scope) -> Permissions:
 def refusal(
     permissions: Iterable[Permissions], use: Use | None, agent: "AgentSpec | None" = None
 ) -> tuple[FaultCode, str] | None:
-    """Return why the call must be refused, or None. `use` is None if it needs no capability.
+    """Return an error code and message if any requester's `permissions` forbid a call, else None.
+
+    `use` describes the call, and is None if the call needs no capability.
 
     If `agent` is given, the message also lists the other permissions that the party would need for
     that agent. Never raises, and takes about 1 µs per party.
@@ -124,7 +126,10 @@ def refusal(
 
 
 def why_no_cap(cap: CapRight) -> str | None:
-    """Return why the scope of `cap` is invalid, or None."""
+    """Return the syntax error in an `http_fetch:ENDPOINT` permission, or None if there is none.
+
+    Permissions for other capabilities are not checked.
+    """
     if cap.capability == "http_fetch" and cap.scope is not None:
         try:
             EndpointRule.parse(cap.scope)
@@ -222,7 +227,7 @@ def _cap(text: str, store: TrustStore) -> CapRight:
 
 
 def claimed_hops(chain: Sequence[str], node: str) -> int:
-    """Return how many leading hops of `chain` cannot be verified by `node`.
+    """Return how many leading hops of a task's delegation chain cannot be verified by `node`.
 
     A node can only vouch for its own hops at the end, and for the peer that sent it the task.
 

@@ -100,7 +100,9 @@ class Watch:
 
     @classmethod
     def over(cls, name: str, *texts: bytes, is_guessable: bool = False) -> Self:
-        """Build search patterns for `texts`, which must be ASCII and too long to occur by chance.
+        """Build search patterns for the secret `name`, which any of `texts` would reveal.
+
+        The texts must be ASCII, and too long to occur by chance.
 
         Cost: about 50 us for a text of 40 bytes.
         """
@@ -118,7 +120,7 @@ class SecretHit:
 
 
 class Search:
-    """Finds all encodings of all `watches` in one pass. Build it once, and reuse it."""
+    """Finds the secrets in `watches`, in all their encodings, in one pass. Build it only once."""
 
     def __init__(self, watches: Sequence[Watch]) -> None:
         self.watches = tuple(watches)
@@ -138,7 +140,7 @@ class Search:
         self.unbroken = bytes(set(range(256)).difference(*breaks))
 
     def hits(self, data: bytes) -> Iterator[SecretHit]:
-        """Yield every occurrence in `data`, in any order; occurrences may overlap."""
+        """Yield every occurrence of a secret in `data`, in any order. They may overlap."""
         if self._ends is None:
             return
         lowered = data.lower()
@@ -171,7 +173,7 @@ class Search:
                 yield SecretHit(start, start + _common(spelling, text, end - start), watch)
 
     def escaped_hits(self, data: bytes) -> Iterator[SecretHit]:
-        """Yield the occurrences in `data` with any mixture of percent-encoding."""
+        """Yield the occurrences of secrets in `data`, whichever characters are percent-encoded."""
         hits = list(self.hits(_unquoted(data))) if b"%" in data else []
         if not hits:
             return
@@ -547,7 +549,7 @@ class StoredBinding(Record):
 
 @dataclass(frozen=True, slots=True)
 class SecretSource:
-    """A binding from the configuration, with the source of its value.
+    """A configured secret: which requests it is added to, and where its value comes from.
 
     `variable` names an environment variable of the node; if it is None, the value is in
     `secrets.box`.
@@ -559,7 +561,10 @@ class SecretSource:
 
 @dataclass(frozen=True, slots=True)
 class Injection:
-    """A header to inject at the last moment; its repr does not show the value."""
+    """An HTTP header with a secret, added just before a request is sent.
+
+    The repr does not show the value.
+    """
 
     name: str
     header: str

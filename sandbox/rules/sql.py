@@ -312,7 +312,7 @@ class Verb(IntEnum):
 
 
 class SqlOutcome(IntEnum):
-    """The outcome of a request."""
+    """The outcome of a request from the node to the process that runs an agent's database."""
 
     DONE = 0
     FAILED = 1  # nothing has changed

@@ -114,7 +114,7 @@ def is_folder(text: str) -> bool:
 
 
 def is_below(leaf: ArgumentLeaf, folder: str) -> bool:
-    """Return whether `leaf` is a path under `folder`, however a server might interpret it.
+    """Return whether the tool argument `leaf` is a path under `folder`, however it is interpreted.
 
     Hidden files are excluded, because they can configure other programs, as git hooks do.
     """

@@ -43,14 +43,20 @@ class ImageWithProcess(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Exit:
-    """How a worker exited: with a code or a signal, or neither if its zygote died first."""
+    """How a worker process exited: with an exit code or a signal.
+
+    Neither is known if the fork server (zygote) that started it died first.
+    """
 
     code: int | None = None
     signal: int | None = None
 
     @property
     def violation(self) -> bool:
-        """Return whether the worker violated the jail: an attack, or an error in our allowlist."""
+        """Return whether the worker was killed for making a forbidden system call.
+
+        That indicates either an attack or an error in our allowlist.
+        """
         return self.signal == signal.SIGSYS
 
     @property
@@ -105,7 +111,10 @@ class Worker(Protocol):
 
 @dataclass(slots=True)
 class ProcessLabel:
-    """The combined data flow label of all tasks in one native process, since they share memory."""
+    """The untrusted and private sources read by any task in one native agent process.
+
+    They are tracked together because the tasks share memory.
+    """
 
     label: Label = CLEAN
 

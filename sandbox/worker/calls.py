@@ -24,7 +24,10 @@ def is_import_note(function: str, arguments: tuple[Argument, ...]) -> bool:
 
 
 class GuestCalls:
-    """Numbers a guest's host calls, and holds background results until the guest takes them."""
+    """Numbers the calls from a WebAssembly agent to the node.
+
+    It holds the results of calls made in the background until the agent collects them.
+    """
 
     def __init__(self, channel: Channel, task: str) -> None:
         self._channel = channel

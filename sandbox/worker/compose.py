@@ -97,7 +97,7 @@ def complete(wasm: bytes, engine: Engine) -> bytes:
 
 
 def _around(module: bytes) -> bytes:
-    """Wrap a core module in a component."""
+    """Wrap a core WebAssembly module in a WebAssembly component."""
     around = CALLER if b"akshi:agent/" in module else MODULE
     if _name("_start") + _MODULE_FUNCTION not in module and _name("run") in module:
         around = LIBRARY
@@ -120,7 +120,10 @@ def calls(module: bytes, interface: str, function: str) -> bool:
 
 
 def provider(name: str) -> str | None:
-    """Return the adapter export that satisfies the import `name` (any 0.2.x), or None."""
+    """Return the name of the WASI adapter's export that satisfies the import `name`, or None.
+
+    Any 0.2.x version of an interface matches.
+    """
     interface, _, version = name.partition("@")
     return _provided().get(interface) if version.startswith("0.2.") else None
 

@@ -29,7 +29,10 @@ _OOM_SCORE_MAX: Final = "1000"  # the maximum oom_score_adj; raising it needs no
 
 
 class Jail(Enum):
-    """A confinement profile: what a process may do besides using its IPC channel."""
+    """The kinds of sandbox for a child process, which differ in what the process may do.
+
+    All of them let it exchange messages with the node.
+    """
 
     WORKER = auto()  # no other permissions
     TEMPLATE = auto()  # fork when the zygote requests it
@@ -44,7 +47,7 @@ class OpenFileLimits(NamedTuple):
 
 
 class NodeGone(Exception):
-    """The node closed the channel or the zygote exited, so this process must exit."""
+    """This process must exit, because the node disconnected or the parent fork server exited."""
 
 
 def find() -> seccomp.Table | None:
@@ -82,10 +85,10 @@ def enter_jail(
     """Confine this process. It can still map executable code until `forbid_new_code`.
 
     Args:
-        lock: The result of an earlier `find`. If None, only rlimits are applied.
+        lock: The system call table for seccomp, from `find`. If None, only rlimits are applied.
         memory_bytes: How much more memory it may map.
         files: The limits to apply if it keeps using its open files.
-        jail: What else it may do.
+        jail: The kind of sandbox, which determines what else it may do.
 
     Raises:
         OSError: A confinement step failed. The process must exit.
@@ -116,7 +119,10 @@ def enter_jail(
 
 
 def forbid_new_code(lock: seccomp.Table | None) -> None:
-    """Forbid new executable pages. Call this when the component is loaded."""
+    """Use seccomp to forbid new executable memory. Call this once the agent's code is loaded.
+
+    `lock` is this host's system call table. If it is None, nothing is done.
+    """
     if lock is not None:
         seccomp.install(lock, seccomp.no_new_code(lock))
 

@@ -24,7 +24,7 @@ def compiler_threads() -> int:
 
 
 class Purpose(IntEnum):
-    """What a child of the zygote is forked to do."""
+    """The job for which the fork server (zygote) starts a child process."""
 
     WORK = 1
     COMPILE = 2
@@ -70,7 +70,7 @@ class ChildEvent(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class ChildReport:
-    """Report from the zygote about a child."""
+    """A message from the fork server (zygote) that tells the node about a forked process."""
 
     event: ChildEvent
     number: int

@@ -78,7 +78,11 @@ class ForkPermits:
         self._permits = 0
 
     def request(self, number: int) -> socket.socket:
-        """Request one fork, and return the other end of its channel. Raises OSError."""
+        """Ask the agent's template process to fork once, and permit that one fork.
+
+        Return a socket connected to the future child. `number` identifies the request. Raises
+        OSError.
+        """
         theirs, ours = socket.socketpair()
         with ours:
             try:
@@ -91,7 +95,9 @@ class ForkPermits:
         return theirs
 
     def decide(self, known: Container[int]) -> tuple[int, int] | None:
-        """Handle one seccomp notification. Return (request number, PID) if it announces a fork.
+        """Allow or deny one system call that seccomp intercepted in a template process or a fork.
+
+        If the call is a new fork announcing itself, return (request number, PID), otherwise None.
 
         `known` contains the PIDs of the template and its earlier forks.
         """

@@ -22,7 +22,10 @@ _NOTHING: Final = bytes(16)  # a struct rlimit of zero
 
 
 class Forking:
-    """Forks a template on request. `files` are the descriptors that each fork must close."""
+    """Forks a Python agent's pre-initialized (template) process on request.
+
+    `files` are the file descriptors that each child must close.
+    """
 
     def __init__(
         self, lock: seccomp.Table, requests: socket.socket, files: tuple[int, ...]

@@ -71,7 +71,7 @@ class WasmEngine:
                             self._imports.append(marshalling.link(linked, name, self._answer))
 
     def load(self, compiled: bytes, channel: Channel) -> "Guest":
-        """Return a guest from compiled code.
+        """Load a WebAssembly component's machine code, and return a `Guest` that runs its tasks.
 
         Raises:
             contract.ContractBroken: the code is for another engine, or has unknown imports.
@@ -98,7 +98,10 @@ class WasmEngine:
         return bytes(compiled.serialize())
 
     def run(self, attempt: "_GuestRun", loaded: component.Component, task: str) -> tuple[bool, str]:
-        """Instantiate the component in the attempt's store, and call its `run`."""
+        """Instantiate the WebAssembly component `loaded`, and call its `run` export with `task`.
+
+        Return whether it succeeded, and its text.
+        """
         self._attempt = attempt
         instance = self._linker.instantiate(attempt.store, loaded)
         function = instance.get_func(attempt.store, "run")
@@ -111,7 +114,10 @@ class WasmEngine:
 
 
 class _GuestRun:
-    """One run of a guest: its store, its host calls, and a failure in one of them."""
+    """The state of one run of a WebAssembly agent: its wasmtime store and its host calls.
+
+    It also records a failure in one of those calls.
+    """
 
     def __init__(self, engine: WasmEngine, calls: GuestCalls, limits: AttemptLimits) -> None:
         self.store = wasmtime.Store(engine.engine)

@@ -226,7 +226,10 @@ class GuestSql:
                 self._db.wal_checkpoint("main", apsw.SQLITE_CHECKPOINT_TRUNCATE)
 
     def ended(self) -> dict[bytes, bytes]:
-        """Return the results of tasks committed here, which node.db may not have recorded yet."""
+        """Return the task results that were committed in the agent's database, by task ID.
+
+        The node's own database, node.db, may not have recorded them yet.
+        """
         return dict(self._execute_own(_GET))
 
     def has_ended(self, task_id: bytes) -> bool:

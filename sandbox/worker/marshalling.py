@@ -25,7 +25,10 @@ Answerer = Callable[[str, tuple[str | int, ...]], str | Fault]
 
 
 def link(instance: component.LinkerInstance, name: str, answer: Answerer) -> object:
-    """Bind the import `name` to `answer`. Keep the returned callback alive while it is in use."""
+    """Make the Python function `answer` implement the WebAssembly import `name`.
+
+    Return the C callback, which the caller must keep alive while wasmtime may call it.
+    """
 
     def called(
         _data: object, context: Any, kind: Any, values: Any, count: int, results: Any, _one: int

@@ -158,10 +158,10 @@ class Fence:
 
     @contextmanager
     def alone(self) -> Iterator[None]:
-        """Disable triggers and foreign keys of the guest's schema within the block.
+        """Disable triggers and foreign keys during the block, for the node's own statements.
 
-        A guest's table may refer to ours and have a trigger. Otherwise our own DELETE would run it,
-        without authorizer and limits.
+        An agent's table may have a trigger, and a foreign key to an internal table. The node's
+        DELETE would then run that trigger without the SQLite authorizer or resource limits.
         """
         for option in _CASCADING_OPTIONS:
             self._db.config(option, 0)

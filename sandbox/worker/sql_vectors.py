@@ -22,7 +22,7 @@ _MODULE: Final = re.compile(r"\bvec0\s{0,16}\(", re.IGNORECASE)
 
 @cache
 def preload() -> str | None:
-    """Map the library and return its path; None if it is not installed."""
+    """Load the sqlite-vec shared library, and return its path, or None if it is unavailable."""
     package = find_spec("sqlite_vec")  # importing it would also load numpy
     if package is None or package.origin is None:
         return None

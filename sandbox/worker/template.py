@@ -50,7 +50,10 @@ def serve(
     load: Callable[[bytes, Channel], TemplateGuest],
     requests: socket.socket,
 ) -> NoReturn:
-    """Run a template process. `requests` is an inherited socket connected to the zygote."""
+    """Run the pre-initialized process from which a Python agent's tasks are forked.
+
+    `requests` is an inherited socket connected to the fork server (zygote).
+    """
     lock = parameters.lock
     assert lock is not None, "without a jail, there are no templates"
 

@@ -211,7 +211,10 @@ class ZygoteProcess:
         self._report(ChildEvent.EXITED, number, os.waitstatus_to_exitcode(status))
 
     def _add_template(self, number: int, pid: int, requests: socket.socket) -> bool:
-        """Receive a new template's seccomp listener. Return False if the template died first."""
+        """Receive the seccomp listener through which the template process `pid` asks to fork.
+
+        Return False if the process died before sending it.
+        """
         assert self._lock is not None, "the node asks for templates only if there is a jail"
         _, listeners, _, _ = socket.recv_fds(requests, 1, 1)  # safe to block: no guest code ran yet
         for listener in listeners:
@@ -259,7 +262,9 @@ class ZygoteProcess:
 
 
 def _end_group(group: int, *, last: int) -> int:
-    """Reap the last known process in a template's process group, and return its status.
+    """Kill and reap the process group `group`, and return the wait status of the PID `last`.
+
+    `last` is the group's last known process.
 
     Any other process in the group is a fork that evaded tracking, or died before it was tracked.
     """
@@ -290,7 +295,7 @@ def prepare() -> None:
 
 
 def main() -> int:
-    """Run the zygote for the node at the other end of standard input."""
+    """Run the fork server (zygote), taking the node's requests from the socket on stdin."""
     prepare()
     engine = WasmEngine()
     control = socket.socket(fileno=os.dup(0))

@@ -84,7 +84,7 @@ class NativeImage:
         return f"program {self.argv[0]} in {self.folder.path}, {self.cid}"
 
     def close(self) -> None:
-        """Do nothing: the files belong to the owner."""
+        """Do nothing, because a native agent runs from its owner's files, which must be kept."""
 
     def policy(
         self,

@@ -70,7 +70,7 @@ class ProgramOutput:
         return code
 
     def outcome(self, code: int, *, memory_mb: int) -> Faulted | GuestReturned:
-        """Convert the exit code and the output into the task's final frame."""
+        """Convert a program's exit code and output into its task's result or failure."""
         if len(self._stdout) > TEXT_BYTES_MAX:
             return Faulted(
                 FaultKind.TOO_LONG, f"the program's result exceeds {TEXT_BYTES_MAX} bytes"
@@ -118,7 +118,10 @@ class ProgramOutput:
             nursery.cancel_scope.cancel()
 
     async def _log_answer(self, lines: "_LogLines") -> None:
-        """Move the buffered stdout to the log, once the program turns out to be a server."""
+        """Log the buffered stdout, once the program turns out to be a long-running server.
+
+        Only a program that exits after one task returns its result on stdout.
+        """
         await self._stays.wait()
         await lines.feed(bytes(self._stdout))
 
@@ -154,7 +157,10 @@ class _LogLines:
 
 
 async def _piece(stream: trio.abc.ReceiveStream, share: LoopShare) -> bytes:
-    """Wait for the program's share of the event loop, then read a chunk. Return b"" at EOF."""
+    """Read a chunk from `stream`, or b"" at EOF.
+
+    First sleep while `share`, the program's event loop time budget, is overdrawn.
+    """
     await share.settle()
     try:
         return bytes(await stream.receive_some(_READ_BYTES))

@@ -144,7 +144,7 @@ class ProgramProcess:
 
     @property
     def pid(self) -> int:
-        """The process id of the launcher; 0 if there is no program."""
+        """The PID of the jail launcher that runs the agent's program, or 0 if there is none."""
         return 0 if self._program is None else self._program.pid
 
     @property
@@ -153,7 +153,10 @@ class ProgramProcess:
 
     @property
     def is_serial(self) -> bool:
-        """Whether the program is a server that requires its agent's tasks to run one by one."""
+        """Whether the program is a long-running server whose agent must run one task at a time.
+
+        Always false for an agent with per-conversation workspaces.
+        """
         return self._table.stays.is_set() and not (self._table.overlaps or self.workspace)
 
     def takes(self, image: NativeImage, task: ProgramTask) -> bool:
@@ -360,9 +363,10 @@ class ProgramProcess:
 
 
 async def _end_after_carried(task: ProgramTask, outcome: GuestReturned) -> None:
-    """End `task` once the host calls that were attributed to it by guesswork have finished.
+    """End `task` once the host calls that it may be making for other tasks have finished.
 
-    Those calls may really belong to other tasks, which still need their results.
+    A request without a task id is assigned to the likeliest task. If that guess was wrong, another
+    task still needs the result.
     """
     try:
         for call in task.carried:
@@ -372,5 +376,5 @@ async def _end_after_carried(task: ProgramTask, outcome: GuestReturned) -> None:
 
 
 def _has_files(task: ProgramTask) -> bool:
-    """Return whether the message refers to a blob, which only this task may fetch."""
+    """Return whether the task's message links to a stored file, which only this task may fetch."""
     return any(part.get("url", "").startswith(SCHEME) for part in task.facts["message"]["parts"])

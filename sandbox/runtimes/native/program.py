@@ -44,7 +44,7 @@ _PROGRAMS_MAX: Final = 8  # typically three: a script, its venv's Python, and th
 
 @dataclass(frozen=True, slots=True)
 class NativeJail:
-    """The level at which this host can jail native programs, with an explanation."""
+    """How strongly this host can sandbox native programs, with an explanation."""
 
     level: Level | None
     why: str
@@ -54,7 +54,10 @@ class NativeJail:
 
 
 def probe(command: Sequence[str] = COMMAND) -> NativeJail:
-    """Test the jail. This blocks for about 30 ms; a success is valid until the host restarts."""
+    """Run the jail launcher `command` to find out how well this host can sandbox programs.
+
+    This blocks for about 30 ms. A success is valid until the host restarts.
+    """
     if sys.platform != "linux":
         return NativeJail(None, f"no jail on {sys.platform}", remedy=USE_LINUX)
     try:
@@ -188,7 +191,10 @@ async def running(
 
 @contextlib.asynccontextmanager
 async def without_jail(jail: JailPolicy) -> AsyncIterator[Any]:
-    """Run the policy's program unconfined. It must exit on stdin EOF, in case the node dies."""
+    """Run the program described by `jail` without any sandbox, and kill it after the block.
+
+    The program must exit at EOF on stdin, so that it does not outlive a crashed node.
+    """
     pipe = subprocess.PIPE
     process = await trio.lowlevel.open_process(
         jail.argv,

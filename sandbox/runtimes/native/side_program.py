@@ -30,7 +30,9 @@ main()
 
 
 def side_policy(module: str, *, library: str, hidden: Sequence[str]) -> JailPolicy:
-    """Return a policy that runs `module.main()`, with only Python, `library` and its package.
+    """Return the jail policy for a helper process that runs `module.main()`.
+
+    It exposes Python, the module's package, and the directory in which `library` is installed.
 
     This reads the disk, so call it in a thread.
     """

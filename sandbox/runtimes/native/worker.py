@@ -113,7 +113,7 @@ class NativeWorker:
 
     @property
     def pid(self) -> int:
-        """The process id of the launcher; 0 if there is no program."""
+        """The PID of the jail launcher that runs the agent's program, or 0 if there is none."""
         return 0 if self._process is None else self._process.pid
 
     def assign(self, assignment: Assignment) -> None:
@@ -154,7 +154,7 @@ class NativeWorker:
             self.offer_slot()
 
     def offer_slot(self) -> None:
-        """Give this waiting worker's concurrency slot to the agent's next task, if it would fit."""
+        """Let the agent start its next task while this worker's task waits, if there is room."""
         task = self._task
         process = self._process
         if task is None or process is None or task.calls.has_ended:

@@ -59,7 +59,9 @@ def widen(
     readable: Sequence[str] = (),
     files_max: int = FILES_MAX,
 ) -> JailPolicy:
-    """Convert `policy` to a workspace jail, and prepare `directory`. Does blocking I/O.
+    """Prepare `directory`, and extend the jail `policy` so that an agent can work in it.
+
+    Does blocking I/O.
 
     Args:
         policy: The policy of a tier 2 agent.
@@ -101,7 +103,11 @@ def widen(
 
 
 def read_only(policy: JailPolicy) -> JailPolicy:
-    """Make only `tmp` writable and counted, so that a program can run in a full workspace."""
+    """Return a copy of the jail `policy` in which only `tmp` is writable.
+
+    Only `tmp` then counts toward the disk limit, so a program can run even if the workspace is
+    full.
+    """
     return policy._replace(is_read_only=True, disk_bytes=SCRATCH_BYTES, file_bytes=SCRATCH_BYTES)
 
 
@@ -207,7 +213,11 @@ def _chown_to_jail_user(directory: Path) -> None:
 
 
 def _why_unsafe(top: Path, *, refuses_keys: bool) -> str:
-    """Return why `top` is unsafe to expose, or "". Sockets and FIFOs bypass read-only mounts."""
+    """Return why the directory tree `top` is unsafe to expose to an agent, or "".
+
+    It is unsafe if it contains a socket or FIFO, which works even on a read-only mount, or (with
+    `refuses_keys`) a path that is known to store credentials. System directories are not checked.
+    """
     if any(map(top.is_relative_to, SYSTEM)):
         return ""
     waiting = [str(top)]

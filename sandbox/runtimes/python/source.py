@@ -131,7 +131,10 @@ def read_source(
 
 
 def released_a2a_order(url: str) -> bytes:
-    """Return the compile request for the 0.1.0 proxy agent for the A2A server at `url`."""
+    """Return a JSON request to compile the agent that forwards tasks to the A2A server at `url`.
+
+    It uses that agent's source from release 0.1.0.
+    """
     modules = released.a2a_guest(url) | _NOTHING_PREPARED
     return json.dumps({"main": "a2a_server", "modules": modules}).encode()
 

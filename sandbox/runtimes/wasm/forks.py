@@ -56,7 +56,10 @@ class Template:
         self._requesting = trio.CapacityLimiter(_REQUESTS_MAX)
 
     async def worker(self, limits: AttemptLimits) -> Worker:
-        """Return a worker. Raises `ZygoteLost` and the same errors as `Runtime.start`."""
+        """Return a worker that forks each task from this pre-initialized process, if possible.
+
+        Otherwise start an ordinary worker. Raises `ZygoteLost` and the errors of `Runtime.start`.
+        """
         self._limits = self._limits or limits
         self._users += 1
         try:
@@ -132,7 +135,7 @@ class ForkedWorker:
 
     @property
     def pid(self) -> int:
-        """The PID of the task's process, or else of the template, or 0."""
+        """The PID of the task's process, else of the process that tasks are forked from, or 0."""
         process = self._process if self._has_room and self._process else self._template.process
         return process.pid if process else 0
 

@@ -188,7 +188,7 @@ class WasmRuntime:
 
     @staticmethod
     def as_released(code_id: str) -> str:
-        """Return a code ID that combines the agent's files in `code_id` with the 0.1.0 SDK."""
+        """Return an ID that selects the stored agent code `code_id` with release 0.1.0's SDK."""
         return code_id + _AS_RELEASED
 
     async def keep_only(self, needed: Callable[[], Collection[str]]) -> None:
@@ -243,9 +243,10 @@ class WasmRuntime:
         return PythonImage(code.cid, code.manifest.digest, template)
 
     def early_call(self, cid: str) -> str:
-        """Describe the first import of a Python agent that makes a host call, or return "".
+        """Describe the first import in the Python agent `cid` that calls the node, or return "".
 
-        The template stops at that call, so every task has to run the remaining imports.
+        Imports normally run once, in a process from which tasks are forked. That process stops at
+        such a call, so every task has to run the remaining imports.
         """
         return self._early_calls.get(cid, "")
 

@@ -79,7 +79,7 @@ class WorkerChannel(FastSocketStream):
 
 
 class WorkerProcess:
-    """A handle for a child of the zygote: its channel, and its pidfd or the macOS equivalent."""
+    """A handle for a worker process: its IPC channel, and its pidfd or the macOS equivalent."""
 
     def __init__(
         self,
@@ -169,7 +169,7 @@ class WorkerProcess:
 
 
 class _PendingChild:
-    """A requested child that the zygote has not reported yet."""
+    """A child process that the fork server (zygote) was asked for, but has not reported yet."""
 
     def __init__(self, accepted: frozenset[FrameKind]) -> None:
         self.accepted = accepted
@@ -339,7 +339,7 @@ class Zygote:
     async def _serve(
         self, control: socket.socket, task_status: trio.TaskStatus[None] | None
     ) -> str:
-        """Handle reports until the zygote ends; return the reason."""
+        """Handle the fork server's reports about its children until it ends. Return why it did."""
         while True:
             await trio.lowlevel.wait_readable(control)
             try:
@@ -395,7 +395,7 @@ class Zygote:
         pending.reported.set()
 
     def _lose_all(self) -> None:
-        """Mark all children as lost, because the zygote is dead."""
+        """Mark all child processes as lost, because their fork server (zygote) has died."""
         self._up = trio.Event()
         for pending in self._pending.values():
             pending.failure = ZygoteLost(why="the process exited while starting a worker")

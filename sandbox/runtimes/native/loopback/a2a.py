@@ -53,7 +53,7 @@ class A2AClient:
 
     Args:
         link: the HTTP client for the server.
-        share: is charged for the event loop time.
+        share: the budget to which the event loop time of this work is charged.
         timeout_s: how long a task runs in the server's background before it counts as waiting.
     """
 
@@ -108,7 +108,10 @@ def _failed(why: str) -> GuestReturned:
 
 
 class _ServerTask:
-    """Tracks the A2A server's counterpart of `task`. `running` holds all tasks on that server."""
+    """Tracks the task that an agent's A2A server runs for the node's `task`.
+
+    `running` holds all tasks on that server.
+    """
 
     def __init__(self, link: A2ALink, task: ProgramTask, running: set["_ServerTask"]) -> None:
         self._link = link
@@ -153,16 +156,18 @@ class _ServerTask:
             await trio.sleep(_SHOW_S)
 
     async def wait_after(self, timeout_s: float) -> None:
-        """Let the next task start once this one has run in the server's background for
-        `timeout_s`.
+        """Mark the task as waiting, `timeout_s` after the A2A server has begun it.
+
+        This lets the agent's next task start.
         """
         await self._begun.wait()
         await trio.sleep(timeout_s)
         self._task.waits()
 
     async def forward_cancel(self, scope: trio.CancelScope) -> None:
-        """When our task is cancelled, cancel the server's; if that stops it, also cancel
-        `scope`.
+        """Wait until the node's task is cancelled, then cancel it on the A2A server too.
+
+        If the server stops the task, also cancel `scope`.
         """
         await self._task.cancelled.wait()
         await self._begun.wait()
@@ -197,8 +202,9 @@ class _ServerTask:
         return {"messageId": message_id, "role": "ROLE_USER", **about, **content}
 
     def _is_working(self) -> bool:
-        """Return whether the server is still working, ignoring a question that was already
-        answered.
+        """Return whether the A2A server is still working on the task.
+
+        A server that still reports a question that was just answered counts as working.
         """
         if self._message is not None:
             return False

@@ -225,7 +225,10 @@ class TaskCalls(HostCalls):
 
 
 async def web(request: WebRequest, calls: HostCalls, *, is_index: bool = False) -> WebResponse:
-    """Forward a request through `http_fetch`. Downloads from a package index are streamed."""
+    """Perform a sandboxed agent's HTTP request through the node's `http_fetch` capability.
+
+    `is_index` means that the server is a package index, whose downloads are streamed.
+    """
     headers = _headers(request)
     fetch: dict[str, object] = {
         "url": request.url,

@@ -27,7 +27,10 @@ _WRITTEN_CHARS_MAX: Final = 8 << 10  # fits in one call, even at 4 bytes per cha
 
 
 async def converse(request: WebRequest, finder: TaskFinder) -> WebResponse:
-    """Handle a request for a path under `PREFIX`. Raises MalformedInput, ActFailed."""
+    """Handle an agent's HTTP request about its task, such as to read history or ask a question.
+
+    Raises MalformedInput, ActFailed.
+    """
     task = await _task_of(request, finder)
     match request.method, request.path.removeprefix(PREFIX):
         case "GET", "current":
@@ -69,7 +72,10 @@ async def write(calls: HostCalls, text: str) -> None:
 
 
 async def _task_of(request: WebRequest, finder: TaskFinder) -> ProgramTask:
-    """Return the request's task. This never guesses, as that could leak text between tasks."""
+    """Return the task named in the request's header, or else the only running task.
+
+    If several could be meant, raise MalformedInput, as a guess could leak text between tasks.
+    """
     name, _ = name_in(request)
     if name:
         if task := finder.named_in(request):

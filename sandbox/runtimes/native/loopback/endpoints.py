@@ -138,7 +138,7 @@ class Endpoints:
     def _require(self, capability: Capability) -> None:
         """Raise ActFailed unless the agent has `capability`.
 
-        For requests that make no host call.
+        Host calls are checked elsewhere. This is for requests that are answered without one.
         """
         if capability not in self._agent.capabilities:
             why = str(MissingRight(self._agent.name, capability))

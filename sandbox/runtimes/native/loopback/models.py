@@ -142,9 +142,9 @@ async def _write(
 
 
 async def _routed(prompt: Json, routes: Collection[str]) -> bytes:
-    """Encode a prompt for the host call.
+    """Encode a model request as the argument of an `inference` host call.
 
-    A model name that is not a route gets the default route.
+    A model name that is not among the configured `routes` is dropped, so the default model is used.
     """
     return await argument_of({k: v for k, v in prompt.items() if k != "model" or v in routes})
 

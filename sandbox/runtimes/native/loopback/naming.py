@@ -25,7 +25,7 @@ _TASK_SPECIFIC: Final = (
 
 
 class TaskFinder:
-    """Attributes one process's requests to its tasks.
+    """Works out which of an agent process's tasks made each of its HTTP requests.
 
     Attributes:
         is_worn: whether the process should be replaced, because it is still working on a
@@ -44,8 +44,9 @@ class TaskFinder:
         return self._has_named and not self._has_unnamed
 
     def refuse_later(self, task: ProgramTask) -> None:
-        """Reject future requests for the cancelled `task`, instead of attributing them to
-        another.
+        """Reject future HTTP requests that name the cancelled `task`.
+
+        Otherwise they would be attributed to another task.
         """
         self._cancelled.add(task.id)
         self.is_worn |= len(self._cancelled) >= CANCELLED_MAX
@@ -60,7 +61,7 @@ class TaskFinder:
         return task
 
     def calls_for(self, request: WebRequest) -> HostCalls:
-        """Return the `HostCalls` to use for `request`.
+        """Return the object that makes host calls on behalf of the task that sent `request`.
 
         Raises ActFailed if its task was cancelled.
         """

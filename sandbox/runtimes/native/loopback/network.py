@@ -45,7 +45,7 @@ class ProgramNetwork:
     Args:
         authority: issues the certificates for all hosts.
         respond: handles one HTTP request.
-        share: is charged for the event loop time.
+        share: the budget to which the event loop time of this work is charged.
     """
 
     def __init__(self, authority: Authority, respond: Respond, share: LoopShare) -> None:

@@ -97,7 +97,10 @@ class Destination:
 
 @dataclass(frozen=True, slots=True)
 class LongBodies:
-    """Allows bodies of up to `bytes_max` on `paths`. The `turn` lock admits one at a time."""
+    """Allows large request bodies, up to `bytes_max`, on the URL `paths`.
+
+    The lock `turn` admits one such request at a time.
+    """
 
     paths: tuple[str, ...] = ()
     bytes_max: int = BODY_BYTES_MAX
@@ -196,9 +199,10 @@ class _RequestStream:
             await self._write(h11.InformationalResponse(status_code=100, headers=[]))
 
     async def _read(self, head: h11.Request, turn: AsyncExitStack) -> WebRequest:
-        """Read a request's body.
+        """Read the body that follows `head`, and return the complete HTTP request.
 
-        For a large one, acquire the large-body lock and add it to `turn`.
+        Only one large body is allowed at a time. Its lock is held until the exit stack `turn`
+        closes.
         """
         if self._http.they_are_waiting_for_100_continue:
             await self._write(h11.InformationalResponse(status_code=100, headers=[]))

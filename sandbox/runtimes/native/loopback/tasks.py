@@ -41,7 +41,10 @@ def text_of(parts: Sequence[Message]) -> str:
 
 
 def name_in(request: WebRequest) -> tuple[str, bool]:
-    """Return the task id in a request's header, and whether the request blocks the whole agent."""
+    """Parse a request's `akshi-task` header into (task id, blocks).
+
+    `blocks` is true if the agent's other tasks cannot run until this request is answered.
+    """
     name, _, note = dict(request.headers).get(TASK_HEADER, "").partition(";")
     return name, note.strip() == "blocks"
 
@@ -155,7 +158,7 @@ class TaskTable:
             await self.wait_changed()
 
     async def respond(self, request: WebRequest) -> WebResponse:
-        """Return the response to a request at one of `PATHS`."""
+        """Handle an agent's `GET /task` (wait for a task) or `POST /answer` (submit a result)."""
         match request.method, request.path, request.target.partition("?")[2]:
             case "GET", "/task", ("" | "tasks=one" | "tasks=many") as query:
                 self.overlaps = query == "tasks=many"

@@ -67,9 +67,10 @@ def tools_of_server(server: str, calls: HostCalls) -> ToolServer:
 
 
 def tools_of_node(held: Collection[Capability], calls: HostCalls) -> ToolServer:
-    """Expose host functions as MCP tools.
+    """Return an MCP server that offers the node's host functions as tools.
 
-    `held` only filters the list; the gate checks each call.
+    It lists only the tools allowed by the agent's capabilities, `held`. That is not a security
+    check: the node checks each call separately.
     """
 
     async def list_tools() -> list[Json]:

@@ -172,7 +172,10 @@ class _Session:
                 stored.write_text(old.session, "utf-8")
 
     def _accepted_content(self, turn: _Turn) -> Json:
-        """Return the content types that both the agent and its model accept."""
+        """Return the content types that both the coding agent and its model accept.
+
+        If the model cannot read an image in the task, add a note about that to the answer.
+        """
         if self._settings.takes_images:
             return self._takes
         if any(part.get("mediaType", "").startswith("image/") for part in turn.task.parts):
@@ -192,8 +195,9 @@ class _Session:
         return False
 
     def _start(self, turn: _Turn, chars_max: int = HISTORY_CHARS_MAX) -> tuple[_AgentProcess, str]:
-        """Start the agent. Return it, with a transcript to prepend if its session was not
-        restored.
+        """Start the coding agent's process, and return it with text to prepend to its prompt.
+
+        The text is a transcript of the conversation, or empty if the agent resumed its session.
         """
         is_new = not self._own.exists()
         if is_new:
@@ -437,7 +441,7 @@ class _Turn:
                     self.task.progress(title)
 
     def note(self, text: str) -> None:
-        """Add a paragraph from this client to the agent's answer."""
+        """Add `text`, a notice that the coding agent did not write, to the agent's answer."""
         self._has_paused = True
         self._append(text)
         self._has_paused = True

@@ -37,7 +37,10 @@ _NEWS = ".git/akshi-pushed"  # a summary of pushes, for the agent's next prompt
 
 
 def answer_request(project: Path, request: object, bundle: bytes) -> tuple[str, Json, bytes]:
-    """Handle a fetch or push. Return the response's text, metadata and bundle. Raises GitFailed."""
+    """Handle the user's git fetch from, or push to, the agent's clone in `project`.
+
+    Return the response's text, metadata and git bundle. Raises GitFailed.
+    """
     if isinstance(request, dict) and len(request) == 1:
         if isinstance(fetch := request.get("fetch"), dict) and isinstance(fetch.get("have"), list):
             with snapshot_of(project) as snapshot:
@@ -49,7 +52,7 @@ def answer_request(project: Path, request: object, bundle: bytes) -> tuple[str, 
 
 
 def record_turn(project: Path, message: str | None, bytes_max: int = TURN_BYTES_MAX) -> None:
-    """Commit the working tree to `TURNS`, leaving the agent's branch and index alone.
+    """Commit the working tree to `refs/akshi/turns`, leaving the agent's branch and index alone.
 
     The subject comes from the user's `message`. Without a message, this stores the commit that a
     fetch would produce now, so that later turns descend from it. The largest changes are left out
@@ -81,7 +84,10 @@ def _subject(message: str) -> str:
 
 
 def _parents(snapshot: Snapshot) -> list[str]:
-    """Return the parents for the next commit: the last recorded turn, the agent's HEAD, or both."""
+    """Return the parents for the next automatic commit of the agent's working tree.
+
+    They are the previous automatic commit, the agent's HEAD, or both.
+    """
     git = snapshot.git
     recorded = git.commit_of(TURNS)
     if not recorded or git.is_ancestor(recorded, snapshot.head):
@@ -90,7 +96,10 @@ def _parents(snapshot: Snapshot) -> list[str]:
 
 
 def take_news(project: Path) -> str:
-    """Return and delete the note on what the user has pushed since the agent's last prompt."""
+    """Return and delete the stored note that tells the agent about the user's recent git pushes.
+
+    Return "" if there is none.
+    """
     news = ""
     with suppress(OSError):
         news = (project / _NEWS).read_text("utf-8", "replace")

@@ -26,7 +26,11 @@ _NAME_BYTES_MAX = 200
 
 
 def prompt_blocks(task: Task, attachments: Path, takes: Json) -> list[Json]:
-    """Return the ACP content blocks for `task`, saving its files under `attachments`."""
+    """Convert a task's message to Agent Client Protocol (ACP) content blocks.
+
+    Attached files are saved under `attachments`. `takes` says whether the agent accepts images and
+    links.
+    """
     blocks: list[Json] = []
     for number, part in enumerate(task.parts):
         kind, data = _content(part)
@@ -51,7 +55,10 @@ def prompt_blocks(task: Task, attachments: Path, takes: Json) -> list[Json]:
 
 
 def answer_parts(text: str, patch: bytes) -> list[Json]:
-    """Return the parts of a result. If the node rejects the patch, the text gives the reason."""
+    """Return the A2A message parts for an answer: `text`, and any `patch` as `changes.patch`.
+
+    If the node refuses to store the patch, the reason is appended to the text.
+    """
     files: list[Json] = []
     if patch:
         try:
@@ -70,7 +77,7 @@ def bundle_in(task: Task) -> bytes:
 
 
 def git_parts(text: str, facts: Json, bundle: bytes) -> list[Json]:
-    """Return the parts of the answer to a fetch or a push."""
+    """Return the A2A message parts that answer a git fetch or push, with `facts` as metadata."""
     files = [{**_file(bundle), **BUNDLE_PART}] if bundle else []
     return [{"text": text, "metadata": {KEY: facts}}, *files]
 

@@ -65,9 +65,10 @@ class Snapshot:
     def versions(
         self, parents: list[str], start: str, bytes_max: int
     ) -> Iterator[tuple[str, list[str]]]:
-        """Yield ever smaller commits of the working tree, each with remarks on what it omits.
+        """Yield alternative commits of the working tree, so the caller can pick one that fits.
 
-        The first candidates build on `parents`. The others squash everything since `start`.
+        Each comes with notes on what it omits. The first ones build on `parents`, with and then
+        without large files. The others squash everything since the commit `start`.
         """
         squashed = "The commits are too large, so one commit has all changes."
         for onto, subject in ((parents, UNCOMMITTED), ([start], ALL_CHANGES)):

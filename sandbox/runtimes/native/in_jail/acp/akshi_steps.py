@@ -44,7 +44,7 @@ class StepReporter:
         self._reported: dict[str, tuple[int, Json]] = {}  # the step number and last reported fields
 
     def take(self, update: Json) -> None:
-        """Handle a `tool_call` or a `tool_call_update`."""
+        """Process a coding agent's `tool_call` or `tool_call_update` notification."""
         name = _text_at(update, "toolCallId")
         number, reported = self._reported.get(name, (0, {}))
         if update.get("sessionUpdate") == "tool_call" and reported.get("status") != "running":
