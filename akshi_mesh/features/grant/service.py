@@ -120,7 +120,7 @@ class GrantStore:
         return holder if grant is None else grant.links[0].holder
 
     def shown_out(self, store: TrustStore, now_ms: int) -> list[Grant]:
-        """Return the presented grants that are no longer valid."""
+        """Return the grants that peers presented to this node and that are no longer valid."""
         return [
             grant for grant in self.shown.values() if self.why_not(grant, store, now_ms) is not None
         ]
@@ -134,7 +134,7 @@ class GrantStore:
     def knows(self, key: bytes) -> bool:
         """Return whether `key` is in the delegation chain of an issued or presented grant.
 
-        The negated Ed25519 key (see `twin`) also counts.
+        The negated Ed25519 public key also matches, because the same owner can sign with it.
         """
         both = {key, twin(key)}
         return any(not both.isdisjoint(grant.keys) for grant in self._all())
@@ -142,7 +142,7 @@ class GrantStore:
     def was_given(self, key: bytes) -> bool:
         """Return whether `key` is the original recipient of an issued or presented grant.
 
-        The negated Ed25519 key (see `twin`) also counts.
+        The negated Ed25519 public key also matches, because the same owner can sign with it.
         """
         return any(grant.links[0].holder in {key, twin(key)} for grant in self._all())
 
@@ -233,7 +233,10 @@ class GrantStore:
             )
 
     def withdraw(self, ids: Iterable[bytes], until_ms: int) -> None:
-        """Durably revoke these delegation links, and with them every grant that contains one."""
+        """Durably revoke the delegations `ids`, and every grant whose chain includes one.
+
+        The revocations are remembered until `until_ms`.
+        """
         ids = list(ids)
         self._withdrawn.update(dict.fromkeys(ids, until_ms))  # takes effect even if writing fails
         try:
@@ -277,9 +280,10 @@ class GrantStore:
                     )
 
     def purge(self, now_ms: int) -> None:
-        """Delete expired grants; `now_ms` comes from a clock that ignores short jumps.
+        """Delete expired grants and the records of their withdrawal.
 
-        A withdrawn grant that is deleted too early would be valid again.
+        `now_ms` must come from a clock that ignores brief jumps, because deleting a withdrawal too
+        early would make its grant valid again.
         """
         over = [
             (side, grant)
@@ -302,13 +306,16 @@ class GrantStore:
         return sum(shown.links[0].holder == first for shown in self.shown.values())
 
     def _all(self) -> Iterator[Grant]:
-        """Yield the issued and presented grants."""
+        """Yield the grants that this node issued, and those that peers presented to it."""
         yield from self._sides["given"].values()
         yield from self.shown.values()
 
 
 def _name(side: Side, grant: Grant) -> bytes:
-    """Return the key of a grant in the table; a later one with the same key replaces it."""
+    """Return the key under which `grant` is stored in the group `side` (given, held or shown).
+
+    A later grant with the same key replaces the earlier one.
+    """
     return {"given": grant.id, "held": grant.issuer, "shown": grant.holder}[side]
 
 
@@ -441,7 +448,10 @@ class GrantService(StoredGrants):
             self.effects().shown(peer, is_new=is_new)
 
     def _count_shown(self, grant: Grant) -> None:
-        """Rate-limit new grants per original holder, including delegated ones."""
+        """Refuse a newly presented grant if too many have come from its original recipient.
+
+        Grants delegated from that recipient count against the same rate limit.
+        """
         first = grant.links[0].holder
         now_s = self.clock_s()
         shows = self._shows.setdefault(

@@ -67,7 +67,11 @@ class Billing:
         self.asks_default_tier = False
 
     def cost(self, spec: RouteSpec, route: Route, counts: TokenCounts) -> Money | None:
-        """Return a response's cost. Without token counts, the full reservation is charged."""
+        """Return the cost of a model's response, or None if the model is free.
+
+        If the provider reported no token counts, the maximum cost reserved for the request is
+        charged.
+        """
         if spec.price is None or route.ceiling is None:
             return None
         cost = route.ceiling

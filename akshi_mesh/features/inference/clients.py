@@ -50,7 +50,10 @@ log = structlog.get_logger()
 
 
 class _NoMemory:
-    """A `CallMemory` for requests that are never replayed. It only opens transactions."""
+    """A `CallMemory` that records no call results, since API client requests are never replayed.
+
+    It only provides database transactions.
+    """
 
     has_suspects = False
 
@@ -78,7 +81,7 @@ class _NoMemory:
         """Discard a call's final result, because API client requests are never replayed."""
 
     def began(self, task_id: bytes) -> None:
-        """Do not record the start, because API client requests are never replayed."""
+        """Skip recording that a task started, because API client requests are never replayed."""
 
 
 class _OwnPermissions:
@@ -217,7 +220,10 @@ class ModelClients:
                 self._write(context.audit_writer.close)
 
     async def _answer(self, caller: Caller, call: Call) -> Answer:
-        """Handle `call` like an agent's host call. Its cost is settled even on cancellation."""
+        """Handle an API client's model call under the same rules as an agent's.
+
+        Its cost is accounted for even if the call is cancelled.
+        """
         task = self._task(caller)
         attempt = Attempt(self._context(caller), task)
         answer: Answer | None = None

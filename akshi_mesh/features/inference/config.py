@@ -185,7 +185,10 @@ class RouteConfig:
         return Price(self.price_in, self.price_out, *cache, tiers=tuple(sorted(tiers.items())))
 
     def spec(self, timeout_s: float | None = None) -> RouteSpec:
-        """Return the resolved route. `timeout_s` applies if the route sets no timeout itself."""
+        """Return this model's settings as a `RouteSpec`, with defaults filled in.
+
+        `timeout_s` applies if the route sets no timeout itself.
+        """
         known = PROVIDERS[self.provider]
         timeout_s = self.timeout_secs or (None if self.silence_secs else timeout_s)
         dialect, is_guessed = usual_dialect(self.provider, self.url, self.like or self.model)
@@ -223,7 +226,10 @@ class RouteConfig:
         )
 
     def secret(self) -> SecretSource | None:
-        """Return the secret source for the API key's environment variable, or None."""
+        """Describe which environment variable has the API key, and where the key may be sent.
+
+        Return None if `api_key` is not set.
+        """
         if self.api_key is None:
             return None
         spec = self.spec()
@@ -292,7 +298,11 @@ AGENT_SECTIONS: Final = {"route_profile": RouteProfile}
 def with_kept_defaults(
     config: Config, kept: Callable[[str, str, Defaults | None], Defaults | None]
 ) -> Config:
-    """Return `config` with older releases' defaults applied to the routes that keep them."""
+    """Return `config` with each model route set to use the defaults of the right release.
+
+    Routes that predate an upgrade can keep an older release's defaults. `kept` looks up that
+    release for a route.
+    """
     router = config.section(RouterConfig)
     routes = tuple(
         replace(route, defaults=kept("route", route.name, route.defaults))

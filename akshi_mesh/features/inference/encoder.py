@@ -16,7 +16,7 @@ CHARS_MAX: Final = 4_000  # more than fits in an encoder's context
 
 
 class EncoderRoute:
-    """The route to the in-process encoder. It handles one request at a time, in a thread."""
+    """Serves embedding requests with the in-process model, one at a time, in a thread."""
 
     def __init__(self, encoder: Encoder) -> None:
         self.route = Route(VECTORS, encoder.name, origin="", is_local=True, max_tokens=0)

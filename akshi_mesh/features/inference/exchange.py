@@ -179,7 +179,7 @@ class Exchange:
         return await self._ask_plainly()
 
     def workaround_for(self, refusal: ErrorBody) -> str | None:
-        """Return another workaround that the provider may accept after `refusal`, or None."""
+        """Return an untried change to the request that may avoid the error `refusal`, or None."""
         spec = self._spec
         facts = refusal.facts
         if self._context.has_marks and MARK in refusal.words and MARK not in self.workarounds:
@@ -451,7 +451,10 @@ async def _forward(
     counts: TokenCounts,
     redactor: Redactor,
 ) -> None:
-    """Copy a response to the helper process and `keep`, reading token counts and errors from it."""
+    """Copy a provider's response to the decoding helper process and to the channel `keep`.
+
+    Along the way, record token usage in `counts` and check for error events.
+    """
     lines = EventLines(bytes_max=EVENT_BYTES_MAX)
     has_begun = False
     line.send(SideFrame.HEAD, b"200")

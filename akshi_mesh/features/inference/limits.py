@@ -130,7 +130,7 @@ def _paid(price: Price, percent: int, route: Route, tokens_in: int) -> Route:
 
 
 def lower_limit(route: Route, refusal: ErrorBody) -> Route | None:
-    """Return `route` with a lower token limit if that could fix `refusal`, otherwise None.
+    """Return `route` with a lower token limit, or None if that cannot fix the provider's error.
 
     The new limit is one that the provider's message mentions, or a fixed step down.
     """

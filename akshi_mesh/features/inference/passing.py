@@ -53,7 +53,10 @@ def dialect_for(spec: RouteSpec, prompt: Prompt, workarounds: Set[str]) -> str:
 
 
 def form_for(spec: RouteSpec, prompt: Prompt, workarounds: Set[str]) -> str:
-    """Return the request format for `prompt`. Token counts can differ between formats."""
+    """Return the name of the API format in which `prompt` will be sent to the provider.
+
+    The same prompt can have a different token count in each format.
+    """
     dialect = dialect_for(spec, prompt, workarounds)
     return RESPONSES if dialect != PLAIN and RESPONSES in workarounds else dialect
 
@@ -103,7 +106,7 @@ def wants_marks(spec: RouteSpec, prompt: Prompt) -> bool:
 
 
 def may_take_prompt(spec: RouteSpec, refusal: ErrorBody) -> bool:
-    """Return whether a provider that rejected a pass-through request may accept it translated.
+    """Return whether to retry a rejected, directly forwarded request as one that the node builds.
 
     A local server returns 500 if the model's chat template rejects a message. A provider may charge
     for a request with that status, so it is only retried on free routes.

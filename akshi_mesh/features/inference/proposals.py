@@ -48,7 +48,7 @@ async def propose(
     settings: Mapping[str, Any],
     names: Collection[str],
 ) -> ProposedRoute:
-    """Suggest a route from the user's input. `names` are the existing route names.
+    """Suggest a model's settings from user input. `names` are the route names already in use.
 
     Raises:
         UsageError, MalformedInput: there is no such provider, or its URL is invalid.

@@ -102,7 +102,7 @@ def sees_images(model: str) -> bool:
 
 
 def usual_dialect(provider: ProviderName, url: Url, model: str) -> tuple[Dialect, bool]:
-    """Return a route's default dialect, and whether it is only a guess.
+    """Return the default API format ("dialect") for a model, and whether it is only a guess.
 
     Many servers are OpenAI- or Anthropic-compatible, so for those two providers the host decides,
     and failing that the model name.

@@ -114,7 +114,7 @@ def _chosen_model(session: Session, table: dict[str, Any], key: str | None) -> s
 
 
 def _priced(route: dict[str, Any], *, yes: bool) -> dict[str, Any]:
-    """Return the route with the suggested prices, or with those that the user enters."""
+    """Return the model settings `route` with the suggested or user-entered prices."""
     is_known = "price_in" in route
     if sys.stdin.isatty() and not (yes and is_known):
         question = "price per million tokens of {}".format

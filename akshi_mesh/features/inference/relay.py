@@ -32,7 +32,7 @@ _NAME: Final = re.compile(r"[\w.-]{1,128}")
 
 @dataclass(frozen=True, slots=True)
 class PassedExchange:
-    """A pass-through request, and the callbacks that return its response to the caller.
+    """A request forwarded to a provider untranslated, and the callbacks for its response.
 
     Attributes:
         on_events: receives the stream's lines, if the caller requested streaming.
@@ -141,7 +141,10 @@ class AnswerRelay:
             raise
 
     def _text_of(self, piece: Piece) -> TextStream:
-        """Return the redacting stream for `piece`'s channel, as a secret can span two events."""
+        """Return the secret-redacting stream for the text that the delta `piece` continues.
+
+        The stream is kept between deltas, because a secret can be split across two of them.
+        """
         if piece.channel not in self._texts:
             if len(self._texts) == CHANNELS_MAX:
                 raise RequestFailed("too many concurrent text streams in the response")

@@ -132,7 +132,7 @@ class Breaker:
         return self._failures >= FAILURES_MAX
 
     def end_trial(self) -> None:
-        """Allow the next request, because the probe request did not fail."""
+        """Let the circuit breaker allow the next request, because its probe did not fail."""
         self._open_until = 0.0
 
     def succeeded(self) -> None:
@@ -146,7 +146,7 @@ class Breaker:
 
 @dataclass(slots=True)
 class RouteState:
-    """The runtime state of a route.
+    """The runtime state of one configured model (a route).
 
     Attributes:
         turns: limits the number of concurrent prompts.
@@ -215,7 +215,7 @@ class Router:
         return list(self.states)
 
     def routes_of(self, agent: str) -> list[RouteSpec]:
-        """Return an agent's default routes, plus any that it has used."""
+        """Return the model routes that an agent uses by default, plus any that it has used."""
         profile = self._profiles.get(agent)
         usual = [profile.prefer, profile.fallback] if profile else [self._default]
         used = [name for name in self.states if (agent, name) in self._breakers]
@@ -273,7 +273,9 @@ class Router:
         )
 
     async def traits(self, agent: str, name: str) -> ModelTraits:
-        """Return the traits common to all routes that a prompt for `name` could be sent to.
+        """Return the token limits and image support that `agent` can rely on for model `name`.
+
+        If a prompt could go to either a preferred or a fallback model, the result holds for both.
 
         Raises:
             ActFailed: there is no such route.
@@ -304,7 +306,7 @@ class Router:
         return replace(other, why=f"{preferred.name} {why}")
 
     def _why_not(self, agent: str, profile: RouteProfile, preferred: Route) -> str | None:
-        """Return why the fallback route should replace `preferred`, or None to keep `preferred`."""
+        """Return why the agent's fallback model should replace `preferred`, or None if not."""
         now_s = trio.current_time()
         name = preferred.name
         cost = preferred.ceiling
@@ -463,7 +465,7 @@ class _Attempts:
 
     @property
     def route(self) -> Route:
-        """The last request's route, which may have a lower token limit than the first."""
+        """The model route used for the last attempt. Retries may have lowered its token limit."""
         return self._context.route
 
     async def run(self) -> PartialAnswer:
@@ -644,7 +646,7 @@ async def _if_clean(extra: Table | None, clean: Clean) -> Table | None:
 
 
 class _Halt:
-    """Cancels a block as soon as the kill switch or a rule forbids the request."""
+    """Cancels a model request as soon as the spending kill switch or a rule forbids it."""
 
     def __init__(self, still_allowed: StillAllowed) -> None:
         self._still_allowed = still_allowed

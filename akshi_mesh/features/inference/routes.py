@@ -79,7 +79,7 @@ class RouteSpec:
 
     @property
     def gives_vectors(self) -> bool:
-        """Whether documents may be embedded with this route. A remote route must opt in."""
+        """Whether this model may compute document embeddings. A remote model needs an opt-in."""
         return self.only_embeds and self.is_local if self.vectors is None else self.vectors
 
     @property
@@ -115,7 +115,7 @@ class RouteSpec:
 
 @dataclass(frozen=True, slots=True)
 class RouterSpec:
-    """All routes, and the default one."""
+    """All configured models (routes), and which one is the default."""
 
     routes: tuple[RouteSpec, ...] = ()
     default_route: str | None = None

@@ -59,7 +59,7 @@ class InferenceService:
         model: str | None,
         settings: dict[str, Any] | None,
     ) -> ProposedRoute:
-        """Suggest a route from the user's input. Raises UsageError."""
+        """Suggest the settings for a new model from the user's input. Raises UsageError."""
         names = [route.name for route in self.trials.section.routes]
         return await propose(
             provider, given_url=url, name=name, model=model, settings=settings or {}, names=names

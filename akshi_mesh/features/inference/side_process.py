@@ -102,7 +102,10 @@ class SideProcess:
         self._stderr_tail = b""
 
     def need(self, dialects: Iterable[str]) -> None:
-        """Preload `dialects`, so that prompts need not wait. With none, stop the process."""
+        """Have the helper process preload these provider API formats, so prompts need not wait.
+
+        If `dialects` is empty, the process is stopped.
+        """
         self._dialects = set(dialects)
         self._changed.notify()
         if self._dialects:
@@ -143,7 +146,7 @@ class SideProcess:
                 self.need(self._dialects)
 
     async def _serve(self) -> str:
-        """Run the process once. Return why it ended, or "" if it was no longer needed."""
+        """Run the helper process until it exits. Return why, or "" if it was no longer needed."""
         self._has_answered = False
         self._stderr_tail = b""
         why = ""

@@ -97,7 +97,10 @@ def use_relay(session: Session, named: str | None, *, yes: bool) -> None:
 
 
 def agrees_to_line(session: Session, line: str, *, yes: bool) -> bool:
-    """Return whether the invitation has iroh relays and the owner consents to all of them."""
+    """Return whether the owner agrees to use all iroh relay servers in the invitation `line`.
+
+    Return False if the invitation lists none.
+    """
     try:
         relays = [url for url in Invitation.parse(line).brokers if url.is_iroh]
     except BadRequest:  # `join` reports it

@@ -67,7 +67,10 @@ APPROVES: Final = "approves"  # stored among the capabilities of an own-device i
 
 @dataclass(frozen=True, slots=True)
 class _Stored:
-    """An invitation row. If `until_ms` is None, `peer` issued it and this node used it."""
+    """An invitation stored in the database.
+
+    If `until_ms` is None, `peer` issued the invitation and this node used it to join.
+    """
 
     id: bytes
     peer: bytes | None
@@ -194,7 +197,7 @@ class InviteService:
         return None
 
     def take(self, peer: bytes, invitation: bytes) -> None:
-        """Trust `peer`, unless the invitation is no longer valid for it.
+        """Redeem `invitation` by trusting `peer`, unless it is no longer valid for that peer.
 
         The invitation is bound to `peer` first. After a crash at that point, no other node can use
         it, and `peer` can retry.

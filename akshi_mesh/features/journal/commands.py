@@ -223,7 +223,10 @@ def _print(session: Session, page: EntryPage, *, empty: str, ids: bool) -> None:
 
 
 def _claim(entry: EntryInfo) -> str:
-    """Format who an entry claims to be written for. Only the author has signed this claim."""
+    """Return "for NAME" if a journal entry was written on another's behalf, otherwise "-".
+
+    This is only the author's claim; the named party has not signed it.
+    """
     if entry["originator"] in ("", entry["author"]):
         return "-"
     return f"for {entry['originator_name']}"

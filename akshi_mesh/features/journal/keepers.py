@@ -62,7 +62,9 @@ class JournalOutOfSync(AkshiError):
 
 
 class KeeperPolicy:
-    """Implements the journal engine's `MemberPolicy` using the trusted fleets' tag permissions.
+    """Decides which fleet members may sync a journal, from the permissions of their tags.
+
+    Implements the journal engine's `MemberPolicy`.
 
     Attributes:
         read_until: the journals being read, and until when all their entries should be fetched.
@@ -113,7 +115,10 @@ class KeeperPolicy:
         )
 
     def journals(self) -> set[str]:
-        """Return the journals that a `keeper:` permission lists without wildcards."""
+        """Return the journals that fleet members are assigned to store for others.
+
+        These are the names in `keeper:` permissions, excluding wildcard patterns.
+        """
         lines = (line for fleet in self._trust.store.fleets.values() for line in fleet.lines)
         rights = (right for line in lines for right in line.rights)
         return {right.glob for right in rights if right.act == "keeper" and "*" not in right.glob}
@@ -167,7 +172,7 @@ class Keepers:
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Serve each journal that has keepers, until cancelled."""
+        """Sync each journal with the fleet members that store it for others, until cancelled."""
         task_status.started()
         reading = self.policy.read_until
         async with trio.open_nursery() as nursery:
@@ -194,7 +199,7 @@ class Keepers:
             self._wakes[journal].notify()
 
     async def fetch(self, journal: str) -> JournalOutOfSync | None:
-        """Sync `journal` from a keeper before a read. Return the error if that failed."""
+        """Sync `journal` from a fleet member that stores it. Return the error if that failed."""
         if not self.policy.tags(journal) or self.policy.keeps(journal):
             return None
         is_new = journal not in self.policy.read_until
@@ -213,13 +218,13 @@ class Keepers:
         )
 
     def warnings(self) -> Iterator[str]:
-        """Yield a status warning for each journal that cannot be synced to its keepers."""
+        """Yield a warning for each journal that cannot be synced to the members that store it."""
         for journal, error in sorted(self._errors.items()):
             remedy = f"; {error.hint}" if error.hint else ""
             yield f"entries of the journal {journal!r} are not synced yet: {error}{remedy}"
 
     async def others(self, journal: str) -> list[Member]:
-        """Return the other keepers of `journal`, preferring working and connected ones."""
+        """Return the other members that store `journal`, working and connected ones first."""
         found: dict[bytes, Member] = {}
         for tag in self.policy.tags(journal):
             for key in self.trust.tagged(tag):
@@ -236,14 +241,17 @@ class Keepers:
         return sorted(found.values(), key=rank)[:KEEPERS_MAX]
 
     def reset(self, journal: str) -> None:
-        """Discard the cached keepers and sync progress after the owner assigns new keepers."""
+        """Discard cached members and sync progress after the owner changes who stores `journal`."""
         self._member_lists.clear()
         with self.database.transaction():
             self.database.execute("DELETE FROM journal_handed_over WHERE journal = ?", (journal,))
         self.trust_changed()
 
     async def _member_list(self, tag: str) -> Sequence[Member]:
-        """Return the members with `tag`, cached because thousands of nodes share one registrar."""
+        """Return the fleet members with `tag`.
+
+        The list is cached, because thousands of nodes may query the same registrar for it.
+        """
         asked_at, members = self._member_lists.get(tag, (-math.inf, ()))
         has_failed = all(
             member.key in self._failed or member.key == self.mesh.me for member in members
@@ -279,7 +287,7 @@ class Keepers:
         del self._wakes[journal]
 
     async def _hand_over(self, journal: str) -> bool:
-        """Send this node's new entries to a keeper. Return False if there are none."""
+        """Send new local entries to a member that stores `journal`; False if there are none."""
         written = JournalView(self.database).written_by(journal, self.mesh.me)
         sql = "SELECT entries FROM journal_handed_over WHERE journal = ?"
         if written == (self.database.value(sql, (journal,)) or 0):
@@ -291,7 +299,7 @@ class Keepers:
         return True
 
     async def _converge(self, journal: str) -> bool:
-        """Sync with every other keeper. Return False if all were already in sync."""
+        """Sync `journal` with all other members that store it; False if already in sync."""
         growths = self._growths[journal]
         errors = list[JournalOutOfSync]()
         others = await self.others(journal)

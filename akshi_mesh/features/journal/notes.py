@@ -62,7 +62,10 @@ def stored_notes(
 
 
 def open_forks(database: Database, journal: str | None) -> list[tuple[str, bytes, int]]:
-    """Return (journal, author, first hidden entry) for each fork that is not accepted."""
+    """Return (journal, author, first hidden entry) for each fork that the owner has not accepted.
+
+    A fork means that an author signed two conflicting histories.
+    """
     rows = database.rows(
         "SELECT n.name, l.author, min(f.fork_index) FROM journal_forks f"
         " JOIN journal_logs l ON l.id = f.log JOIN journal_names n ON n.id = l.journal"

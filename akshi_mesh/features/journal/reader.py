@@ -104,12 +104,15 @@ class JournalReader:
         return {"entries": entries, "after": after, "notes": notes}
 
     def notes(self, journal: str) -> list[Note]:
-        """Explain why entries are missing, as far as the database shows."""
+        """Return notes on why entries of `journal` are missing, using only the local database."""
         now_ms = self.now_ms
         return stored_notes(self.database, journal, now_ms=now_ms, name_of=self._writer)
 
     def verify(self, journal: str | None) -> CheckReport:
-        """Return one finding for each log and each fork. Raises NotFound for an unknown journal."""
+        """Verify a journal, and return a finding per author's log and per conflicting history.
+
+        Raises NotFound for an unknown journal.
+        """
         report = self.checked(journal)
         forks: list[Finding] = [
             {
@@ -179,7 +182,10 @@ class JournalReader:
         }
 
     def _claimed(self, originator: str) -> str:
-        """Return the name of a claimed originator. Quote text that is not a DID."""
+        """Return a display name for the party on whose behalf an entry claims to be written.
+
+        If `originator` is not a DID, it is returned in quotes.
+        """
         try:
             return self._writer(Did.parse(originator).public_key)
         except IdentityError:

@@ -35,9 +35,9 @@ AnswerT = TypeVar("AnswerT")
 
 @dataclass(frozen=True, slots=True)
 class SearchResult:
-    """The best entries, and the number of new entries that are not indexed yet.
+    """The best-matching journal entries, and how many new entries are not indexed yet.
 
-    If only a part of the index was searched, the next part is below `after`.
+    If only part of the index was searched, `after` is the cursor for continuing with older entries.
     """
 
     hits: list[SearchHit]
@@ -135,7 +135,7 @@ def look(
     now_ms: int,
     part: Part = WHOLE,
 ) -> SearchResult:
-    """Index new entries for a short time, then search. Blocks."""
+    """Search `journal`, after briefly indexing any new entries. This is a blocking call."""
     mode = wanted.mode
     embeds = wanted.mode != "keyword"
     waiting = index.waiting(source, journal, embeds=embeds)

@@ -337,7 +337,11 @@ class JournalService:
         depth: int | None = None,
         below: int | None = None,
     ) -> EntryPage:
-        """Search `journal`. `depth` and `below` restrict the search to part of the index."""
+        """Search `journal` for the query `wanted`, and return a page of entries.
+
+        `depth` limits ranking to that many of the newest matches. `below` is a cursor for
+        continuing with older ones.
+        """
         part = Part(
             below=WHOLE.below if below is None else below,
             depth=WHOLE.depth if depth is None else depth,
@@ -356,7 +360,7 @@ class JournalService:
         return page
 
     async def _fetch(self, journal: str) -> list[Note]:
-        """Sync `journal` from its keeper, if it has one. Return a note if that failed."""
+        """Sync `journal` from a fleet member that stores it, if any. Return a note on failure."""
         error = await self.keepers.fetch(journal) if self.keepers else None
         if error is None:
             return []
@@ -396,7 +400,7 @@ class JournalService:
         )
 
     def _as_grantee(self, me: Did, peers: Iterable[bytes]) -> str:
-        """Return the arguments that identify this node in `trust add` on `peers`."""
+        """Return how the owners of `peers` should refer to this node in `trust add`."""
         trust = self.trust
         return str(me) if not trust or any(map(trust.has_entry, peers)) else as_grantee(trust, me)
 

@@ -180,7 +180,7 @@ class Mailbox:
     async def _pull(
         self, inbox: str, letters: trio.MemoryReceiveChannel[BrokerMessage], share: LoopShare
     ) -> None:
-        """Read mail until the broker ends a pull, or a pull times out without a response."""
+        """Fetch batches of mail from the broker, until it ends a fetch or fails to respond."""
         subject = f"{self._api}.CONSUMER.MSG.NEXT.{STREAM}.{subject_name(self._me)}"
         asking = json.dumps({"batch": BATCH, "expires": PULL_S * NS}).encode()
         while True:
@@ -203,7 +203,7 @@ class Mailbox:
 
 
 class ReadWatch:
-    """Tracks whether a broker's mailbox has been seen empty since a caller started asking.
+    """Tracks whether all mail at a broker has been read, for callers that must wait for that.
 
     Attributes:
         is_wanted: a caller is waiting for `found_empty`.
@@ -215,7 +215,7 @@ class ReadWatch:
         self._slept_s = 0.0
 
     def is_read(self, now_s: float, *, slept_s: float) -> bool:
-        """Return whether the mailbox was just seen empty, or TIMEOUT_S passed waiting for that.
+        """Return True if the mailbox was recently empty, or waiting for that has timed out.
 
         `slept_s` is the machine's total suspended time. A new suspension restarts the wait.
         """

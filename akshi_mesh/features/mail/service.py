@@ -41,12 +41,14 @@ HELD_S: Final = 5.0  # the longest that mailed tasks wait for the rest of the ma
 
 @dataclass(eq=False, repr=False)
 class MailService:
-    """The mail of a running node; start `run` and `poster.run`, and `serve` for each connection.
+    """Sends and receives mail: messages that a broker stores for nodes that are offline.
+
+    Start `run` and `poster.run` once, and `serve` for each broker connection.
 
     Attributes:
         urls: returns the brokers of the node, in order.
         waiting: returns the peers with envelopes in the outbox.
-        is_of_fleet: returns whether a broker has the accounts of this node's fleet.
+        is_of_fleet: returns whether a broker uses the NATS accounts of this node's fleet.
         catch_up: gets the revocations that this node has missed.
         slept_s: returns the seconds that this machine was suspended.
     """
@@ -101,7 +103,7 @@ class MailService:
         return ("", "") if error is None else (str(error), error.hint or "")
 
     def is_read(self) -> bool:
-        """Return whether all mailboxes were just seen empty. If not, trigger a check."""
+        """Return whether all of this node's mailboxes were recently empty. If not, recheck them."""
         now_s = trio.current_time()
         asleep_s = self.slept_s()
         answers = [self._watches[url].is_read(now_s, slept_s=asleep_s) for url in self.urls()]

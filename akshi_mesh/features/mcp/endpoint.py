@@ -176,7 +176,7 @@ def has_events(response: HttpResponse) -> bool:
 
 
 async def messages_of(text: bytes) -> list[Message]:
-    """Return the messages in a body or an event. Raises RequestFailed."""
+    """Parse the JSON-RPC messages in an HTTP body or server-sent event. Raises RequestFailed."""
     try:
         return await messages_in(text)
     except MalformedInput as excess:

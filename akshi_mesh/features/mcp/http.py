@@ -237,7 +237,10 @@ class RemoteServer:
     async def _wait_stream(
         self, headers: Mapping[str, str], *, is_legacy: bool, wait_s: float
     ) -> _GetStream:
-        """Wait for the GET stream to open, because a server drops requests that it cannot send."""
+        """Wait until the GET stream for server-initiated MCP messages is open.
+
+        Without that stream, the server would drop its own requests to this client.
+        """
         if self._stream is None:
             self._stream = _GetStream(headers, is_legacy=is_legacy)
             self._stream_wanted.notify()
@@ -248,7 +251,7 @@ class RemoteServer:
         return stream
 
     async def listen(self) -> NoReturn:
-        """Open and read a GET stream whenever a request needs one."""
+        """Open and read the GET stream for server-initiated messages whenever a call needs it."""
         while True:
             await self._stream_wanted.wait()
             if (stream := self._stream) is not None:

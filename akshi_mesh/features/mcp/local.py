@@ -28,7 +28,7 @@ _CAUSES: Final = (
 
 
 def hidden_paths(home: Home) -> list[str]:
-    """Return the paths of the node that no server may see."""
+    """Return the node's paths that must be hidden from every local MCP server."""
     return [str(path) for path in (home.path, home.socket_path.parent, shared_cache(os.environ))]
 
 

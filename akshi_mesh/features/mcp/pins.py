@@ -74,7 +74,7 @@ class Definition:
 
 @dataclass(frozen=True, slots=True)
 class Listing:
-    """A server's valid tools, and the reason why each of the others was refused."""
+    """An MCP server's tool list: the valid tools, and why each invalid one was refused."""
 
     tools: Mapping[str, Definition]
     refused: Mapping[str, str]
@@ -183,7 +183,7 @@ class Pinned:
 
     @property
     def info(self) -> McpToolInfo:
-        """The tool in the form that operations return."""
+        """Describe this MCP tool in the form that the node's API returns."""
         shown = self.offered if self.offered is not None else self.pinned
         return McpToolInfo(
             self.agent,
@@ -211,7 +211,7 @@ class Pinned:
 
 @dataclass(eq=False, repr=False)
 class Pins:
-    """The table of pinned tool definitions. Changes to it are audited."""
+    """Stores the approved ("pinned") definition of each MCP tool. Changes are audited."""
 
     database: Database
     audit: AuditPort
@@ -259,7 +259,7 @@ class Pins:
         return usable, refused
 
     def approve(self, agent: str, server: str, tool: str, pin: bytes) -> Pinned:
-        """Pin the offered definition if its hash is still `pin`, the one that the user reviewed.
+        """Approve a tool's current definition if it still has the hash `pin` that was reviewed.
 
         Raises:
             NotFound: the server has never listed this tool.
@@ -282,7 +282,7 @@ class Pins:
     def replace_all(
         self, agent: str, server: str, definitions: Iterable[str], *, reads: Iterable[str]
     ) -> None:
-        """Replace all of a server's pins with `definitions`, and mark `reads` as read-only.
+        """Replace an MCP server's approved tools with `definitions`; mark `reads` as read-only.
 
         Raises:
             BadRequest: a definition is invalid, or `reads` lists an unknown tool.
@@ -328,7 +328,7 @@ class Pins:
                 )
 
     def is_reading(self, agent: str, server: str, tool: str) -> bool:
-        """Return whether the owner confirmed that the tool's pinned definition is read-only."""
+        """Return whether the owner confirmed that the tool's approved definition is read-only."""
         return bool(
             self.database.value(
                 "SELECT pinned = definition FROM mcp_pins JOIN mcp_reads"
@@ -338,13 +338,13 @@ class Pins:
         )
 
     def argument_names(self, agent: str, server: str, tool: str) -> frozenset[str] | None:
-        """Return the argument names in a tool's pinned schema; empty if it is not pinned."""
+        """Return the argument names in a tool's approved schema; empty if it is not approved."""
         sql = "SELECT pinned FROM mcp_pins WHERE agent = ? AND server = ? AND tool = ?"
         pinned = self.database.value(sql, (agent, server, tool))
         return property_names(json.loads(pinned).get("inputSchema")) if pinned else None
 
     def row(self, agent: str, server: str, tool: str) -> Pinned:
-        """Return the row of one tool, or raise NotFound."""
+        """Return the stored approval record of one MCP tool, or raise NotFound."""
         for row in self.rows(agent, server):
             if row.tool == tool:
                 return row
@@ -353,7 +353,7 @@ class Pins:
         )
 
     def rows(self, agent: str | None = None, server: str | None = None) -> list[Pinned]:
-        """Return all rows, or those of an agent or server, ordered by name."""
+        """Return the approval records of all MCP tools, or an agent's or server's, by name."""
         found = self.database.rows(
             "SELECT agent, server, tool, pinned, offered, at_ms, pinned = definition"
             " FROM mcp_pins LEFT JOIN mcp_reads USING (agent, server, tool)"

@@ -245,7 +245,7 @@ class McpService:
         return f"{error}: {self._failure_line(server, ToolRefused(cause))}"
 
     def lacks(self, agent: AgentSpec) -> Iterator[Lack]:
-        """Yield a `Lack` for each of an agent's servers that cannot start or recently failed."""
+        """Yield a problem for each of an agent's MCP servers that cannot start or just failed."""
         for spec in agent.mcp_servers if agent.needs("server") else ():
             server = self._servers.get((agent.name, spec.name))
             if server is None or server.session is not None:
@@ -271,15 +271,15 @@ class McpService:
         return server.refused.get(request.tool)
 
     def is_reading(self, agent: str, request: CallTool) -> bool:
-        """Return whether the owner confirmed that the tool's pinned definition is read-only."""
+        """Return whether the owner confirmed that the tool's approved definition is read-only."""
         return self.pins.is_reading(agent, request.server, request.tool)
 
     def argument_names(self, agent: str, request: CallTool) -> frozenset[str] | None:
-        """Return the argument names in the tool's pinned schema, or None if it is not pinned."""
+        """Return the argument names in the tool's approved schema, or None if it has none."""
         return self.pins.argument_names(agent, request.server, request.tool)
 
     async def pin_tools(self, agent: str, server: str, *, still_allowed: StillAllowed) -> None:
-        """Connect to a server, which pins its tools if the node sees them for the first time."""
+        """Connect to an MCP server. The first tool list seen from it is recorded as approved."""
         await self._refresh(self._named(agent, server), still_allowed, lists=False)
 
     async def list_tools(
@@ -360,7 +360,7 @@ class McpService:
     async def _refresh(
         self, server: Server, still_allowed: StillAllowed, *, lists: bool
     ) -> McpSession:
-        """Return an open session whose tools were checked against the pins.
+        """Return an open MCP session whose tools were compared with their approved definitions.
 
         With `lists`, the tools are fetched again even if the cached list is fresh.
         """
@@ -634,7 +634,7 @@ def build(node: NodeContext) -> McpService:
 
 
 def build_offline(node: StoppedNode) -> McpService:
-    """Construct the service for a stopped node. It manages pins but starts no servers."""
+    """Construct the MCP service for a stopped node. It manages approvals but starts no servers."""
     pins = Pins(node.database, node.audit, me=str(Did(node.me)), wall_ms=wall_ms)
     service = McpService(node.config.agents, pins, hidden=(), trusted=(), environ={})
 

@@ -280,7 +280,10 @@ class McpSession:
         return found, refused
 
     def _problem(self, tool: Any) -> str | None:
-        """Return why `tool` is invalid, or None. Also note the arguments mirrored in headers."""
+        """Return why the definition `tool` is invalid, or None if it is valid.
+
+        For a remote server, also record which arguments must be repeated in HTTP headers.
+        """
         if not isinstance(tool, dict):
             return "its definition is invalid"
         for field, kind in _FIELDS.items():
@@ -373,7 +376,11 @@ class McpSession:
         return self._session_error == (opening, refusal.code, str(refusal))
 
     def _expired(self, opening: int, refusal: ToolRefused) -> SessionExpired:
-        """Mark session number `opening` as expired, unless it has already been replaced."""
+        """Return a `SessionExpired` error for a request that the MCP server rejected.
+
+        `opening` numbers the session that the request used. If that is still the current session,
+        it is marked as expired.
+        """
         self.is_expired = self.is_expired or opening == self._openings
         self._session_error = (opening, refusal.code, str(refusal))
         what = "no longer knows the session" if refusal.had_session else "refused a request"

@@ -53,7 +53,7 @@ class Dialog:
         return ""
 
     def remedy(self, words: str, *, options: str) -> str:
-        """Choose how to phrase a fix: as plain `words`, or as command-line `options`."""
+        """Pick the wording of a hint: plain `words` by default, or CLI `options` in a subclass."""
         del options
         return words
 

@@ -45,7 +45,7 @@ Message = dict[str, Any]
 
 
 class Listener(Protocol):
-    """The session, as seen by a transport that delivers a server's messages to it."""
+    """The interface through which a transport delivers an MCP server's messages to the session."""
 
     async def handle_message(self, message: Message) -> None:
         """Handle one message from the server."""
@@ -147,7 +147,10 @@ class StderrLog:
 
 
 async def bounded(answer: object, lost: FaultCode, *, bytes_max: int = RESULT_BYTES_MAX) -> str:
-    """Serialize `answer`. Raise ActFailed with the code `lost` if it is too large or invalid."""
+    """Serialize an MCP result, or raise ActFailed if it is too large or invalid.
+
+    `lost` is the fault code for that error.
+    """
     try:
         return await long_json.write(answer, bytes_max=bytes_max)
     except MalformedInput as malformed:

@@ -42,7 +42,7 @@ class MetricsService:
     Args:
         status: returns the state of the node.
         spent: returns whether payments are stopped, and what each agent spent today.
-        database: of the node.
+        database: the node's database.
     """
 
     def __init__(

@@ -386,7 +386,10 @@ def _prepare_restored_state(staged: Home, facts: dict[str, Any]) -> int:
 
 
 def _install(staged: Path, home: Path) -> None:
-    """Move the staged files into `home`. The key goes last, so an interruption leaves no node."""
+    """Move the restored files from `staged` into `home`.
+
+    The node's key is moved last, so that an interrupted restore does not look like a complete node.
+    """
     stamp = time.time_ns() // 1_000_000
     for folder, _, _ in os.walk(staged):
         _sync(Path(folder))

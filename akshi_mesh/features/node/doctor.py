@@ -204,7 +204,7 @@ def _self_test(config: "Config", host: "HostReport") -> "Iterator[Finding]":
 
 
 def _workspaces(config: "Config", host: "HostReport") -> "Iterator[Finding]":
-    """Check the workspace jail. Success is reported only if an agent has a workspace."""
+    """Check the sandbox for coding agents' workspaces. Report success only if an agent has one."""
     if host.programs.level != "full":  # already reported by the "programs" finding
         return
     from sandbox.runtimes.native import workspace_jail

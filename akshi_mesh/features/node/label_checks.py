@@ -14,10 +14,13 @@ if TYPE_CHECKING:
 def label_findings(
     agents: Sequence["AgentSpec"], secrets: Sequence[tuple[str | None, str]]
 ) -> Iterator["Finding"]:
-    """Report each agent without labels that reads untrusted text and private data, and can send.
+    """Report the agents that a prompt injection could make leak private data.
 
-    This is the owner's choice, so the finding still passes. `secrets` holds an (agent, host) pair
-    for each secret, where the agent is None if every agent may use the secret.
+    Such an agent reads untrusted text and private data, can send data out, and has data-flow labels
+    turned off. That is the owner's choice, so the finding is not a failure.
+
+    `secrets` holds an (agent, host) pair for each secret, where the agent is None if every agent
+    may use the secret.
     """
     for spec in agents:
         for warning in unbound_warnings(spec.labels.allow if spec.labels else ()):

@@ -49,7 +49,10 @@ def examined(home: "Home", config: "Config", *, at_ms: int) -> "MachineReport":
 def isolation_at_start(
     config: "Config", host: "HostReport", *, may_boot: bool = False
 ) -> "list[IsolationInfo]":
-    """Return the isolation available for each tier. A test microVM boots only if `may_boot`."""
+    """Return the isolation available for WebAssembly components, native programs and microVMs.
+
+    A test microVM boots only if `may_boot` is true.
+    """
     programs = _programs(config.agents, host)
     microvms = _microvms(config, programs, may_boot=may_boot)
     return [_components(config, host), programs, microvms]

@@ -50,9 +50,10 @@ SECTIONS: Final = {"notify": NotifyConfig}
 def with_kept_defaults(
     config: Config, kept: Callable[[str, str, Defaults | None], Defaults | None]
 ) -> Config:
-    """Return `config` with [notify] using an older release's defaults, if its webhook keeps them.
+    """Return `config` with [notify] set to an older release's defaults, where those still apply.
 
-    `kept` looks up that release. An explicit `defaults` setting takes precedence.
+    A webhook that predates an upgrade can keep its release's defaults; `kept` looks up that
+    release. An explicit `defaults` setting takes precedence.
     """
     notify = config.section(NotifyConfig)
     release = kept("webhook", "", None) if notify.webhook else None  # 0.3 had no such key

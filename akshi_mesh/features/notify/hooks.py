@@ -14,7 +14,7 @@ def fill_commands(hooks: CommandHooks) -> None:
 
 
 def note_webhook(session: Session) -> None:
-    """Print a note and a hint if [notify] has a webhook."""
+    """If a webhook is configured, warn that subscribed devices still receive notifications."""
     from akshi_mesh.cli import output
     from akshi_mesh.errors import OperatorError
     from akshi_mesh.features.notify.config import NotifyConfig

@@ -45,7 +45,9 @@ class TaskEventPoller:
     _asked: dict[bytes, str] = field(default_factory=dict)  # open tasks, with their question's id
 
     def poll(self, *, long_s: float, details: bool = False) -> Iterator[tuple[NotifyEvent, bool]]:
-        """Yield `(event, is_open)` for each change. `is_open` is False when a question closes.
+        """Yield `(event, is_open)` for each task change since the last poll.
+
+        `is_open` is False when an agent's question no longer needs a reply.
 
         Without `details`, a question that may contain private data is not quoted.
         """

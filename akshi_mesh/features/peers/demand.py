@@ -13,7 +13,7 @@ VISIT_S: Final = 900.0
 
 
 def link_for_tasks(node: NodeContext) -> None:
-    """Connect to peers that have envelopes in the task outbox, including from before a restart."""
+    """Connect to peers for which task messages are queued, including from before a restart."""
     links = node.links
     outbox = node.tasks.outbox
 

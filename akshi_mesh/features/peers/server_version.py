@@ -10,7 +10,7 @@ _NUMBERS: Final = re.compile(r"([0-9]{1,6})\.([0-9]{1,6})\.([0-9]{1,6})")
 
 
 def is_unsafe(version: str) -> bool:
-    """Return True if `version` is known to be unsafe on a public port.
+    """Return True if this nats-server version is known to be unsafe on a public port.
 
     >>> [is_unsafe(v) for v in ("2.9.10", "2.11.14", "2.12.4", "2.12.5-RC.1", "2.15.1", "")]
     [True, False, True, False, False, False]

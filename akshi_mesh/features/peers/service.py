@@ -120,7 +120,7 @@ class PeersService:
         return sum(not is_ignored for *_, is_ignored in self._rows())
 
     def warnings(self) -> Iterator[str]:
-        """Yield a line for `akshi-node status` while nodes wait for a decision."""
+        """Yield a status warning while unknown nodes are waiting to be accepted or ignored."""
         if count := self.waiting:
             nodes = "1 unknown node wants" if count == 1 else f"{count} unknown nodes want"
             yield f"{nodes} to connect: akshi-node peers pending"
@@ -201,5 +201,8 @@ def build(node: NodeContext) -> PeersService:
 
 
 def _bucket(source: str) -> str:
-    """Return the eviction group for a source address. All local addresses share one group."""
+    """Return the network that `source` is grouped under when pending peers must be evicted.
+
+    All local addresses share one group.
+    """
     return site_of(source) or ""

@@ -77,7 +77,7 @@ class Claims:
         return min((at for at in times if at > now), default=math.inf)
 
     def is_due(self, member: bytes, agent: str, now: float) -> bool:
-        """Return whether `member` should be queried about `agent` again."""
+        """Return whether it is time to ask a pool member again how much capacity `agent` has."""
         question = self._questions.get(agent, {}).get(member)
         return question is None or question.again_s <= now
 
@@ -120,7 +120,10 @@ class Claims:
         return None if question is None else question.room
 
     def is_gathering(self, members: Iterable[bytes], agent: str, now: float) -> bool:
-        """Return whether a normally responsive member's reply is still worth waiting for."""
+        """Return whether to keep waiting for any of `members` to report its capacity for `agent`.
+
+        Members that have been too slow to respond are not waited for.
+        """
         questions = self._questions.get(agent, {})
         is_awaited = False
         for member in members:

@@ -78,12 +78,12 @@ def obstacle_of(standings: Mapping[bytes, Standing | NoResponseReason]) -> Obsta
 
 
 def stored_obstacle(why: str) -> Obstacle | None:
-    """Recover the obstacle from a finished task's stored reason text."""
+    """Parse a finished pool task's reason text into the cause for which no member took it."""
     return _ENDS.get(pool_end_in(why))
 
 
 def remedy(queue: OrderQueue, obstacle: Obstacle | None, *, grant: str, fill: str) -> str:
-    """Return a hint for fixing `obstacle`, or "" if there is none.
+    """Return a hint for fixing `obstacle`, the reason why no pool member takes a task, or "".
 
     Args:
         queue: the task's queue.

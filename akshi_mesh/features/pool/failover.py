@@ -23,7 +23,7 @@ Lost = dict[tuple[OrderQueue, frozenset[bytes]], list[bytes]]
 
 
 class Failover:
-    """Detects unresponsive pool members, so that their movable tasks can be reassigned.
+    """Detects unresponsive pool members, so that tasks that allow it can be reassigned.
 
     Attributes:
         lost: the IDs of the tasks to move, keyed by queue and by the members that already had them.
@@ -54,7 +54,10 @@ class Failover:
             self._heard_s[member] = now
 
     def poll(self, now: float) -> Iterator[tuple[bytes, str]]:
-        """Recompute `lost` if due, and yield (member, agent name) for each member to probe."""
+        """Yield (member, agent name) for each quiet pool member that needs a liveness probe.
+
+        Also update `lost`, the tasks to reassign. Does nothing until the next poll is due.
+        """
         if now < self.deadline < math.inf:
             return
         bound = self._table.bound()

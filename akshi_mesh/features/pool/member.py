@@ -151,7 +151,10 @@ class PoolMember:
                     pause_s = min(pause_s, ABLE_S)
 
     def _tell(self, agent: str) -> bool:
-        """Notify one waiting sender per free slot. Return True if more should be notified later."""
+        """Tell one waiting task sender about each free slot of `agent`.
+
+        Return True if more senders should be notified later.
+        """
         room = self.room(agent)
         askers = self._askers[agent]
         now = trio.current_time()

@@ -43,7 +43,10 @@ def offer_subject(tag: str, agent: str, sender: str) -> str:
 
 @dataclass(eq=False, repr=False)
 class Offers:
-    """Publishes and claims pool offers. `is_free` returns whether a local agent has capacity."""
+    """Finds free pool members by publishing work offers at brokers, and responds to such offers.
+
+    `is_free` returns whether a local agent has capacity.
+    """
 
     me: bytes
     _: KW_ONLY
@@ -60,7 +63,7 @@ class Offers:
         self._budget = TokenBucket(burst=ALL_CLAIMS_PER_S, per_s=ALL_CLAIMS_PER_S, now_s=0.0)
 
     async def find(self, tag: str, agent: str, count: int) -> set[bytes]:
-        """Publish `count` work offers at each broker, and return the claimants' keys."""
+        """Publish `count` work offers at each broker. Return the keys of the nodes that respond."""
         found: set[bytes] = set()
 
         async def offer(session: BrokerSession) -> None:
@@ -87,12 +90,12 @@ class Offers:
             self.regroup()
 
     def regroup(self) -> None:
-        """Schedule an update of the queue group subscriptions."""
+        """Schedule an update of the NATS subscriptions that bring work offers to free agents."""
         for changed in self._sessions.values():
             changed.set()
 
     async def serve(self, session: BrokerSession) -> NoReturn:
-        """Stay subscribed to the queue groups of agents with capacity, until cancelled."""
+        """Subscribe to work offers at a broker for each agent with capacity, until cancelled."""
         session.subscribe(f"akshi.claim.{self._name}.*.*", self._take_claim)
         groups: dict[tuple[str, str], Callable[[], None]] = {}  # the unsubscribe functions
         try:
@@ -126,7 +129,7 @@ class Offers:
             self.regroup()
 
     def _take_claim(self, claim: BrokerMessage) -> None:
-        """Accept the first claim for an open offer, and ignore the rest."""
+        """Handle a node's response to one of our work offers. Only the first response counts."""
         rest, _, name = claim.subject.rpartition(".")
         if name in self._open and (key := key_of_name(rest.rpartition(".")[2])):
             self._open.pop(name)(key)

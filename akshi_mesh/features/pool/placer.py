@@ -41,7 +41,10 @@ _NEVER: Final = {Standing.NO_RIGHT, Standing.NO_AGENT}
 
 @dataclass(slots=True)
 class _Search:
-    """A queue's member search state. `member_list` is None unless a search had to fetch it."""
+    """The state of the search for pool members that can run one queue's tasks.
+
+    `member_list` is None unless a search had to fetch the full list of members.
+    """
 
     began_s: float | None = None  # start of the running search
     ended_s: float = -math.inf  # end of the last unsuccessful search
@@ -120,7 +123,7 @@ class Placer:
         self.members_changed()
 
     def link_room(self, peer: bytes) -> None:
-        """Do nothing: a dropped query is retried."""
+        """Do nothing when a link can send again, because dropped capacity queries are retried."""
 
     def link_down(self, peer: bytes) -> None:
         self._claims.forget(peer)
@@ -172,7 +175,7 @@ class Placer:
         self._wake_at = min(self._wake_at, self._claims.deadline(began_s))
 
     def _watch(self, now: float) -> None:
-        """Probe the members that have movable tasks, to check that they are alive."""
+        """Check that the pool members that hold reassignable tasks are still alive."""
         for member, agent in self.failover.poll(now):
             if member == self.me or member in self.linked:
                 self.ask(member, RoomMessage(agent, NUMBER_MAX))  # never a real query's number
@@ -270,7 +273,7 @@ class Placer:
         self._wake()
 
     def _give_up_if_hopeless(self, queue: OrderQueue) -> None:
-        """Fail the queued tasks if every node with the tag has permanently refused them."""
+        """Fail the tasks in `queue` if every member of its pool has permanently refused them."""
         standings = self.standings(queue)
         if _NEVER.issuperset(standings.values()) and (standings or not self.may_join()):
             self._give_up(queue, explanations.why_unplaced(queue, standings))

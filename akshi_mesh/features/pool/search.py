@@ -51,12 +51,10 @@ class MemberSearch:
     async def search(
         self, queue: OrderQueue, count: int, members: Callable[[], Collection[bytes]]
     ) -> set[bytes] | None:
-        """Connect to members for `count` queued tasks.
+        """Find and connect to pool members that could run `count` tasks from `queue`.
 
-        `members` returns those already connected.
-
-        Returns:
-            The keys on the member list, or None if claims found enough members.
+        `members` returns those already connected. Return None if enough members responded to work
+        offers. Otherwise, fetch and return the keys of all the pool's members.
         """
         before = set(members())
         claims = await self.offers.find(queue.tag, queue.agent, min(count + 1, OFFERS_MAX))
@@ -75,7 +73,7 @@ class MemberSearch:
         return member_list
 
     async def dial(self, keys: Collection[bytes]) -> None:
-        """Dial the keys that were not tried recently, and wait briefly for the links."""
+        """Connect to the nodes in `keys` that were not tried recently, waiting only briefly."""
         ends = {key: trio.Event() for key in self._new(keys)}
         if len(self._tried) > TRIED_MAX:
             self._tried.clear()

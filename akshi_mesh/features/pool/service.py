@@ -32,7 +32,7 @@ RESULTS_S: Final = 10.0  # wait for the last acknowledgments; senders may be off
 
 @dataclass(eq=False, repr=False)
 class PoolService:
-    """Drains this node, and explains why pool tasks have not been assigned."""
+    """Stops this node from taking pool tasks on request, and explains unassigned pool tasks."""
 
     member: PoolMember
     placer: Placer

@@ -16,9 +16,10 @@ ONE_RULE = 'a schedule needs exactly one rule: every = "15m", cron or on_journal
 
 @dataclass(frozen=True, slots=True)
 class ScheduleConfig:
-    """[agents.schedule]: one rule, and the text of the tasks that it starts.
+    """[agents.schedule]: when to start an agent's tasks, and their text.
 
-    An invalid rule is parsed as None, so `check` reports a missing rule separately.
+    The trigger is one of `every`, `cron` and `on_journal`. An invalid trigger is parsed as None, so
+    `check` reports a missing one separately.
     """
 
     every: Interval | None = None
@@ -44,7 +45,7 @@ AGENT_SECTIONS: Final = {"schedule": ScheduleConfig}
 
 
 def check(root: Section, config: Config) -> None:
-    """Report schedules without a rule, and those for a journal that this node does not have."""
+    """Report schedules that have no trigger, or are triggered by an unknown journal."""
     # Each agent has a journal with its own name.
     known = {journal.name for journal in config.journals} | {spec.name for spec in config.agents}
     schedules = config.of_agents(ScheduleConfig)

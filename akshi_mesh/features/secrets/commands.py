@@ -122,7 +122,7 @@ def _answer(session: Session, rows: Sequence[SecretInfo], what: str) -> None:
 
 
 def _print_secret(rows: Sequence[SecretInfo], *, what: str) -> None:
-    """Print a secret's bindings, and warn if it is revoked or weakly protected."""
+    """Print where a secret may be sent, and warn if it is revoked or weakly protected."""
     for row in rows:
         state = "" if row.state == "ready" else f" ({row.state})"
         who = row.agent or "every agent"

@@ -116,7 +116,9 @@ def judge(value: str) -> None:
 
 @dataclass(frozen=True, slots=True)
 class Held:
-    """A secret binding and its value, or `why` it has none. The repr omits the value.
+    """A secret's value and its binding (where it may be sent), or `why` the value is missing.
+
+    The repr omits the value.
 
     `source` is `box` (the vault), `$VARIABLE`, or `none` for a configured binding with no value.
     """
@@ -145,7 +147,9 @@ class Held:
 def all_held(
     vault: Vault, sources: tuple[SecretSource, ...], environ: Mapping[str, str]
 ) -> dict[SecretBinding, Held]:
-    """Return all bindings. One in the vault overrides the same one in the configuration.
+    """Return every secret binding (where a secret may be sent) with its value.
+
+    A binding in the vault overrides the same one in the configuration.
 
     A configured binding only gets a vault value that was stored for exactly that binding, so
     editing the file cannot redirect a secret to another endpoint.
@@ -192,7 +196,7 @@ def passed_variables(config: Config) -> tuple[str, ...]:
 
 @dataclass(eq=False, repr=False)
 class KnownSecrets:
-    """All secret bindings and values, with a combined search for detecting them."""
+    """All secrets and where they may be sent, with a matcher that detects their values in data."""
 
     vault: Vault
     _: KW_ONLY
@@ -210,12 +214,15 @@ class KnownSecrets:
         self.refresh()
 
     def refresh(self) -> None:
-        """Reload the bindings after the vault has changed."""
+        """Reload the secrets and their allowed endpoints after the vault has changed."""
         self.held: Mapping[SecretBinding, Held] = all_held(self.vault, self.sources, self.environ)
         self._fresh_until_ms = 0
 
     def change(self, sources: tuple[SecretSource, ...], passed: tuple[str, ...] = ()) -> None:
-        """Apply new sources. Dropped values stay redacted for a day, or until a restart."""
+        """Switch to the secrets of a reloaded configuration.
+
+        Values that are no longer in use stay redacted for a day, or until a restart.
+        """
         before = self._in_use()
         self.sources = sources
         self.passed = passed
@@ -246,7 +253,7 @@ class KnownSecrets:
         return self._search
 
     def search_for_others(self, passwords: frozenset[str] = frozenset()) -> Search:
-        """Return a search for all unguessable values, plus the guessable ones in `passwords`.
+        """Return a matcher for all hard-to-guess secrets, plus those named in `passwords`.
 
         Other guessable values are left out entirely, so not even timing can confirm a guess.
         """
@@ -260,7 +267,7 @@ class KnownSecrets:
         return self._for_others[passwords]
 
     def _renew(self) -> None:
-        """Rebuild the search and the endpoint index if a value has changed or expired."""
+        """Rebuild the secret matcher and endpoint index if a secret has changed or expired."""
         now_ms = self.now_ms()
         if now_ms >= self._fresh_until_ms:
             self._gone = [gone for gone in self._gone if gone.until_ms > now_ms]
@@ -274,7 +281,7 @@ class KnownSecrets:
             self._fresh_until_ms = min((value.until_ms for value in values), default=math.inf)
 
     def is_sent_to(self, name: str, url: Url) -> bool:
-        """Return whether the secret `name` is, or recently was, bound to `url`."""
+        """Return whether `url` is, or recently was, an allowed endpoint for the secret `name`."""
         return any(
             (rule.scheme, rule.host, rule.port) == (url.scheme, url.host, url.port)
             and rule.covers_path(url.path)
@@ -299,7 +306,10 @@ class KnownSecrets:
         return Redactor(search, with_parts=True).text(text)
 
     def cleaned_for_others(self, text: str) -> str:
-        """Redact `text` for a peer. Guessable values are left, so that no guess is confirmed."""
+        """Redact secrets from `text` before it goes to a peer.
+
+        Easily guessed secrets are left in, because redacting one would confirm the peer's guess.
+        """
         search = self.search_for_others()
         return Redactor(search).text(text) if search.watches else text
 
@@ -430,7 +440,7 @@ class SecretRevocations:
 
 @dataclass(slots=True)
 class SecretUse:
-    """The number of uses since the start of the node, and the time of the last one."""
+    """How often a secret has been used since the node started, and when it was last used."""
 
     count: int = 0
     last_ms: int = 0
@@ -457,7 +467,7 @@ class Broker:
 
     @property
     def held(self) -> tuple[Held, ...]:
-        """Return every binding with its value, or with the reason why it has none."""
+        """Return each secret's allowed endpoints, with its value or why the value is missing."""
         return tuple(self.known.held.values())
 
     def names_for(self, agent: str, url: Url, method: str) -> tuple[str, ...]:
@@ -576,7 +586,7 @@ class Broker:
             log.warning("audit.unavailable", why=str(unavailable), hint=unavailable.hint)
 
     def _forget(self) -> None:
-        """Delete retired values from disk once they no longer need to be redacted."""
+        """Delete secrets' previous values from disk once they no longer need to be redacted."""
         try:
             self.known.vault.forget_retired(self.known.now_ms())
         except (Unavailable, KeyFileError) as failure:

@@ -230,7 +230,7 @@ class SecretsService:
         return self.listed(name)
 
     def listed(self, name: str | None = None) -> list[SecretInfo]:
-        """Return all bindings, or those of `name`, sorted by name and endpoint."""
+        """List where each secret, or only `name`, may be sent, sorted by name and endpoint."""
         held = [h for h in self.broker.held if name in {None, h.binding.name}]
         held.sort(key=lambda h: (h.binding.name, h.binding.place, h.binding.agent or ""))
         return [self._info(each) for each in held]
@@ -254,7 +254,7 @@ class SecretsService:
                     yield Lack(state="no-secret", why=why, hint=hint)
 
     def _known(self, name: str) -> tuple[SecretBinding, ...]:
-        """Return a secret's existing bindings, for use when it is set without an endpoint."""
+        """Return where a secret may already be sent, for when it is set without an endpoint."""
         written = tuple(
             source.binding
             for source in self.sources
@@ -281,7 +281,7 @@ class SecretsService:
                     )
 
     def _place(self, name: str, endpoint: str | None) -> str:
-        """Normalize `endpoint` and check that `name` is bound to it. Return "" for None."""
+        """Normalize `endpoint` and check that the secret `name` has it. Return "" for None."""
         places = {h.binding.place for h in self.broker.held if h.binding.name == name}
         if not places:
             raise NotFound(f"no secret {name[:64]!r}", hint=LIST)
@@ -361,7 +361,7 @@ class SecretsService:
 
 
 def _clash(binding: SecretBinding, other: SecretBinding) -> bool:
-    """Return True if both bindings could apply to the same header of a request."""
+    """Return True if two secret bindings could both set the same header of one HTTP request."""
     return (
         binding.place == other.place
         and binding.agent == other.agent

@@ -110,7 +110,7 @@ class SecretEntry:
 
 @dataclass(frozen=True, slots=True)
 class _Values(Record):
-    """The encrypted part of an entry."""
+    """The encrypted part of a secret's entry in the vault."""
 
     value: str = field(repr=False)
     retired: tuple[Retired, ...]
@@ -118,7 +118,7 @@ class _Values(Record):
 
 @dataclass(frozen=True, slots=True)
 class _SealedEntry(Record):
-    """One secret in the file."""
+    """One secret as it is stored in the vault file."""
 
     name: str
     bindings: Annotated[tuple[StoredBinding, ...], Length(1, BINDINGS_MAX)]
@@ -159,7 +159,7 @@ def dump(entries: Iterable[SecretEntry], lock: Lock, key: bytes, *, draw: Draw) 
 
 
 def read_lock(data: bytes) -> Lock:
-    """Return the key description from the vault file contents `data`.
+    """Parse the vault file contents `data`, and return how to obtain its encryption key.
 
     Raises:
         NewerFormat: the file was written by a later release.
@@ -503,7 +503,7 @@ def _stretched(passphrase: Callable[[], str] | None, salt: bytes) -> bytes:
 
 
 class Vault:
-    """The secrets of a home. `locked` is the reason why no value is available, or empty."""
+    """A node's encrypted secret store. `locked` is why it cannot be decrypted, or empty."""
 
     def __init__(self, path: Path, keys: KeySource) -> None:
         self._path = path

@@ -41,7 +41,10 @@ Facts = dict[str, Any]
 
 
 class Remote:
-    """A conversation used like a git remote. It was started by `device`, or else by this node."""
+    """A coding agent's workspace for one conversation, which is used like a git remote.
+
+    `device` is the owner's node that started the conversation, or None for this node.
+    """
 
     def __init__(
         self, session: Session, target: str, conversation: str, timeout: str, device: str | None

@@ -8,7 +8,9 @@ from akshi_mesh.features.task.repository import Repository
 
 @dataclass(eq=False, repr=False)
 class BranchHints:
-    """Builds hints for the owner's `branch`. `tracking` is the ref with the last fetched work.
+    """Suggests git commands for reconciling the owner's `branch` with a coding agent's work.
+
+    `tracking` is the ref that points to the most recently fetched work.
 
     Attributes:
         push: the command that pushes this branch.

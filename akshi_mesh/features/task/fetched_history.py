@@ -14,7 +14,7 @@ from akshi_mesh.features.task.repository import AGENT_EMAIL, JOINED, Repository
 
 
 def workspace_tip(repository: Repository, commit: str) -> str:
-    """Return the agent's own commit behind `commit`, skipping merges that `extend` added."""
+    """Return the agent's commit that `commit` stands for, skipping merges added by checkouts."""
     if not commit:
         return ""
     # One checkout adds at most two merges: for the tracking ref and for the branch.
@@ -25,9 +25,11 @@ def workspace_tip(repository: Repository, commit: str) -> str:
 
 
 def extend(repository: Repository, earlier: str, tip: str, known: Sequence[str]) -> str:
-    """Return a commit with the files of `tip` that also descends from `earlier`, if that is safe.
+    """Return a commit with the files of the agent's `tip` to which `earlier` can fast-forward.
 
-    Otherwise return `tip`. `known` lists the offered commits that exist in the workspace.
+    If the agent rewrote its own commits since `earlier` was fetched, this creates a merge of the
+    two. If they diverged in any other way, `tip` is returned unchanged. `known` lists local commits
+    that the agent's workspace also has.
     """
     git = repository.git
     if not earlier or git.is_ancestor(earlier, tip):

@@ -159,7 +159,7 @@ class ForgetService:
             self._retry_now()
 
     def link_room(self, _peer: bytes) -> None:
-        """Do nothing, because unsent requests are retried on a timer."""
+        """Do nothing when a link can send again, because unsent requests are retried on a timer."""
 
     def link_down(self, peer: bytes) -> None:
         self._asked.pop(peer, None)
@@ -209,7 +209,7 @@ class ForgetService:
                 self.send(peer, replace(message, is_done=is_done).encode())
 
     async def _send_requests(self) -> None:
-        """Send each peer its first pending deletion request whose tasks have ended."""
+        """Send each peer its next request to delete a conversation whose tasks have all ended."""
         if self._db.value("SELECT 1 FROM forget_requests LIMIT 1") is None:
             self._next_s = math.inf
             self._may_wait = False

@@ -45,7 +45,7 @@ def quarantine(owner: Git, git_dir: Path) -> Iterator[Git]:
 def checked_pack(
     git: Git, bundle: bytes, tip: str, *, have: Sequence[str], head: str, is_partial: bool
 ) -> bytes:
-    """Check `bundle` in the quarantine `git`, and return a pack of the objects that `tip` needs.
+    """Validate a git bundle in the temporary repository `git`; return a pack of what `tip` needs.
 
     `have` lists the commits that the agent was told to leave out, and `head` is the owner's current
     commit, if any. Raises GitFailed if the bundle is malformed, incomplete or too large.

@@ -47,7 +47,10 @@ class GitCommit:
 
     @property
     def is_snapshot(self) -> bool:
-        """Whether this commit was generated during a fetch, so the workspace may not store it."""
+        """Whether this commit was generated while fetching an agent's work.
+
+        Such a commit may not exist in the agent's workspace.
+        """
         return self.is_of_agent and self.subject in {UNCOMMITTED, ALL_CHANGES, JOINED}
 
     @property
@@ -90,7 +93,7 @@ class Repository:
         return [commit for commit in found if commit in present]
 
     def commits_among(self, ids: Sequence[object]) -> list[str]:
-        """Return the untrusted `ids` that are commits here. This also works in a partial clone."""
+        """Filter the untrusted `ids` to commits in this repository, even in a partial clone."""
         with quarantine(self.git, self._common) as inner:
             return inner.commits_among(ids)
 

@@ -203,7 +203,10 @@ class TaskService:
         return await self._wait_ended(self.mesh.tasks.views.get(task_id, "sent"), wait_s)
 
     def _submit(self, new_task: NewTask, now: Moment) -> bytes | Exception:
-        """Store a task and return its id. A refusal changes nothing and is returned, not raised."""
+        """Store a new task and return its id, or return the exception if it is refused.
+
+        Raising would roll back the other changes in the shared transaction.
+        """
         blobs = self.blobs if SCHEME in new_task.parts else None
         try:
             if blobs is not None:
@@ -240,7 +243,7 @@ class TaskService:
         return await self._wait_ended(self.mesh.tasks.views.get(view.id, view.role), wait_s)
 
     def _reply(self, new_reply: NewReply, holder: bytes) -> Exception | None:
-        """Store a reply. A refusal changes nothing and is returned, not raised."""
+        """Store a reply to an agent's question. Return None, or the exception if it is refused."""
         blobs = self.blobs if SCHEME in new_reply.parts else None
         try:
             if blobs is not None:
@@ -634,7 +637,10 @@ def _text_of(parts: Iterable[Mapping[str, Any]]) -> str:
 def report_waits(
     node: NodeContext, supervisor: Supervisor, asking: Callable[[], Iterable[bytes]]
 ) -> None:
-    """Set up reporting of wait reasons to senders. `asking` returns the tasks awaiting approval."""
+    """Set up telling senders why their tasks are waiting.
+
+    `asking` returns the tasks that are waiting for approval.
+    """
     is_held = node.tasks.running.why_held
     reporter = WaitReporter(
         node.mesh, node.tasks, supervisor, asking=asking, is_held=is_held, clock=now

@@ -33,14 +33,20 @@ CALLS_MAX: Final = 2 * STARTED_MAX  # calls per task that can still add text
 
 @dataclass(slots=True)
 class _CallText:
-    """The length and checksum of one call's streamed text, to recognize it in a later attempt."""
+    """The length and checksum of the text that one host call has streamed.
+
+    They identify text that is streamed again when the task is retried.
+    """
 
     length: int = 0
     checksum: int = 0
     checksum_again: int = 0  # covers the part that has been repeated so far
 
     def add(self, text: str, offset: int) -> bytes | None:
-        """Return the unseen part of `text`, or None if the repeated part differs from before."""
+        """Record streamed `text` that starts at `offset`, and return the part not seen before.
+
+        Return None if the part that repeats earlier text does not match it.
+        """
         known = self.length - offset
         again, new = (part.encode(errors="replace") for part in (text[:known], text[known:]))
         if known:
@@ -63,7 +69,7 @@ class _Writer:
         self._done = -1  # the calls up to this number have no more text
 
     def take(self, number: int, text: str, offset: int) -> str:
-        """Add a call's text, and return the redacted text that is now safe to send.
+        """Add text streamed by host call `number`. Return the redacted text that is safe to send.
 
         Raises AuditUnavailable if a redaction cannot be recorded.
         """
@@ -97,7 +103,7 @@ class ConversationAdapter:
 
     Attributes:
         redactor: returns a new secret redactor for the given agent.
-        label_bits: see `NodeHooks`.
+        label_bits: returns the kinds of data that a task has read, or None if not tracked.
     """
 
     mesh: SyncEngine

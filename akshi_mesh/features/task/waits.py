@@ -26,7 +26,10 @@ POLLED_MAX: Final = 256  # per agent; later tasks are reported once they move up
 
 @dataclass(eq=False, repr=False)
 class WaitReporter:
-    """Reports wait reasons to task senders. Start it with ``await nursery.start(reporter.run)``."""
+    """Tells the senders of tasks why their tasks are waiting.
+
+    Start it with ``await nursery.start(reporter.run)``.
+    """
 
     mesh: SyncEngine
     store: TaskStore

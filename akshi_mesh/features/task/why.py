@@ -264,7 +264,7 @@ class Explainer:
         return f"{progress} on {'this node' if is_here else self.name_of(view.peer)}"
 
     def _reported_wait_text(self, view: TaskView) -> tuple[str, str]:
-        """Return (reason, hint) for the wait that the agent's node last reported."""
+        """Return (reason, hint) for why a task is waiting, as its agent's node last reported."""
         wait = _reported_wait(view)
         if not wait or (wait is WaitReason.APPROVAL and not self._is_open_on_peer(view)):
             return "", ""  # `_waits_here` has more detail on local approval requests
@@ -286,7 +286,10 @@ class Explainer:
         return status_text(view.progress) == HELD
 
     def wait_reason(self, view: TaskView, why: str) -> WaitReason | None:
-        """Return the wait reason that the agent's node reported, if `why` is its display text."""
+        """Return the `WaitReason` that the message `why` describes, or None.
+
+        Only the reason that the agent's node last reported for the task is considered.
+        """
         wait = _reported_wait(view)
         return wait if wait and why == self.placed(view, wait) else None
 
@@ -426,7 +429,7 @@ class Explainer:
         return f"{self.name_of(peer)} was revoked, so no answer will come" if is_out else ""
 
     def _not_posted(self, view: TaskView) -> str:
-        """Return why a queued task was not sent by mail, or an empty string."""
+        """Return why a queued task has not reached its peer's mailbox at a broker, or ""."""
         mail = self.mesh.tasks.mail
         if view.delivery is not DeliveryStatus.QUEUED or not mail.serves(view.peer):
             return ""
@@ -506,7 +509,7 @@ class Explainer:
         )
 
     def _other_envelope(self, any_id: str) -> Why | None:
-        """Explain the id of a result or cancellation that a peer has not acknowledged yet."""
+        """Explain the unacknowledged task result or cancellation with this id, or return None."""
         if len(any_id) != ID_DIGITS or not set(any_id) <= set("0123456789abcdef"):
             return None
         found = find_offered(self.database, bytes.fromhex(any_id))

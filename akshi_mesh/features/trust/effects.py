@@ -279,7 +279,9 @@ class TrustEffects:
         self._do(partial(self.mesh.handle_task_event, TrustLost(key)))
 
     def _accept_forks(self, before: TrustStore, after: TrustStore) -> None:
-        """Durably apply the journal forks that the owner newly accepted in `after`.
+        """Unhide the entries of authors whose conflicting journal histories were just accepted.
+
+        `before` and `after` are the old and new trust stores. The change is durable.
 
         A failure is raised rather than deferred, because startup does not reapply them.
         """
@@ -337,7 +339,7 @@ class Revocations:
         self.link_room(peer)
 
     def link_room(self, peer: bytes) -> None:
-        """Continue sending revocations to `peer` until its link is full."""
+        """Continue sending key revocations to `peer` until its send queue is full."""
         while peer in self._last_sent:
             page = self.database.rows(
                 "SELECT author, data FROM revocations WHERE author > ? ORDER BY author LIMIT ?",

@@ -68,7 +68,10 @@ class ListRank(Record):
 
 @dataclass(frozen=True, slots=True)
 class FleetEvent(Record):
-    """A FLEET message body. `asks` requests the receiver's membership and list versions."""
+    """A message with which peers exchange fleet memberships and revocation lists.
+
+    `asks` requests the receiver's membership and the versions of its lists.
+    """
 
     BYTES_MAX: ClassVar = LIST_BYTES_MAX + CHAIN_BYTES_MAX + 256
     VALUES_MAX: ClassVar = 32
@@ -90,13 +93,15 @@ class _Peer:
 
 
 class FleetLinks:
-    """The `MemberExchange` of the transport, and a `LinkObserver`.
+    """Exchanges fleet memberships and revocation lists with connected peers and over brokers.
+
+    Implements the transport's `MemberExchange`, and `LinkObserver`.
 
     Args:
         me: the key of this node.
-        trust: has the fleets, and the book of members.
+        trust: provides the trusted fleets and their known members.
         send: queues a message; False if the link is full.
-        is_too_old: returns True if a peer is known to be of a release without fleets.
+        is_too_old: returns True if a peer is known to run a release without fleet support.
         is_of_fleet: returns True if a broker has the accounts of this node's fleet.
     """
 
@@ -233,7 +238,10 @@ class FleetLinks:
     # --- brokers ----------------------------------------------------------------------------------
 
     async def serve(self, session: BrokerSession) -> None:
-        """Receive all trusted fleets' revocation lists. A registrar also serves its own."""
+        """Receive the trusted fleets' revocation lists through a broker, until cancelled.
+
+        If this node is a fleet's registrar, it also serves that fleet's list.
+        """
         while True:
             changed = self._changed.watch()
             async with trio.open_nursery() as nursery:

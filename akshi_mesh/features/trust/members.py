@@ -136,7 +136,7 @@ class MemberBook:
         return own.tags
 
     def join(self, chain: bytes, *, name: str | None = None) -> Membership:
-        """Make `chain` the membership of this node, and let the members of its fleet connect.
+        """Join a fleet with the membership certificate `chain`, and let its members connect.
 
         Raises:
             IdentityError: the chain is not valid for this node now, or `name` is taken.
@@ -199,14 +199,20 @@ class MemberBook:
         return next(filter(self._is_valid, found), found[0] if found else None)
 
     def sponsor_of(self, key: bytes) -> bytes:
-        """Return the key of a fleet member's shared quota bucket, or `key` for a non-member."""
+        """Return the key that a node's resource usage is counted under.
+
+        A fleet's members share a fixed number of such keys. Any other node uses its own `key`.
+        """
         member = self.last_of(key)
         if member is None:
             return key
         return hashlib.sha256(b"akshi share" + member.fleet + bytes([member.share])).digest()
 
     def why_not(self, key: bytes, chain: bytes) -> str | None:
-        """Return why `chain` is not a valid membership for `key`, or None. Stores nothing."""
+        """Return why the certificate `chain` does not prove `key`'s fleet membership, or None.
+
+        Nothing is stored.
+        """
         try:
             self._check(key, chain)
         except IdentityError as refusal:
@@ -214,7 +220,10 @@ class MemberBook:
         return None
 
     def take(self, key: bytes, chain: bytes) -> str | None:
-        """Store `chain` unless a newer one is known. Return why it is not valid, or None."""
+        """Store the fleet membership certificate `chain` for `key`, unless a newer one is known.
+
+        Return why the certificate is invalid, or None if it is valid.
+        """
         try:
             if (shown := self._check(key, chain)) is not None:
                 self._keep(shown)
@@ -252,7 +261,10 @@ class MemberBook:
         self._swept_ms = now_ms
 
     def _check(self, key: bytes, chain: bytes) -> Membership | None:
-        """Verify `chain` and return its membership, or None if not newer. Raises IdentityError."""
+        """Verify the certificate `chain`, and return the fleet membership that it proves.
+
+        Return None if it is not newer than the stored one. Raises IdentityError.
+        """
         known = self.get(key)
         if known is not None and chain == self.chain_of(key):
             return None
@@ -297,7 +309,10 @@ class MemberBook:
         return self._counts[fleet]
 
     def _make_room(self, fleet: bytes) -> int:
-        """Evict expired members if a fleet is full and return its count, or raise TrustRefused."""
+        """Make room to store another member of `fleet`, and return how many are stored.
+
+        At the limit, expired members are evicted. Raises TrustRefused if that does not free a slot.
+        """
         if self._count(fleet) >= MEMBERS_MAX:
             ended = self._members(
                 "INDEXED BY members_end WHERE until_ms <= ? AND fleet = ? LIMIT ?",
@@ -389,7 +404,7 @@ class MemberBook:
         return _voids(self.revocations(member.fleet), member)
 
     def _newly_out(self, before: RevocationList | None, after: RevocationList) -> list[bytes]:
-        """Return the stored keys that `after` revokes, and `before` did not."""
+        """Return the known members' keys that are revoked by the list `after`, but not `before`."""
         found = set(after.keys - before.keys if before else after.keys)
         for invitation in after.invitations - before.invitations if before else after.invitations:
             found.update(self._keys("invitation = ?", invitation))

@@ -118,7 +118,10 @@ class TrustManager:
         return self.members.get(key) if self._store.fleets else None
 
     def _lines(self, key: bytes, agent: str | None = None) -> tuple[TagLine, ...]:
-        """Return a member's tag rules, optionally only those that allow tasks to `agent`."""
+        """Return the permission rules that apply to a fleet member through its tags.
+
+        With `agent`, return only the rules that allow tasks to that agent.
+        """
         member = self._member(key)
         if member is None:
             return ()
@@ -183,7 +186,10 @@ class TrustManager:
         return self.command_of(self._store.fleets[member.fleet], tag)
 
     def command_of(self, fleet: Fleet, tag: str) -> str:
-        """Return the `trust add` prefix for a fleet tag. Peers see it, so it has no petname."""
+        """Return the start of the `trust add` command that gives permissions to a fleet's `tag`.
+
+        The command is shown to peers, so it never uses the owner's private name for the fleet.
+        """
         own = self.members.own
         is_public = own is not None and (own.fleet, own.appointment.name) == (fleet.key, fleet.name)
         return f"akshi-node trust add {fleet if is_public else fleet.did} --tag {shlex.quote(tag)}"
@@ -392,7 +398,7 @@ class TrustManager:
 
 @lru_cache(maxsize=1_024)
 def _merge_rules(lines: tuple[TagLine, ...]) -> TagLine:
-    """Merge tag rules into one that has all their permissions and capabilities."""
+    """Merge several fleet tags' rules into one with all their permissions and capabilities."""
     rights = frozenset().union(*(line.rights for line in lines))
     return TagLine(
         EVERY_MEMBER, rights, reduce(Scope.join, (line.scope for line in lines), NOTHING)
@@ -484,7 +490,7 @@ class PeerPolicy:
 
 
 class WorkPermissions:
-    """Computes a task's permissions from who it runs for. The gate asks on every host call.
+    """Computes a task's permissions from who it runs for. It is consulted on every host call.
 
         task from DID X:   X's entry, grant or tags  ∩  each hop in the trust file  ∩  its own scope
 

@@ -260,7 +260,7 @@ class TrustService(TrustManager):
         return author
 
     def accept_fork(self, who: str) -> None:
-        """Make the entries that an author wrote after a fork visible again."""
+        """Unhide the journal entries that `who` wrote after signing two conflicting histories."""
         author = self.find(who)
         if not self._has_forked(author):
             raise NotFound(

@@ -25,7 +25,9 @@ class WorkspaceSizes:
         self._begun.pop(directory, None)
 
     async def measure(self, directory: Path, used_ms: int | None) -> None:
-        """Measure `directory` unless its cached size is current. `used_ms` is None while in use.
+        """Measure the disk usage of the workspace `directory`, unless its cached size is current.
+
+        `used_ms` is when the workspace was last used, or None while it is in use.
 
         If this is cancelled, the thread keeps running, and `of` returns its result later.
         """

@@ -45,7 +45,7 @@ class _Unsupported(Exception):
 
 @cache
 def load(dialect: str) -> None:
-    """Import what `dialect` needs, which takes seconds."""
+    """Import the SDK modules for the provider API format `dialect`. This takes seconds."""
     client = httpx2.AsyncClient(transport=httpx2.AsyncBaseTransport(), trust_env=False)
     model: Any = _chat_model(dialect, "any/model", "http://provider.invalid", client, {})
     # The SDKs import these at their first use.

@@ -25,7 +25,10 @@ _AFTER_THESE_NO_PATH = frozenset({"-m", "-c", "-e"})
 
 @dataclass(slots=True)
 class PathRights:
-    """The paths that a server may read and write. With `yes`, any path it mentions is readable."""
+    """Collects the paths that a new MCP server may read and write.
+
+    With `yes`, paths in its arguments and environment become readable without a prompt.
+    """
 
     yes: bool
     dialog: Dialog
@@ -109,7 +112,7 @@ def absolute(written: str) -> str:
 
 
 def variables(of_recipe: Mapping[str, str], flags: Sequence[str], dialog: Dialog) -> dict[str, str]:
-    """Merge a recipe's environment variables with `--env`, filling in any placeholders."""
+    """Merge an MCP server's documented environment variables with `--env`; fill in placeholders."""
     found = dict(of_recipe)
     for name, has_value, value in (flag.partition("=") for flag in flags):
         found[name] = value if has_value else "<missing>"
@@ -121,7 +124,7 @@ def variables(of_recipe: Mapping[str, str], flags: Sequence[str], dialog: Dialog
 
 
 def headers(of_recipe: Mapping[str, str], flags: Sequence[str], dialog: Dialog) -> dict[str, str]:
-    """Merge a recipe's HTTP headers with `--header`, filling in any placeholders."""
+    """Merge an MCP server's documented HTTP headers with `--header`, and fill in placeholders."""
     given = {name.strip(): value.strip() for name, _, value in (f.partition(":") for f in flags)}
     named = {name.lower() for name in given}
     found = {name: text for name, text in of_recipe.items() if name.lower() not in named} | given

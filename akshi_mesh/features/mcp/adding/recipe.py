@@ -66,7 +66,7 @@ def from_text(text: str, name: str, variables: Mapping[str, str]) -> Recipe:
 
 
 def from_argv(argv: Sequence[str]) -> Recipe:
-    """Build a recipe from a command or a single URL. Raises UsageError."""
+    """Build an MCP server's launch settings from a command or a single URL. Raises UsageError."""
     if len(argv) > 2 and argv[0] in {"cmd", "cmd.exe"} and argv[1].lower() == "/c":
         argv = argv[2:]
     if not argv or not argv[0]:
@@ -84,7 +84,10 @@ def from_argv(argv: Sequence[str]) -> Recipe:
 
 
 def from_json(text: str, name: str, variables: Mapping[str, str]) -> Recipe:
-    """Return the only server in `text`, or the one called `name`. Raises UsageError."""
+    """Parse the JSON `text` and return its only MCP server, or the one called `name`.
+
+    Raises UsageError.
+    """
     text = _FENCE.sub("", text).strip()
     try:
         found = jsonc.read(f"{{{text}\n}}" if text.startswith('"') else text)

@@ -138,7 +138,10 @@ def give(setup: ServerSetup, agent: str, name: str, other: str) -> None:
 
 
 def remove(setup: ServerSetup, agent: str, name: str) -> Path | None:
-    """Remove a server and its package, pins and secrets. Return its data directory, if any."""
+    """Remove an MCP server with its package, tool approvals and secrets.
+
+    Return its data directory, if it has one.
+    """
     with changing(setup.config_path) as edit:
         key_path = _known_key_path(edit, agent, name)
         old = edit.get(key_path)
@@ -232,7 +235,10 @@ class _Entry:
         }
 
     def put(self, edit: ConfigEdit, table: Mapping[str, Any]) -> Mapping[str, Any]:
-        """Put the server into `edit`, and return the table that it replaces, or an empty one."""
+        """Add the MCP server's TOML `table` to the pending configuration change `edit`.
+
+        Return the table that it replaces, or an empty one.
+        """
         agent = self._agent
         new = self._new
         edit.check()
@@ -387,7 +393,11 @@ def _usual_variables(package: Package | None, data: Path) -> dict[str, str]:
 def proposed_reads(
     texts: Mapping[str, str], dialog: Dialog, *, yes: bool, before: Sequence[str] = ()
 ) -> list[str] | None:
-    """Return the tools that are annotated as read-only if the owner confirms, otherwise None."""
+    """Ask the owner to confirm which MCP tools are read-only. Return them, or None if declined.
+
+    The candidates are the tools annotated as read-only in their definitions (`texts`), and those in
+    `before`.
+    """
     proposed = [
         name for name, text in texts.items() if name in before or operations.hints_reading(text)
     ]
@@ -486,7 +496,7 @@ def _append(edit: ConfigEdit, agent: str, table: Mapping[str, Any]) -> None:
 
 
 def _forget_rules(edit: ConfigEdit, agent: str, name: str) -> None:
-    """Remove the allow rules for a server name, so that a new server cannot inherit them."""
+    """Remove the allow rules for the MCP server `name`, so a later namesake cannot inherit them."""
     of_labels = [("labels", key) for key in ("allow", "trusted", "public")]
     for keys in (("approval", "mcp", "allow"), *of_labels):
         key_path = (*edit.agent(agent), *keys)
@@ -526,7 +536,10 @@ def _secret_prefix(agent: str, server: str) -> str:
 
 
 def servers_folder() -> Path:
-    """Return the directory for servers. It is outside the home, which servers must not see."""
+    """Return the directory in which MCP servers are installed.
+
+    It is outside the node's home directory, which servers must not see.
+    """
     return data_folder("akshi-mcp")
 
 

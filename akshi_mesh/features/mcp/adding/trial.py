@@ -116,7 +116,7 @@ async def _tried(
     hidden: Sequence[str],
     trusted: Sequence[str],
 ) -> ServerTrial:
-    """Start the agent's only server, using throwaway pins and audit log."""
+    """Test-run the agent's only MCP server, with temporary tool approvals and audit log."""
     given = _GivenSecrets(secrets)
     with closing(Database.open(MEMORY, schemas=())) as database:
         database.create(SCHEMA)

@@ -126,7 +126,7 @@ def _context(
 
 
 def _with_client(context: StepContext, found: Discovery, options: LoginOptions) -> StepContext:
-    """Return `context` with the client that the owner has registered, if there is one."""
+    """Return the OAuth `context` with the pre-registered client from `options`, if there is one."""
     if not options.client_id:
         return context
     client = RegisteredClient(

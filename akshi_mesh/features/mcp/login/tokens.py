@@ -66,7 +66,7 @@ class _IssuerDown(RequestFailed):
 
 @dataclass(eq=False, repr=False)
 class Logins:
-    """The logins of all servers."""
+    """The OAuth credentials for all remote MCP servers."""
 
     database: Database
     _: KW_ONLY
