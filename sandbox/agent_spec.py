@@ -98,7 +98,7 @@ class McpServerSpec:
         env_secrets: Environment variables filled from the vault, with their secret names.
         ask: Which calls need approval: decided by "risk", all "writes" (every tool that the owner
             has not confirmed as read-only), or "always".
-        world: What it can access, for labels: the owner's "own" data, the public "web", or "both".
+        world: For data flow checks, what it can access: "own" data, the public "web", or "both".
     """
 
     GONE: ClassVar[Mapping[str, str]] = {
@@ -408,12 +408,15 @@ class AgentSpec:
 
     @property
     def repository_name(self) -> str:
-        """The workspace name used in permissions and labels, with unsafe characters as `_`."""
+        """The git repository's name, for use in permissions and data flow labels.
+
+        Unsafe characters are replaced with `_`.
+        """
         return re.sub(r"[^A-Za-z0-9._-]", "_", mount_name(self.workspace))
 
     @property
     def keeps_slots(self) -> bool:
-        """Whether waiting tasks also count against the `workers` limit."""
+        """Whether tasks that are blocked in a wait still count against the `workers` limit."""
         return self.has_workers or self.workers > 1 or not self.release_defaults.overlaps
 
     @property
@@ -448,7 +451,7 @@ class AgentSpec:
 
     @property
     def is_pinned(self) -> bool:
-        """Whether the configuration pins the component by its CID."""
+        """Whether the configuration pins the agent's code to one content hash (CID)."""
         return self.wasm_cid is not None
 
     def _check_name(self) -> None:

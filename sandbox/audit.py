@@ -313,7 +313,7 @@ class AuditCoalescer:
         return [*written, record]
 
     def due(self, now_ms: int) -> list[AuditRecord]:
-        """Remove and return the merged records whose window has closed by `now_ms`."""
+        """Remove and return the merged audit records whose one-second window ended by `now_ms`."""
         over = [kind for kind, fold in self._open.items() if fold.is_over(now_ms)]
         return [record for kind in over for record in self._close(kind)]
 
@@ -358,7 +358,10 @@ class AuditWriter:
         return True
 
     def flush(self, now_ms: int) -> None:
-        """Write the merged records whose window has closed. Raises `AuditUnavailable`."""
+        """Write the merged audit records whose one-second window has ended.
+
+        Raises `AuditUnavailable`.
+        """
         self._write(self._coalescer.due(now_ms))
 
     def close(self) -> None:

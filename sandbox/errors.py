@@ -243,9 +243,9 @@ class ModelRefused(ActFailed):
 
 @contextmanager
 def after_the_act() -> Iterator[None]:
-    """Change the code of any `PortRefused` raised in the block to `unknown`.
+    """Give any `PortRefused` raised in the `with` block the error code `unknown`.
 
-    Use this once an action has happened, since every other code promises that nothing did.
+    Wrap code that runs after a side effect, because all other codes promise that nothing happened.
     """
     try:
         yield
@@ -264,7 +264,7 @@ class RequestFailed(ActFailed):
 
 
 class ChangesLost(ActFailed):
-    """A task's staged database changes were lost.
+    """A task's uncommitted database changes were lost.
 
     Raised by a statement or the commit. The task must fail, even if the guest continues.
     """
@@ -383,7 +383,10 @@ class AgentBusy(SandboxError):
 
 
 class ZygoteLost(SandboxError):
-    """The zygote process exited, along with its workers. It restarts automatically, so retry."""
+    """The zygote (the process that forks workers) exited, along with its workers.
+
+    It restarts automatically, so the caller should retry.
+    """
 
     def __init__(self, *, why: str) -> None:
         super().__init__(f"zygote lost: {why}")

@@ -104,7 +104,7 @@ def answer_bytes_max(function: str) -> int:
 
 
 class FrameKind(IntEnum):
-    """The type of a frame, as its type byte."""
+    """The type of a message between the node and a worker process, encoded as one byte."""
 
     READY = 1
     RUN = 2
@@ -137,7 +137,10 @@ _FAULT_KINDS: Final = tuple(FaultKind)
 
 @dataclass(frozen=True, slots=True)
 class AttemptLimits:
-    """The limits of one attempt. `memory_bytes` applies to each of the `memories`."""
+    """The resource limits for one attempt at a task.
+
+    `memories` limits the number of WebAssembly memories, and `memory_bytes` the size of each.
+    """
 
     fuel: int
     memory_bytes: int = 16 << 20
@@ -152,9 +155,10 @@ class AttemptLimits:
 
 @dataclass(frozen=True, slots=True)
 class Ready:
-    """The worker has loaded the component. `jailed` is true if it is fully confined.
+    """A worker's message that it has loaded the agent. `jailed` is true if it is fully sandboxed.
 
-    A template process sets `early_call` to the import that made a host call, if any.
+    If a Python agent made a host call while it was being imported, `early_call` describes that
+    import.
     """
 
     jailed: bool
@@ -182,7 +186,10 @@ class BodySink(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """The host call `number` of this attempt, counted from 0; byte arguments are `json_cbor`."""
+    """A worker's message that asks the node to run a host function.
+
+    `number` counts the calls of one attempt from 0. Bytes arguments are JSON encoded as CBOR.
+    """
 
     number: int
     function: str
@@ -199,7 +206,10 @@ class Call:
 
     @classmethod
     def of_guest(cls, number: int, function: str, arguments: tuple[str | int, ...]) -> Self:
-        """Return the frame for a guest's call. Only workers call this: it parses JSON."""
+        """Build the message for an agent's host call.
+
+        This parses the agent's untrusted JSON, so only worker processes may call it.
+        """
         kinds = FUNCTIONS[function]
         assert len(kinds) == len(arguments), "a call with too few or too many arguments"
         chars_max = arguments_bytes_max(function)
@@ -235,7 +245,7 @@ class Answer:
 
 @dataclass(frozen=True, slots=True)
 class GuestReturned:
-    """The guest has returned: a result if `ok`, else its error text."""
+    """A worker's message that the agent's code returned: a result if `ok`, else an error text."""
 
     ok: bool
     text: str
@@ -244,7 +254,7 @@ class GuestReturned:
 
 @dataclass(frozen=True, slots=True)
 class Faulted:
-    """The attempt crashed without producing a result."""
+    """A worker's message that the attempt at a task crashed without producing a result."""
 
     kind: FaultKind
     why: str

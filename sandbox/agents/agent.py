@@ -157,7 +157,7 @@ class AgentAudit:
         self._agent_context.note(AuditEvent.ADMITTED, code="", detail=detail, task=None)
 
     def violated(self, detail: str, why: str, task: TaskRun | None = None) -> None:
-        """Record that a worker violated its jail, and stop the agent."""
+        """Record that a worker process violated the rules of its sandbox, and stop the agent."""
         try:
             self._agent_context.note(
                 AuditEvent.VIOLATION, code="violation", detail=detail, task=task
@@ -319,7 +319,10 @@ class Agent:
 
     @contextlib.contextmanager
     def storing(self, task_id: bytes) -> Iterator[None]:
-        """Keep the task's lock on the agent's data until the block has stored its outcome."""
+        """Hold the task's lock on the agent's database and journal until the `with` block exits.
+
+        The caller stores the task's outcome inside the block.
+        """
         self._unstored.add(task_id)
         try:
             yield
@@ -346,13 +349,14 @@ class Agent:
 
     @property
     def capacity(self) -> int:
-        """The number of tasks that can be in progress, including those waiting without a slot."""
+        """The number of tasks that can be in progress at a time, whether running or waiting."""
         return self._slots.total + min(len(self._overlapping), OVERLAPPING_MAX)
 
     @property
     def task_slots(self) -> int:
-        """The number of concurrent `run_task` calls to make, including waiting and prefetched
-        tasks.
+        """The number of `run_task` calls that the caller should keep in flight.
+
+        It covers running tasks, waiting tasks, and some that are queued in advance.
         """
         workers = self._slots.total
         overlapping = min(len(self._overlapping), OVERLAPPING_MAX)
@@ -460,13 +464,17 @@ class Agent:
         self.try_again()
 
     def restart(self) -> None:
-        """Replace all workers immediately. Running tasks are replayed from their stored results."""
+        """Replace all of the agent's worker processes immediately.
+
+        Running tasks start over, and reuse the stored results of their earlier host calls.
+        """
         self._pool.dismiss_all()
         self._end_sessions(Ending.RESTARTED)
 
     async def restart_in_order(self, on_restart: Callable[[], None]) -> None:
-        """Drain in-flight external calls, then restart the agent unless it was stopped in the
-        meantime.
+        """Restart the agent once its in-flight external calls have finished.
+
+        The restart is skipped if the agent is stopped in the meantime.
         """
         acts = self._agent_context.host_context.ports.acts
         was_paused = self._is_paused
@@ -770,7 +778,7 @@ class Agent:
         return AttemptInterrupted(why) if self._node_stops else AttemptFailed("agent-stopped", why)
 
     def _broken(self, broken: WorkerBroken, task: TaskRun) -> bool:
-        """Handle a failed worker; return whether it had violated its jail."""
+        """Handle a failed worker process, and return whether it violated its sandbox."""
         if broken.is_violation:
             self._records.violated(broken.why, broken.why, task)
             return True
@@ -794,7 +802,9 @@ class Agent:
     # Loading the agent's code.
 
     def _admit(self, image: Image) -> None:
-        """Use `image` for new workers, if it is approved and the audit log records its admission.
+        """Start new workers from the prepared code `image`, if the owner has approved it.
+
+        The admission must first be recorded in the audit log.
 
         Raises:
             AgentUnavailable: The image was not admitted, and the agent is held or stopped.
@@ -860,9 +870,10 @@ def _traced(outcome: Outcome, attempt: Attempt) -> Outcome:
 
 
 def _worker_owner(task: TaskRun) -> str:
-    """Return the key for worker reuse: the task's delegation chain, originator and client.
+    """Return a key that identifies who requested `task`, for deciding which workers it may reuse.
 
-    The sender comes first, because the other hops are only its unverified claims.
+    The key lists the nodes that delegated the task, its originator and its API client. The direct
+    sender comes first, because the other nodes are only its unverified claims.
     """
     nodes = dict.fromkeys(hop.partition("/")[0] for hop in (task.sender, *task.chain))
     client = client_in(task.chain)

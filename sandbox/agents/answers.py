@@ -53,7 +53,7 @@ class AnswerMemory:
     Attributes:
         is_closed: The attempt was interrupted, so faults of its open calls are not real results.
         is_replayed: False for a workspace task, which is never replayed. Its result bodies are
-            not stored; instead, its job mark records whether it had side effects.
+            not stored; instead, a marker records whether it had side effects.
     """
 
     def __init__(self, store: CallMemory, task_id: bytes) -> None:
@@ -80,7 +80,7 @@ class AnswerMemory:
         return not self._unstored
 
     def may_have(self, number: int) -> bool:
-        """Return False if it is known that no earlier attempt reached call `number`."""
+        """Return whether an earlier attempt may have stored a result for host call `number`."""
         return number <= self._new_from
 
     def whole_from(self, first: int) -> Iterator[Answer]:
@@ -98,7 +98,10 @@ class AnswerMemory:
             yield Answer(number, answer)
 
     def recall(self, request: Request, *, is_started: bool) -> RememberedAnswer | WaitMark | None:
-        """Return what an earlier attempt stored under the request's call number, or None."""
+        """Return the result or wait marker that an earlier attempt stored for this host call.
+
+        Return None if there is none. `is_started` means that the call is asynchronous.
+        """
         number = request.number
         if not self.may_have(number):
             return None
@@ -131,7 +134,7 @@ class AnswerMemory:
         return calls
 
     def remember(self, request: Request, answer: bytes) -> None:
-        """Buffer a call's result, and write the buffer if a transaction is open."""
+        """Buffer a host call's result for replay, and write the buffer if a transaction is open."""
         if not self.is_replayed and answer[:1] != b"f" and may_act(request):
             self._mark_act()
         if self._transaction is None and self.is_closed:
@@ -174,7 +177,10 @@ class AnswerMemory:
 
     @contextmanager
     def storing(self, marks: list[tuple[Request, WaitMark]]) -> Iterator[None]:
-        """Write all buffered results and `marks` in the same transaction as the block."""
+        """Run the `with` block in a transaction that also writes the buffered host call results.
+
+        `marks` pairs each call that is still waiting with a placeholder to store for it.
+        """
         self.begin(durable=False)
         self._is_read_stored = False
         try:
@@ -190,18 +196,19 @@ class AnswerMemory:
         self._marked.update(request.number for request, _ in marks)
 
     def note_read(self, number: int, answer: str) -> None:
-        """Keep the full result of a read call in memory, if it fits within READ_CHARS_MAX.
+        """Keep the full result of a read-only host call in memory, within READ_CHARS_MAX.
 
-        The database only has its hash, and `store_read` needs the full text if the task is parked.
+        The database only has its hash. `store_read` needs the full text if the task is suspended.
         """
         if self._read_chars + len(answer) <= READ_CHARS_MAX:
             self._read[number] = answer
             self._read_chars += len(answer)
 
     def store_read(self) -> None:
-        """Replace stored hashes with the full results. Call this inside `storing`.
+        """Store the full results of read-only host calls, in place of their hashes.
 
-        A task can be parked for days, so reading its files and rows again could give other data.
+        A task can be suspended for days, so reading its files and rows again could give other data.
+        Call this inside `storing`.
         """
         for number, answer in self._read.items():
             self._store.conclude(self._task_id, number, whole(answer))
@@ -216,7 +223,7 @@ class AnswerMemory:
         self._is_durable = durable
 
     def commit(self) -> bool:
-        """Commit, and return whether the transaction was opened as durable."""
+        """Commit the open transaction, and return the `durable` flag that was passed to `begin`."""
         assert self._transaction is not None, "commit without begin"
         transaction = self._transaction
         self._transaction = None

@@ -139,7 +139,7 @@ _CODES = {
 
 
 class Attempt:
-    """One attempt at a task. Handles the guest's host calls."""
+    """One attempt at running a task. Handles the calls that the agent's code makes to the node."""
 
     def __init__(self, agent_context: AgentContext, task: TaskRun, module_cid: str = "") -> None:
         self.agent_context = agent_context
@@ -292,7 +292,7 @@ class Attempt:
         )
 
     def stored_from(self, number: int) -> list[AnswerFrame]:
-        """Return a batch of results stored by earlier attempts, starting at call `number`."""
+        """Return a batch of the host call results of earlier attempts, from call `number` on."""
         if not self._answers.may_have(number):
             return []
         # If storage fails, the call itself reports the error.
@@ -301,9 +301,10 @@ class Attempt:
         return []
 
     def rest(self, waiting: WaitTerms, *, stores_read: bool = False) -> None:
-        """Persist the results so far and the start time of each open call. Raises PortRefused.
+        """Checkpoint a waiting task: store its host call results and when pending calls began.
 
-        With `stores_read`, also store the files and rows that were read, as parking does.
+        With `stores_read`, store the files and rows that it read in full, instead of their hashes.
+        Raises PortRefused.
         """
         with self.context.storing(list(self.context.calls.values())):
             if stores_read:
@@ -350,8 +351,9 @@ class Attempt:
         return await in_thread(partial(read_request, call, is_held=is_held), share.charge)
 
     def trace(self, end: tuple[str, str]) -> bytes | None:
-        """Return the encoded trace to store with the outcome, or None if too large or not
-        recorded.
+        """Serialize the recording of this attempt's host calls and of its outcome, `end`.
+
+        Return None if the calls were not recorded, or if the recording is too large.
         """
         if self._answered_calls is None:
             return None
@@ -466,7 +468,9 @@ class Attempt:
         reply: object,
         refused: PortRefused | AuditUnavailable | None,
     ) -> Perform | Prepare | Ask | WaitForDisk:
-        """Run the gate's generator `script` until it yields a step that may block, and return it.
+        """Run `script`, the generator that handles a host call, up to a step that may block.
+
+        Return that step for the caller to await.
 
         Raises:
             StopIteration: The script finished. The exception's value is the call's result.
@@ -482,7 +486,7 @@ class Attempt:
                 refused = failure
 
     def _take(self, step: Step[Any], call: OpenHostCall) -> object:
-        """Execute a non-blocking step that the gate's generator yielded, and return its result."""
+        """Execute a non-blocking I/O step of a host call, and return the step's result."""
         match step:
             case Recall(number):
                 return self._recall(number)
@@ -686,7 +690,7 @@ class _StartedCall:
 
 @dataclass(slots=True, eq=False)
 class WorkerSession(Generic[CallerT]):
-    """Exchanges frames with a worker for the duration of one task."""
+    """Exchanges messages with a worker process for the duration of one task."""
 
     worker: Worker
     attempt: CallerT
@@ -699,7 +703,10 @@ class WorkerSession(Generic[CallerT]):
     _sending: trio.Lock | None = None  # serializes writes to a native agent
 
     def park(self) -> None:
-        """Cancel the open calls without responding. The task's next attempt reissues them."""
+        """Suspend the task by cancelling its pending host calls without responding to them.
+
+        The task's next attempt makes those calls again.
+        """
         assert self.nursery is not None, "a call is open"
         self.nursery.cancel_scope.cancel()
 
@@ -776,16 +783,16 @@ class WorkerSession(Generic[CallerT]):
         return outcome
 
     async def _wait_acts_ended(self) -> None:
-        """Wait for a lost worker's in-flight external calls, so the next attempt has their results.
+        """Wait for the external calls that were in flight when the worker process died.
 
-        `end` interrupts them.
+        This lets the task's next attempt reuse their results. `end` interrupts them.
         """
         for started in self._started.values():
             if started.is_outside:
                 await started.has_ended.wait()
 
     async def _serve_calls(self, frame: Frame) -> Frame:
-        """Handle calls starting with `frame`, and return the first frame that is not a call."""
+        """Serve the worker's host calls from `frame` on. Return the first non-call message."""
         while isinstance(frame, Call):
             if frame.is_started:
                 self._start(frame)

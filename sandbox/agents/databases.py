@@ -382,12 +382,12 @@ class Databases:
     # --- for host calls -------------------------------------------------------------------------
 
     async def query(self, agent: str, task_id: bytes, statement: Statement) -> str:
-        """Return rows as JSON. Raises ActFailed."""
+        """Run a SQL query on the agent's database, and return rows as JSON. Raises ActFailed."""
         session = self._session(agent, task_id)
         return _text(await self._ask(session, Verb.QUERY, statement.sql, statement.parameters))
 
     async def execute(self, agent: str, task_id: bytes, statement: Statement) -> str:
-        """Stage a change. Raises ActFailed."""
+        """Run a SQL write that stays uncommitted until the task ends. Raises ActFailed."""
         session = self._session(agent, task_id)
         if not session.has_write_lock:
             await self._acquire_write_lock(session)
@@ -440,7 +440,7 @@ class Databases:
         self._close_session(task_id, is_settled=True)
 
     def roll_back(self, task_id: bytes) -> None:
-        """Drop the staged changes of a task, and stop its current statement."""
+        """Discard a task's uncommitted database changes, and interrupt its current statement."""
         self._close_session(task_id, is_settled=False)
 
     def _close_session(self, task_id: bytes, *, is_settled: bool) -> None:
@@ -510,7 +510,10 @@ class Databases:
         return ended
 
     async def forget(self, agent: str, task_ids: Iterable[bytes]) -> None:
-        """Delete result rows returned by `ended`, once node.db has them. Raises ActFailed."""
+        """Delete the crash recovery copies of these tasks' results from the agent's database.
+
+        Call this once the node's own database has the results. Raises ActFailed.
+        """
         await self._ask_without_task(agent, Verb.FORGET, list(task_ids))
 
     def forget_later(self, agent: str) -> None:
@@ -559,7 +562,10 @@ class Databases:
         raise ActFailed(FaultCode.UNAVAILABLE, fault_reasons.DATABASE_BUSY)
 
     async def _ask(self, session: _Session, verb: Verb, *arguments: object) -> object:
-        """Send a request for a task. Raises ActFailed; for a commit, also ProcessLost."""
+        """Send a task's request to its database process, and return the response.
+
+        Raises ActFailed. A commit may also raise ProcessLost.
+        """
         database = session.database
         await database.take_turn()
         had_written = session.has_written

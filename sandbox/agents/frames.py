@@ -48,7 +48,7 @@ class FrameLog:
         return self._frames is not None
 
     async def send(self, worker: Worker, frame: Frame) -> None:
-        """Send `frame` to the worker, unless it already got it in a batch of stored results.
+        """Send `frame` to the worker, unless it is a replayed result that was sent in advance.
 
         Raises:
             WorkerLost: See `Worker.send`.
@@ -84,7 +84,7 @@ class FrameLog:
         return frame
 
     async def repeat(self, worker: Worker) -> None:
-        """Replay the log into a new worker, up to the latest call.
+        """Bring a new worker process to the old one's state by replaying the logged messages.
 
         Raises WorkerLost, Nondeterministic.
         """

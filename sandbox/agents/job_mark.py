@@ -22,7 +22,7 @@ _RESUMABLE: Final = b"r"  # followed by the resume count
 
 
 def mark_of(resumes: int) -> bytes:
-    """Encode the stored marker which says that a workspace task may resume if interrupted.
+    """Encode the stored marker that lets a task in a git workspace resume after an interruption.
 
     `resumes` is the number of times that the task has already resumed.
     """

@@ -86,9 +86,10 @@ class LabelTracker:
 
     @property
     def lasting_stores(self) -> tuple[str, ...]:
-        """The agent's data stores, such as its journal, that tainted this task.
+        """The agent's persistent stores from which this task read untrusted or private data.
 
-        They would also taint any other task that reads them.
+        One example is the journal. Any other task that reads these stores is tainted in the same
+        way.
         """
         return tuple(sorted(self._lasting))
 
@@ -161,7 +162,7 @@ class LabelTracker:
             self._port.keep(self._task.id, self.state)
 
     def before(self, flow: Flow) -> None:
-        """Copy the task's data flow label to whatever a host call may write, before it runs."""
+        """Before a host call runs, taint what it may write with the sources that the task read."""
         # The call may create the store. Initialize its label first, or it would look like unlabeled
         # legacy data.
         if flow.reads:

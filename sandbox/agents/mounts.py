@@ -33,7 +33,7 @@ _KINDS = {stat.S_IFDIR: "directory", stat.S_IFLNK: "link"}
 
 @dataclass(frozen=True, slots=True)
 class Mount:
-    """An allowed directory, and the real paths below it that agents may not see."""
+    """A directory that an agent may read, and the paths below it that stay hidden from agents."""
 
     root: str
     hidden: Sequence[str] = ()
@@ -111,7 +111,7 @@ class Mount:
         )
 
     def _is_hidden(self, found: os.stat_result) -> bool:
-        """Return whether the file also has a hard link in a hidden directory."""
+        """Return whether the file `found` has a hard link in a directory hidden from agents."""
         for home in self.hidden:
             for folder, _, names in os.walk(home):
                 for name in names:

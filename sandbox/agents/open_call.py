@@ -48,8 +48,8 @@ class OpenHostCall:
         is_replayed: An earlier attempt stored the call's complete result.
         needs_flush: A durable commit by this call may not be fsynced yet.
         has_rate: Whether the rate limit allows the call, or None until it is counted.
-        waiting: What the call is waiting for, while its task can be parked.
-        is_woken: A key in `waiting` was signaled since the call last polled.
+        waiting: What the call is waiting for, while its task can be suspended.
+        is_woken: An event that it waits for was signaled since the call last polled.
     """
 
     def __init__(self, shared: "TaskContext", request: Request, *, is_started: bool) -> None:
@@ -75,7 +75,10 @@ class OpenHostCall:
         self._woken: trio.Event | None = None
 
     async def prepare(self) -> None:
-        """Look up what the gate needs for its final decision. Raises PortRefused."""
+        """Fetch what is still needed to authorize the call, such as an MCP tool's schema.
+
+        Raises PortRefused.
+        """
         try:
             await self.request.call.prepare(self)
         except PortRefused:
@@ -84,7 +87,7 @@ class OpenHostCall:
         await self.wait_admitted()
 
     async def perform(self, target: str) -> str:
-        """Perform the call on the `target` that the gate checked, and return the result.
+        """Perform the host call on its already authorized `target`, and return the result.
 
         Raises:
             PortRefused: The call had no effect, or, with code `unknown`, may have had one.
@@ -187,7 +190,9 @@ class OpenHostCall:
     # --- waiting ----------------------------------------------------------------------------------
 
     def continue_from(self, mark: WaitMark) -> None:
-        """Restore the start time and rules of a wait that an earlier attempt stored in `mark`.
+        """Resume a wait that an earlier attempt at the task began and saved as `mark`.
+
+        This restores the wait's start time, and the agent configuration that applied then.
 
         The call is not counted against the rate limit a second time.
         """

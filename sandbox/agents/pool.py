@@ -88,7 +88,7 @@ class WorkerPool:
 
     @property
     def image(self) -> Image | None:
-        """The image from which new workers are started."""
+        """The agent's prepared code, from which new worker processes are started."""
         return self._image
 
     @property
@@ -106,7 +106,7 @@ class WorkerPool:
         return sorted({worker.pid for worker in (*self._fresh, *warm, *self._leased)})
 
     def take_image(self, image: Image) -> None:
-        """Start workers from `image` from now on; old workers get no new tasks."""
+        """Start workers from the prepared code `image`. Existing workers get no more tasks."""
         before = self._image
         self._image = image
         self.dismiss_all()
@@ -165,9 +165,9 @@ class WorkerPool:
         self._used.notify()
 
     async def lease(self, whose: str) -> Lease:
-        """Lease a worker for the originator `whose`, reusing a warm one if possible.
+        """Borrow a worker process, preferring an idle one that already served the caller `whose`.
 
-        Originators share workers only if the agent has `share_originators`.
+        Different callers share workers only if the agent has `share_originators`.
 
         Raises:
             AgentUnavailable: the agent has stopped.
@@ -184,7 +184,7 @@ class WorkerPool:
         return self._leased_out(worker, whose)
 
     async def lease_of(self, image: Image, whose: str) -> Lease:
-        """Start a worker for a single attempt, from an image other than the pool's.
+        """Start a single-use worker that runs `image`, another version of the agent's code.
 
         Raises:
             InvalidAgent, StartFailed, JailMissing: See `Runtime.start`.
@@ -200,9 +200,7 @@ class WorkerPool:
         return Lease(worker, whose, self._image, served)
 
     def give_back(self, lease: Lease, *, is_reusable: bool) -> None:
-        """Return a worker to the pool, or kill it if it is unusable, outdated or due for
-        recycling.
-        """
+        """Return a worker to the pool, or kill it if it is unusable, outdated or due to retire."""
         self._note_use()
         self._leased.remove(lease.worker)
         served = 0 if self._spec.command else lease.served + 1  # a native server keeps its state
@@ -215,7 +213,7 @@ class WorkerPool:
             _dismiss(self._warm.popleft().worker)
 
     def close(self) -> None:
-        """Kill all idle workers and release the image. Busy workers are left to their sessions."""
+        """Kill idle workers and release the agent's prepared code. Busy workers keep running."""
         self.dismiss_all()
         self.is_resting = False
         self.end_pause()

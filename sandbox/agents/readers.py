@@ -67,8 +67,9 @@ class ReaderLost(Exception):
 
 
 def reader_policy(hidden: Sequence[str], tesseract: str | None) -> JailPolicy:
-    """Return the reader's jail policy, which exposes Python, its libraries, `sandbox` and
-    tesseract.
+    """Return the sandbox policy for the process that extracts text from documents.
+
+    It exposes Python, its libraries, the `sandbox` package and the OCR program `tesseract`.
     """
     origins = [found.origin for name in _LIBRARIES if (found := find_spec(name))]
     directories = list(dict.fromkeys(str(Path(origin).parents[1]) for origin in origins if origin))
@@ -113,7 +114,11 @@ class _ReaderProcess:
         raise ProgramNotStarted("the reader", why=f"no response within {START_S_MAX:g} s")
 
     async def ask(self, request: ReadRequest, first: bytes, source: DocumentSource) -> bytes:
-        """Send `request` and return the response. Raises ReaderLost, or any error from `source`."""
+        """Ask the process to extract text from the file `source`, and return its response.
+
+        `first` is the file's first block; the process requests the others as needed. Raises
+        ReaderLost, or any error from `source`.
+        """
         self.page = 0
         asked = framed(ReaderFrame.REQUEST, json.dumps(request).encode())
         with trio.move_on_after(ANSWER_S_MAX):
@@ -176,7 +181,10 @@ class Readers:
         raise AssertionError("unreachable: the nursery ends only by raising")
 
     async def read(self, user: object, source: DocumentSource, start: int) -> bytes:
-        """Return the next sections of a file as JSON. Raises PortRefused."""
+        """Extract a document's text from section `start` on, and return it as JSON.
+
+        `user` identifies the requester. Different users never share a process. Raises PortRefused.
+        """
         first = await source.read(0, BLOCK_BYTES)
         request = ReadRequest(source.name, source.media_type, first.size, first.stamp, start)
         async with self._busy:
@@ -224,7 +232,10 @@ class Readers:
 
     @asynccontextmanager
     async def _started(self, scope: trio.CancelScope) -> AsyncIterator[_ReaderProcess]:
-        """Run a reader in the native jail, falling back to the worker jail."""
+        """Start a document reader process in the sandbox for native programs.
+
+        If that fails, start one that confines itself, as a WebAssembly worker does.
+        """
         if self._jail is None or not self._jail.is_known:
             self._jail = await trio.to_thread.run_sync(program.probe)
         policy = await trio.to_thread.run_sync(

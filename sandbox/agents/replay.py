@@ -34,7 +34,10 @@ class Replayed:
 
 
 class Rerun:
-    """A substitute for `Attempt` that serves a guest's host calls from a trace."""
+    """Replays a finished task by answering its host calls from a recording (trace).
+
+    It takes the place of `Attempt`.
+    """
 
     def __init__(self, agent_context: AgentContext, trace: Trace) -> None:
         self.agent_context = agent_context

@@ -29,9 +29,9 @@ _ROWS: Final = [[42]]
 
 @dataclass(slots=True)
 class SelfTestErrors:
-    """The error from each part of the self-test, or empty.
+    """The error message from each part of the sandbox self-test, or "" if there was none.
 
-    If the agent cannot start, no SQL runs.
+    The database part is skipped if the test agent cannot start.
     """
 
     agent: str = ""

@@ -187,7 +187,7 @@ class Supervisor:
         return any(runner.blocks_others(task_id) for runner in self._runners.values())
 
     def is_ready(self, agent: str) -> bool:
-        """Return whether the agent has a worker, or has only released its workers while idle."""
+        """Return whether the agent can run tasks: it has a worker, or only lacks one while idle."""
         runner = self._runners.get(agent)
         return runner is not None and runner.condition is Condition.READY
 
@@ -196,7 +196,7 @@ class Supervisor:
         return [task_id for runner in self._runners.values() for task_id in runner.waiting]
 
     def conditions(self) -> dict[str, Condition]:
-        """Return the condition of every agent, by name."""
+        """Return the lifecycle state of every agent, by name."""
         return {name: runner.condition for name, runner in self._runners.items()}
 
     def status(self) -> list[AgentStatus]:

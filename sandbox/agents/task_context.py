@@ -92,7 +92,7 @@ class Watched(Protocol):
         """Kill the worker. Runs in the deadline thread, so it must not use the event loop."""
 
     def abandon(self) -> None:
-        """Cancel the waiting call. Called on the loop, after `expire`."""
+        """Cancel the task's pending host call. Called on the event loop, after `expire`."""
 
 
 class TaskLease(Protocol):
@@ -136,7 +136,7 @@ class Deadlines:
 
     @contextmanager
     def watch(self, session: Watched) -> Iterator[None]:
-        """Expire `session` if its deadline passes within the block."""
+        """Kill the worker of `session` if its deadline passes during the `with` block."""
         with self._changed:
             self._watched.add(session)
         self.moved(session.deadline_s)
@@ -194,7 +194,7 @@ class Usage:
     failed_s: float = 0.0
 
     def add_fuel(self, fuel: int) -> None:
-        """Add the fuel used by a finished attempt."""
+        """Add a finished attempt's fuel, wasmtime's measure of executed instructions."""
         self.fuel += fuel
         self.fuel_last = fuel
 
@@ -257,7 +257,7 @@ class HostContext:
                     del self._watchers[key]
 
     def wake(self, key: bytes) -> None:
-        """Wake the open calls that wait for `key`."""
+        """Wake the pending host calls that are waiting for the event identified by `key`."""
         for on_wake in self._watchers.get(key, ()):
             on_wake()
 
@@ -277,7 +277,7 @@ class HostContext:
 
 
 class AgentContext:
-    """The state shared by one agent's calls: audit budget, event loop share and mounts."""
+    """The state shared by all host calls of one agent, such as its rate limits."""
 
     def __init__(self, host_context: HostContext, spec: AgentSpec) -> None:
         now_s = trio.current_time()
@@ -295,7 +295,10 @@ class AgentContext:
         self.former_rules: dict[str, Rules] = {}  # for waiting calls; see `name_rules`
 
     def name_rules(self, rules: Rules) -> str:
-        """Return a key under which a later attempt can look up `rules`, until the node restarts."""
+        """Remember a snapshot of the agent's configuration, `rules`, and return a key for it.
+
+        A later attempt at a task uses the key to restore it. Snapshots are only kept in memory.
+        """
         for name, known in self.former_rules.items():
             if known.agent is rules.agent and known.risks is rules.risks:
                 return name
@@ -307,7 +310,7 @@ class AgentContext:
 
     @property
     def rules(self) -> Rules:
-        """The agent's current configuration and risk table."""
+        """The agent's current configuration, together with the node's `[risk]` settings."""
         return Rules(self.spec, self.host_context.risks)
 
     def change(self, spec: AgentSpec) -> None:
@@ -322,7 +325,7 @@ class AgentContext:
     def note(
         self, event: AuditEvent, *, code: str, detail: str, task: TaskRun | None = None
     ) -> None:
-        """Record an event about the agent itself. Raises AuditUnavailable."""
+        """Write an audit record about the agent, not a host call. Raises AuditUnavailable."""
         record = AuditRecord.of_change(
             at_ms=self.host_context.wall_ms(),
             event=event,
@@ -376,7 +379,7 @@ class TaskContext:
 
     @property
     def tracker(self) -> LabelTracker | None:
-        """The tracker of the task's data flow label, or None if this attempt never used labels."""
+        """The tracker of the untrusted and private data that the task read, or None if unused."""
         if self._tracker is None and (self.agent_context.spec.labels or self.agent.labels):
             # Labels were turned on mid-task, so nothing is known about what the task already read.
             self._tracker = self._new_tracker()
@@ -466,7 +469,10 @@ class TaskContext:
         return replace(state, label=tracker.label, exit=exit, typed=typed)
 
     def _is_asked(self, number: int) -> bool:
-        """Return whether a resumed call has an outstanding approval from before a rule change."""
+        """Return whether host call `number` requested approval before the configuration changed.
+
+        This only applies to a call whose wait has been stored, so that it can be resumed.
+        """
         call = self.calls.get(number)
         approvals = self.ports.approvals
         if call is None or not call.is_marked or approvals is None or self.newer is None:
@@ -538,7 +544,7 @@ class TaskContext:
         return () if port is None else port.permissions(self.task)
 
     def grants(self) -> Grants:
-        """Return the grants whose daily spending limits apply to the task."""
+        """Return (party, daily spending limit) for each party on whose behalf the task runs."""
         return tuple((party.who, party.spend_per_day) for party in self.permissions())
 
     def _account(self, cost: Cost | None, permissions: tuple[Permissions, ...]) -> Account:
@@ -549,7 +555,10 @@ class TaskContext:
         return spend.account(self.task.agent, grants)
 
     def _count(self, capability: Capability, number: int) -> bool:
-        """Return whether the rate limit allows the call. Repeated checks count only once."""
+        """Count host call `number` against the capability's rate limit, and return whether it fits.
+
+        Checking the same call again does not count it twice.
+        """
         call = self.calls.get(number)
         if call is not None and call.has_rate is not None:
             return call.has_rate
@@ -632,16 +641,14 @@ class TaskContext:
     # --- waiting ----------------------------------------------------------------------------------
 
     def waits(self, call: OpenHostCall) -> None:
-        """Notify the task's worker lease that `call` has started waiting."""
+        """Report that `call` has started waiting, so that the task's worker can be released."""
         if self.worker_lease is not None:
             if not call.is_started or self.agent.command:
                 self.worker_lease.waits()
             self.worker_lease.notify()
 
     async def store_earlier_answers(self) -> None:
-        """Write buffered results in small batches, so the next transaction does not stall the
-        loop.
-        """
+        """Write buffered host call results in small batches, to avoid stalling the event loop."""
         share = self.agent_context.share
         has_more = True
         while has_more:
@@ -667,8 +674,9 @@ class TaskContext:
             call.is_marked = True
 
     def note_turn(self) -> None:
-        """If the task has exclusive use of the agent's data, record that in the open
-        transaction.
+        """Record that the task holds the lock on the agent's database and journal, if it does.
+
+        The record is written in the open transaction.
         """
         if self.has_turn and self.ports.parking is not None:
             self.ports.parking.note_turn(self.task.agent, self.task.id)
@@ -731,10 +739,10 @@ class TaskContext:
 
 
 def canonical(request: Request, target: str) -> bytes:
-    """Return the canonical form of a call, which an approval is bound to.
+    """Serialize a host call deterministically, so that an approval covers exactly this call.
 
-    It contains the guest's arguments and the resolved target, because a petname or a route may
-    later mean something else.
+    The result contains the agent's arguments and the resolved `target`, because the name of a peer
+    or model may later refer to something else.
     """
     arguments = request.call.shown_arguments or [
         guest_json.write(json_cbor.loads(argument)) if isinstance(argument, bytes) else argument

@@ -42,7 +42,7 @@ class AnsweredCall(Record):
 
 @dataclass(frozen=True, slots=True)
 class Trace(Record):
-    """The trace of one task.
+    """A recording of one task's input, host calls and outcome, from which it can be replayed.
 
     Attributes:
         sender, principal, message_json: The arguments to the guest's `run`, besides the id.

@@ -242,7 +242,7 @@ class WorkerLease:
         self._turn.on_wanted = self._changed.notify
 
     def waits(self) -> None:
-        """Start releasing the task's resources, because its guest is blocked on a call."""
+        """Start releasing the task's worker and concurrency slot, while it waits on a call."""
         if self._spec.command:
             self._attempt.rest_if_long()
             if self._program is not None and not self._spec.keeps_slots:
@@ -255,7 +255,7 @@ class WorkerLease:
                 self._free_slot()
 
     def notify(self) -> None:
-        """Recheck whether the task can be parked, because a call started waiting or finished."""
+        """Recheck whether the task can be suspended, after a host call blocked or finished."""
         self._changed.notify()
 
     async def _linger(self, scope: trio.CancelScope) -> None:
@@ -278,9 +278,10 @@ class WorkerLease:
                     await self._changed.wait()
 
     def _keep_s(self) -> float:
-        """Return how many seconds a waiting task may keep its process to avoid a costly replay.
+        """Return how many seconds a waiting task may keep its worker process.
 
-        Return 0 if a replay would be cheap, or if too many tasks already keep their processes.
+        A task that loses its process must later be replayed from the start. Return 0 if that would
+        be cheap, or if too many tasks already keep their processes.
         """
         is_costly = self._frames.calls > REPLAYED_CALLS_MAX or (
             self.computed_s > REPLAYED_S_MAX and _cpu_s(self.pid) > REPLAYED_S_MAX
@@ -359,9 +360,7 @@ class WorkerLease:
             self._pool.give_back(lease, is_reusable=is_reusable)
 
     def stop_waiting(self) -> None:
-        """Stop releasing resources, because the guest's call has finished or the session is
-        ending.
-        """
+        """Cancel the pending release of the worker process, because the task's wait is over."""
         if self._lingering is not None:
             self._lingering.cancel()
             self._lingering = None

@@ -55,8 +55,9 @@ class ConversationTurns:
     async def take(
         self, task_id: bytes, directory: Path, number: int, *, on_wait: Callable[[], None]
     ) -> None:
-        """Acquire `directory`, once it is free and no task with a lower `number` is queued for
-        it.
+        """Lock the workspace `directory` for a task. Queued tasks with a lower `number` go first.
+
+        `on_wait` is called each time that the task has to wait.
         """
         self._tasks[task_id] = directory
         queue = self._waiting.setdefault(directory, {})
@@ -91,10 +92,12 @@ class ConversationTurns:
 async def outcome_in_workspace(
     session: WorkerSession[Attempt], limits: AttemptLimits, directory: str
 ) -> Outcome | WorkerBroken:
-    """Check permissions, open the workspace and run the session. The task must hold `directory`.
+    """Check permissions, run the task in the git workspace `directory`, and return its outcome.
+
+    The task must hold the lock on `directory`.
 
     Raises:
-        PortRefused: The workspace or the job mark could not be stored.
+        PortRefused: The workspace or the task's resume marker could not be stored.
     """
     context = session.attempt.context
     port = context.ports.workspaces

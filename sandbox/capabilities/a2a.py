@@ -76,7 +76,7 @@ def _did(node: str, *, me: str, resolve: Resolve) -> str | None:
 
 @dataclass(frozen=True, slots=True)
 class AgentAddress:
-    """The address of one agent, as a guest wrote it.
+    """An agent's address in the form `node/agent`, with the node name not yet resolved.
 
     >>> str(AgentAddress.parse("self/reader"))
     'self/reader'
@@ -99,9 +99,9 @@ class AgentAddress:
         return f"{self.node}/{self.agent}"
 
     def did(self, *, me: str, resolve: Resolve) -> str | None:
-        """Resolve the node part to a DID, or return None if the peer's name is unknown.
+        """Return the ID (DID) of the node in this address, or None if its name is unknown.
 
-        A pool's `@tag` is returned unchanged.
+        An `@tag`, which stands for a pool of nodes, is returned unchanged.
         """
         return _did(self.node, me=me, resolve=resolve)
 
@@ -135,9 +135,9 @@ class AgentPattern:
         return f"{self.node}/{self.agents}"
 
     def did(self, *, me: str, resolve: Resolve) -> str | None:
-        """Resolve the node part to a DID, or return None if the peer's name is unknown.
+        """Return the ID (DID) of the node in this pattern, or None if its name is unknown.
 
-        A pool's `@tag` is returned unchanged.
+        An `@tag`, which stands for a pool of nodes, is returned unchanged.
         """
         return _did(self.node, me=me, resolve=resolve)
 
@@ -197,7 +197,7 @@ class TaskPort(Protocol):
     async def wait(
         self, *, task_id: bytes, ids: Sequence[str], timeout_s: float
     ) -> "EndedTask | None":
-        """Return the first of `ids` that has ended, or None after `timeout_s`.
+        """Wait for one of the subtasks `ids` to end, and return it, or None after `timeout_s`.
 
         The sandbox passes only ids that this task got from `send`.
         """

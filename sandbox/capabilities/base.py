@@ -71,7 +71,10 @@ class Allow:
 
 @dataclass(frozen=True, slots=True)
 class NeedApproval:
-    """Verdict: the call needs approval, because of `rule` or a label violation (`objection`)."""
+    """Verdict: the host call needs a user's approval.
+
+    The cause is either the approval rule `rule`, or the data flow violation in `objection`.
+    """
 
     target: str
     risk: Risk
@@ -103,7 +106,7 @@ Verdict = Allow | NeedApproval | Deny
 
 @dataclass(frozen=True, slots=True)
 class Rules:
-    """The rules for the calls of one agent: its configuration, and the risk table."""
+    """The settings that govern an agent's host calls: its configuration and the `[risk]` table."""
 
     agent: AgentSpec
     risks: RiskTable
@@ -111,11 +114,11 @@ class Rules:
 
 @dataclass(frozen=True, slots=True)
 class NodeState:
-    """The node state that the gate needs to decide a call, besides configuration and request.
+    """The node state needed to authorize a host call, besides the agent's configuration.
 
     Attributes:
         me: This node's DID.
-        resolve: Looks up a petname's DID in the current trust store.
+        resolve: Maps a peer's local name to its DID, using the current trust store.
         stopped: Why all agents are stopped (the kill switch), or None.
         chain: The task's delegation chain, oldest hop first, excluding this agent.
         spend_halted: Whether the spending kill switch is on. Only set for calls that may cost.
@@ -129,9 +132,9 @@ class NodeState:
         risks: The effective risk table.
         newer: The current rules, if they changed after the task started. They must also allow it.
         facts: Extra fields for the call's audit record.
-        label: What the task has read, if the agent uses labels.
-        exit: Where the call sends data, if the agent uses labels.
-        typed: The text that the user wrote to the task, if it could exempt the call.
+        label: The untrusted and private sources that the task read, if data flow is tracked.
+        exit: Where the call sends data, if data flow is tracked.
+        typed: The text that the user wrote to the task, if it could exempt the call from approval.
         is_asked: An earlier attempt requested approval. That decision overrides a newer rule.
     """
 
@@ -268,7 +271,10 @@ class CallContext(Protocol):
     def mount(self, root: str) -> "ReadableDirectory": ...
 
     def pass_label(self, subtask: str) -> None:
-        """Copy this task's data flow label, if any, to a local subtask, in the open transaction."""
+        """Mark a local subtask as having read the same untrusted and private data as this task.
+
+        This writes in the open transaction.
+        """
         ...
 
     def may_use(self, use: Use) -> bool:
@@ -276,11 +282,11 @@ class CallContext(Protocol):
         ...
 
     def grants(self) -> "Grants":
-        """Return the grants whose daily spending limits apply to this task."""
+        """Return (party, daily spending limit) for each party on whose behalf the task runs."""
         ...
 
     def refusal(self, call: "HostCall") -> str | None:
-        """Return why `call` would be refused in place of the current call, or None if allowed."""
+        """Return why the host call `call` would be refused if this task made it now, or None."""
         ...
 
     def still_allowed(self) -> str | None:
@@ -300,7 +306,7 @@ class CallContext(Protocol):
         ...
 
     def charge(self, loop_ms: float) -> None:
-        """Charge the agent for `loop_ms` of event loop time that is not measured automatically."""
+        """Add `loop_ms` to the agent's event loop time usage, for work that is not timed."""
         ...
 
     async def waited(
@@ -310,7 +316,7 @@ class CallContext(Protocol):
         ...
 
     async def wait_with_clock_paused(self, answer: Coroutine[Any, Any, ResultT]) -> ResultT:
-        """Wait for `answer` without using up the guest's wall clock."""
+        """Await `answer` without counting the wait against the agent's time limit."""
         ...
 
     async def wait_until(
@@ -343,11 +349,17 @@ class CallContext(Protocol):
         ...
 
     def remaining_s(self, timeout_ms: int) -> float:
-        """Return what is left of a timeout since the call's first attempt, at most `left_s`."""
+        """Return the seconds left of `timeout_ms`, counted from when the call was first made.
+
+        The result never exceeds the time until the task expires.
+        """
         ...
 
     def next_ended(self) -> str | None:
-        """Return the number of a finished background call not yet reported, or None."""
+        """Return the number of a finished asynchronous host call that the agent has not seen.
+
+        Return None if there is none.
+        """
         ...
 
     async def in_thread(self, function: Callable[[], ResultT]) -> ResultT:
@@ -467,7 +479,7 @@ class HostCall:
         raise NotImplementedError  # no function is allowed by default
 
     def flow(self, agent: AgentSpec, context: CallContext) -> Flow:
-        """Return what the call reads and where it sends data. Only used for agents with labels."""
+        """Return what the call reads and where it sends data, if data flow is tracked."""
         raise NotImplementedError  # no function is harmless by default
 
     def scope(self, target: str) -> str:
@@ -480,11 +492,17 @@ class HostCall:
 
     @classmethod
     def scope_of_shown(cls, arguments: Sequence[object], target: str) -> str:
-        """Return the `scope` for the arguments in an approval request. Raises `MalformedInput`."""
+        """Return the narrowest "always allow" rule that covers a call in an approval request.
+
+        The call is rebuilt from its `arguments`. Raises `MalformedInput`.
+        """
         return cls.read(*arguments).scope(target)
 
     def as_released(self, answer: str) -> str:
-        """Convert a result to an older release's format, to match a hash stored for replay."""
+        """Return the result `answer` as an older release would have formatted it.
+
+        This lets a replay match the result against a hash which that release stored.
+        """
         return answer
 
     def asks(self, agent: AgentSpec, state: NodeState) -> bool | None:  # noqa: ARG002 - the default
@@ -492,11 +510,14 @@ class HostCall:
         return None
 
     def is_waived_by_labels(self, agent: AgentSpec) -> bool:  # noqa: ARG002 - the default
-        """Return whether an [agents.labels] allow rule waives the approval that `asks` requires."""
+        """Return whether an allow rule in [agents.labels] exempts this call from approval.
+
+        This only concerns an approval that the `asks` method requires.
+        """
         return False
 
     def use(self, target: str, state: NodeState) -> Use:
-        """Describe the call for checking against the requesting nodes' permissions."""
+        """Return the action that every node which requested the task must have permission for."""
         assert self.capability is not None, "only calls with a capability need a permission"
         return Use(self.capability, target or state.target, is_payment=state.cost is not None)
 
@@ -505,7 +526,10 @@ class HostCall:
         return CallPreview()
 
     async def prepare(self, context: CallContext) -> None:
-        """Look up what a provisional `flow` lacks, without sending guest data. Raises ActFailed."""
+        """Fetch what is missing to check the call's data flow, such as an MCP tool's schema.
+
+        This must not send any of the agent's data. Raises ActFailed.
+        """
 
     async def perform(self, context: CallContext, target: str) -> str:
         """Perform the call on the `target` that `decide` allowed, and return the result.
@@ -530,7 +554,7 @@ def no_flow(self: HostCall, agent: AgentSpec, context: CallContext) -> Flow:  # 
 
 @dataclass(frozen=True, slots=True)
 class CallWithoutTarget(HostCall):
-    """Base class of functions without an allowlist: the capability is enough."""
+    """Base class of host functions that only need a capability, with no target allowlist."""
 
     def decide(self, agent: AgentSpec, state: NodeState) -> Allow | Deny:  # noqa: ARG002 - override
         return Allow()
@@ -584,7 +608,7 @@ def from_one_to(name: str, number: int, limit: int) -> int:
 
 
 def entry_text(text: str) -> str:
-    """Return `text`, or refuse it if it does not fit an envelope."""
+    """Return `text`, or raise `MalformedInput` if it exceeds TEXT_BYTES_MAX bytes in UTF-8."""
     if len(text) > TEXT_BYTES_MAX or len(text.encode()) > TEXT_BYTES_MAX:
         raise MalformedInput(f"text exceeds {TEXT_BYTES_MAX} bytes")
     return text

@@ -36,10 +36,13 @@ class ConversationPort(Protocol):
     """Each task's conversation with its sender. `number` is always a host call's index."""
 
     def ask(self, task_id: bytes, number: int, parts_json: str) -> None:
-        """Send a question, in the open transaction."""
+        """Send a question to the task's sender, as part of the open database transaction."""
 
     def reply_to(self, task_id: bytes, number: int) -> str | None:
-        """Return the reply to a question as an A2A Message, or None."""
+        """Return the reply to the question that host call `number` asked, or None if there is none.
+
+        The reply is an A2A Message.
+        """
 
     def has_asked(self, task_id: bytes, number: int) -> bool:
         """Return False if the question that host call `number` asked has been withdrawn."""
@@ -54,7 +57,10 @@ class ConversationPort(Protocol):
         """Stream `text` to the sender, at `offset` within this call's output. Never raises."""
 
     def end_line(self, task: "TaskRun", number: int) -> None:
-        """Flush text that is buffered for secret redaction, and end the line. Never raises."""
+        """End the current line of the task's streamed output. Never raises.
+
+        This also sends any text that was held back to be checked for secrets.
+        """
 
     def history(self, task_id: bytes, limit: int) -> str:
         """Return a JSON array of the last A2A Messages before the task."""
@@ -70,7 +76,7 @@ class ConversationPort(Protocol):
 
 
 def conversations_of(context: CallContext) -> ConversationPort:
-    """Return the conversation port, or raise `ActFailed` if the node has none."""
+    """Return the node's conversation service, or raise `ActFailed` if it has none."""
     if context.ports.conversations is None:
         raise ActFailed(FaultCode.UNAVAILABLE, "the sender of this task cannot be asked questions")
     return context.ports.conversations

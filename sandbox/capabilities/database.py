@@ -27,13 +27,19 @@ class DatabasePort(Protocol):
     """Databases, one for each agent; other tasks see changes only after their task has ended."""
 
     async def query(self, agent: str, task_id: bytes, statement: Statement) -> str:
-        """Return rows as JSON. Cancellation aborts the statement and discards staged changes."""
+        """Run a SQL query, and return its rows as JSON.
+
+        Cancellation aborts the statement and discards the task's uncommitted changes.
+        """
 
     async def execute(self, agent: str, task_id: bytes, statement: Statement) -> str:
-        """Stage a change, and return the row count as JSON. Cancellation works as in `query`."""
+        """Run a SQL write that stays uncommitted until the task ends. Return the row count as JSON.
+
+        Cancellation works as in `query`.
+        """
 
     def roll_back(self, task_id: bytes) -> None:
-        """Drop the staged changes of a task."""
+        """Discard a task's uncommitted database changes."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -117,7 +117,10 @@ Choice = Literal["auto", "none", "required"]
 
 @dataclass(frozen=True, slots=True)
 class PromptImage:
-    """A base64 image. URLs are rejected, because the provider would fetch them past the gate."""
+    """A base64 image in a prompt.
+
+    URLs are rejected, because the provider would fetch them without the node's permission checks.
+    """
 
     media_type: str
     base64: str
@@ -281,7 +284,7 @@ class Prompt:
 
     @property
     def fields(self) -> tuple[str, ...]:
-        """The keys used to look up this prompt's risk tier in the `[risk]` table."""
+        """The keys in the `[risk]` configuration table that rate the risk of this prompt."""
         optional = (
             ("model", self.model is not None),
             ("max_tokens", self.max_tokens is not None),
@@ -667,10 +670,10 @@ class Price:
         assert self.million_in.currency == self.million_out.currency, "checked by the reader"
 
     def with_writes(self, percent: int) -> "Price":
-        """Return the prices for a request with cache breakpoints.
+        """Return these prices with the price of prompt cache writes set to `percent` of input.
 
-        A cache write costs `percent` of the input price. A write price configured on the route is
-        taken to be for the short TTL.
+        A configured write price takes precedence for the five-minute cache. For a longer cache
+        lifetime, the higher of the two applies. If `percent` is 0, nothing changes.
         """
         if not percent:
             return self
@@ -696,7 +699,11 @@ class Price:
         return next((price for above, price in reversed(self.tiers) if tokens_in > above), self)
 
     def of(self, *, tokens_in: int, tokens_out: int, cached: int = 0, written: int = 0) -> Money:
-        """Return the price, rounded up; `cached` and `written` are parts of `tokens_in`."""
+        """Return the cost of a model call with these token counts, rounded up.
+
+        `cached` and `written` are the parts of `tokens_in` read from and written to the prompt
+        cache.
+        """
         tier = self.at(tokens_in)
         parts = (
             (tokens_in - cached - written) * tier.million_in.micro
@@ -725,7 +732,7 @@ class Route:
         wanted_tokens: The limit that the prompt requested, if any.
         is_refused: The provider rejected a higher limit.
         is_passed: The client's original request is passed through untranslated.
-        cache_percent: The argument for `Price.with_writes`.
+        cache_percent: The price of a prompt cache write, as a percentage of the input price.
         plain: A cheaper fallback: translated, without cache breakpoints, and with at most the
             default limit. Only set if passthrough or caching raises a paid route's `ceiling`.
         tokens_in: The input tokens that `ceiling` covers, or None if the route is free.
@@ -760,10 +767,10 @@ class Route:
         return self.max_tokens < (self.wanted_tokens or 0)
 
     def within(self, room: Headroom) -> "Route":
-        """Lower the output limit to what the budget `room` covers, but not below TOKENS_MIN.
+        """Return this route with its output token limit lowered to fit the remaining budget `room`.
 
-        Fall back to `plain` if passthrough or caching would block or shorten a response that is
-        otherwise affordable.
+        The limit is not lowered below TOKENS_MIN. Return the cheaper variant `plain` instead if the
+        extra cost of passthrough or prompt caching would block or shorten the response.
         """
         if self.wide is not None and self.wide._fits(Headroom(min(room.at_once, room.today // 4))):
             return replace(self.wide, why=self.why)
@@ -794,7 +801,7 @@ class Route:
 
     @property
     def fields(self) -> tuple[str, ...]:
-        """The keys used to look up this route's risk tier in the `[risk]` table."""
+        """The keys in the `[risk]` configuration table that rate the risk of using this model."""
         where = "inference.local" if self.is_local else "inference.remote"
         return (where,) if self.ceiling is None else (where, "inference.paid")
 
@@ -896,7 +903,7 @@ class ModelPort(Protocol):
     """The node's access to language models."""
 
     def route(self, agent: str, prompt: Prompt) -> Route:
-        """Return the route of a prompt, with its maximum cost. This sends nothing.
+        """Choose the model for a prompt, and return it with its maximum cost. This sends nothing.
 
         Raises:
             PortRefused: there is no such route.
@@ -937,9 +944,10 @@ class AskModel(CallWithoutTarget):
 
     @classmethod
     def of_program(cls, read: HostCall, original: Original) -> HostCall:
-        """Attach a client's provider-format request to `read`, the host call translated from it.
+        """Attach an API client's `original` request to `read`, the host call translated from it.
 
-        A request that could not be translated is still accepted if it can be passed through.
+        If translation failed, the call is still accepted when the original can be forwarded to the
+        model provider in its own format.
         """
         passed = original.passed
         if isinstance(read, Unreadable) and passed is not None:

@@ -34,7 +34,7 @@ _KEYS = frozenset({"query", "mode", "limit"})
 
 @dataclass(frozen=True, slots=True)
 class FindEntries:
-    """A search request; the default mode is hybrid."""
+    """A request to search a journal. By default, it combines keyword and semantic search."""
 
     query: str
     mode: Mode = "hybrid"
@@ -80,7 +80,10 @@ class JournalPort(Protocol):
         """
 
     async def read(self, *, agent: str, task_id: bytes, after: str, limit: int) -> str:
-        """Return the entries after the cursor `after` as JSON, with staged entries at the end."""
+        """Return the journal entries after the cursor `after` as JSON.
+
+        The task's own uncommitted entries come last.
+        """
 
     async def search(self, *, agent: str, query: str, limit: int) -> str:
         """Run a keyword search, and return the best matches as JSON."""

@@ -18,7 +18,7 @@ DATABASE: Final = "database"
 
 @dataclass(frozen=True, slots=True)
 class LabelStep:
-    """One step in a label's provenance, from data source to action.
+    """One event in the history of how a task read untrusted or private data and then used it.
 
     Attributes:
         what: The call, such as `filesystem.read-file /notes/a.md`.
@@ -34,24 +34,27 @@ class LabelStep:
 
 @dataclass(frozen=True, slots=True)
 class TaskLabel:
-    """A task's label and its provenance, oldest step first."""
+    """The untrusted and private sources that a task has read, and their history, oldest first."""
 
     label: Label
     provenance: tuple[LabelStep, ...] = ()
 
 
 class TrackedTask(Protocol):
-    """A running task whose label is being tracked."""
+    """A running task whose reads of untrusted and private data are being tracked."""
 
     @property
     def state(self) -> TaskLabel: ...
 
 
 class LabelPort(Protocol):
-    """The labels of tasks and stores. A method that writes joins the open transaction."""
+    """Stores data flow labels: the untrusted and private sources behind each task and data store.
+
+    Methods that write do so in the open transaction.
+    """
 
     def follow(self, task_id: bytes, task: TrackedTask) -> None:
-        """Track `task`: attach its label to everything it sends, and store it with the result."""
+        """Start attaching the task's data flow label to everything it sends, and to its result."""
 
     def leave(self, task_id: bytes) -> None:
         """Stop tracking a task passed to `follow`. Unknown tasks are ignored."""
@@ -72,7 +75,7 @@ class LabelPort(Protocol):
         """
 
     def mark(self, agent: str, store: str, label: Label) -> None:
-        """Merge `label` into the label of an agent's journal or database."""
+        """Record that an agent's journal or database now has data from the sources in `label`."""
 
     def sender(self, task: "TaskRun") -> str:
         """Return the sender's source name (`peer:…`, `client:…`, `agent:…`), or "" for a user."""
@@ -81,13 +84,20 @@ class LabelPort(Protocol):
         """Return the data flow label of the task's message, or of the reply to call `reply`."""
 
     def of_subtask(self, task_json: str, rules: LabelRules) -> Label:
-        """Return the label of a subtask's result or question, as returned by `a2a.wait`."""
+        """Return the untrusted and private sources behind a subtask's result or question.
+
+        `task_json` is the subtask as returned by `a2a.wait`.
+        """
 
     def of_history(self, task_id: bytes, rules: LabelRules) -> Label:
         """Return the data flow label of the earlier messages in the task's conversation."""
 
     def of_entries(self, agent: str) -> Label:
-        """Return the source label of an agent's journal, which is untrusted if shared."""
+        """Return the data flow label that a task acquires by reading an agent's journal.
+
+        The journal counts as untrusted if it is shared, or has entries from other authors than the
+        agent and this node.
+        """
 
     def has_labels(self, agent: str) -> bool:
         """Return whether `agent` exists on this node and has [agents.labels]."""

@@ -191,7 +191,7 @@ class ToolPort(Protocol):
         """Connect to an MCP server, and pin (record) its tool definitions if they are new."""
 
     def pin_problem(self, agent: str, request: CallTool) -> str | None:
-        """Return the reason why this tool may not be called in its current form, or None."""
+        """Return why an MCP tool may not be called with its current definition, or else None."""
 
     def is_reading(self, agent: str, request: CallTool) -> bool:
         """Return whether the owner confirmed the tool's recorded definition as read-only."""
@@ -297,9 +297,11 @@ class UseTool(HostCall):
     def flow_of(
         self, server: McpServerSpec | None, *, is_reading: bool, names: Collection[str] | None
     ) -> Flow:
-        """Return the call's data flow. `server` is None if it is no longer configured.
+        """Return what this MCP tool call reads and where it sends data.
 
-        `names` are the arguments declared in the tool's schema, or None if it is not pinned yet.
+        `server` is None if it is no longer configured. `is_reading` means that the tool is
+        read-only. `names` are the arguments in the tool's schema, or None if that is not recorded
+        yet.
         """
         name = f"mcp:{self.asked.server}"
         # For an unknown server, assume the worst case: private data and network access.
@@ -333,7 +335,10 @@ class UseTool(HostCall):
         return await context.waited(call_tool(), leaves=True)
 
     async def prepare(self, context: CallContext) -> None:
-        """Pin the tool's schema. An argument name that it lacks could carry private data."""
+        """Fetch and record the MCP tool's schema before the call is authorized.
+
+        It is needed to detect undeclared argument names, in which an agent could hide private data.
+        """
         await context.waited(
             _tools(context).pin_tools(
                 context.task.agent, self.asked.server, still_allowed=context.still_allowed

@@ -23,7 +23,7 @@ class OnCancelPort(Protocol):
     """Sends a registered HTTP request when its task is abandoned."""
 
     def keep(self, task: "TaskRun", request_json: str) -> None:
-        """Store a task's cancellation request, in the open transaction."""
+        """Store the HTTP request to send if `task` is abandoned, in the open transaction."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -37,7 +37,7 @@ _AFTER_DIGITS_MAX: Final = 9
 
 @dataclass(frozen=True, slots=True)
 class DocumentSource:
-    """A file for the reader. `read` takes an offset and a length, and may raise PortRefused."""
+    """A file to extract text from. `read` takes an offset and length, and may raise PortRefused."""
 
     name: str
     media_type: str
@@ -48,7 +48,10 @@ class ReaderPort(Protocol):
     """The node's jailed document reader processes."""
 
     async def read(self, user: object, source: DocumentSource, start: int) -> bytes:
-        """Return a file's sections from `start` as JSON. Users never share a process."""
+        """Extract a document's text from section `start` on, and return it as JSON.
+
+        `user` identifies the requester. Different users never share a process.
+        """
 
 
 @dataclass(frozen=True, slots=True)

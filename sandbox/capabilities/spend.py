@@ -105,7 +105,7 @@ def _text(key: str, value: object, limit: int) -> str:
 
 
 class SpendPort(Protocol):
-    """The wallet of the node: budgets, reservations, and the rails that make payments."""
+    """The node's wallet: its budgets, the money reserved for calls, and its payment methods."""
 
     @property
     def halted(self) -> bool:
@@ -124,7 +124,10 @@ class SpendPort(Protocol):
     def reserve(
         self, *, task_id: bytes, number: int, agent: str, whose: tuple[str, ...], cost: Cost
     ) -> None:
-        """Reserve `cost` in the open transaction; it counts as spent."""
+        """Reserve `cost` from the budget for host call `number`, in the open transaction.
+
+        Reserved money counts as spent.
+        """
 
     def holds(self, *, task_id: bytes, number: int) -> bool:
         """Return whether money is reserved for this call."""
@@ -145,7 +148,7 @@ class SpendPort(Protocol):
         """Return the remaining budget of the agent for today, as JSON."""
 
     def lose(self, *, task_id: bytes, number: int) -> None:
-        """Keep counting the reservation as spent, because the call's outcome is unknown."""
+        """Keep counting the money reserved for a call as spent, because its outcome is unknown."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,7 +11,10 @@ if TYPE_CHECKING:
 
 
 class StepPort(Protocol):
-    """Stores the steps of running tasks. Each method commits, or raises `PortRefused`."""
+    """Stores the progress steps of running tasks, such as their tool calls.
+
+    Each method commits, or raises `PortRefused`.
+    """
 
     def record(self, task: "TaskRun", step_json: str) -> int:
         """Store a progress step, such as a tool call, with secrets redacted. Return its number."""
@@ -22,7 +25,7 @@ class StepPort(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class RecordStep(CallWithoutTarget):
-    """Store or update a step, and return its number as a decimal string."""
+    """A host call that stores or updates a progress step, and returns its number as a string."""
 
     name = "task.step"
     capability = None

@@ -37,7 +37,7 @@ _LENGTHS: Final = {24: 1, 25: 2, 26: 4, 27: 8}  # number of length bytes after t
 
 
 def from_text(text: str, *, chars_max: int, is_long: bool = False) -> bytes:
-    """Convert a guest's JSON `text` to a CBOR argument. An empty string means null.
+    """Convert an agent's JSON `text` to CBOR, to pass it to a host call. "" means null.
 
     This runs in the worker. It never raises: errors are encoded in the returned bytes.
     """

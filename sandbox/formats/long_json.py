@@ -100,7 +100,7 @@ def _pieces_of(value: object) -> Iterator[str]:
 
 
 def _level_of(value: object) -> Iterator[str | Iterator[Any]]:
-    """Yield the chunks of one nesting level, with a nested iterator for each key and member."""
+    """Yield the JSON text of `value` in chunks, with an iterator in place of each nested item."""
     if isinstance(value, str) and len(value) > PIECE_CHARS:
         yield '"'
         for at in range(0, len(value), PIECE_CHARS):
@@ -204,7 +204,10 @@ class _PieceReader:
                 raise _malformed()
 
     def _short_members(self, opening: str) -> Any:
-        """Parse the members that end within the next chunk, into a possibly empty container."""
+        """Parse the array or object members that end within the next chunk of input.
+
+        Return them as a list or dict, which may be empty. `opening` is the container's bracket.
+        """
         piece = self._piece()
         closing = _CLOSING[opening]
         members = piece.rpartition(",")[0]
@@ -258,10 +261,10 @@ class _PieceReader:
 
 
 def _whole_members(piece: str) -> str:
-    """Return a prefix of `piece` that consists only of complete members.
+    """Return a prefix of the JSON text `piece` that has only complete array or object members.
 
-    Parsing them one by one would call `settle` several times each, and every call sleeps once the
-    task is over its time share.
+    The caller can then parse them in one step. Parsing them one by one is slow, because each step
+    sleeps once the task has used its share of event loop time.
     """
     at = end = 0
     with suppress(json.JSONDecodeError):

@@ -16,7 +16,7 @@ ModelApi = Literal["chat", "responses", "messages"]
 
 @dataclass(frozen=True, slots=True)
 class PassedRequest:
-    """A client's request, sanitized for passthrough to a provider.
+    """An API client's model request, sanitized so that it can be forwarded without translation.
 
     Attributes:
         headers: The headers to forward.

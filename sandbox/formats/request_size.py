@@ -27,7 +27,7 @@ _ENCODER: Final = json.JSONEncoder(ensure_ascii=False)
 
 @dataclass(frozen=True, slots=True)
 class RequestSize:
-    """An upper bound on a request's tokens, excluding fields that its route adds.
+    """An upper bound on a model request's tokens, excluding fields that the node adds later.
 
     Attributes:
         tokens_max: The bound for the whole request.

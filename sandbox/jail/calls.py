@@ -309,7 +309,7 @@ def denylist(
 
 
 def _workspace_overrides(which: int) -> Program:
-    """Return the seccomp rules in which the workspace jail differs from the normal one.
+    """Return the extra seccomp rules for programs that work in a git workspace.
 
     They must go first in the filter, since the first match wins. `which` selects the architecture.
     """
@@ -339,7 +339,9 @@ def _workspace_overrides(which: int) -> Program:
 
 
 def _shared_memory(which: int) -> Program:
-    """Allow the shared memory that PostgreSQL needs, except huge pages, which cgroups miss.
+    """Return seccomp rules that allow the shared memory that PostgreSQL needs.
+
+    Huge pages stay forbidden, because cgroups do not count them.
 
     System V segments live in the jail's IPC namespace, and are destroyed with it.
     """
@@ -393,7 +395,10 @@ def _only_counted_memory(which: int) -> Program:
 
 
 def number_of(name: str, of: Table) -> int:
-    """Look up a denylisted system call's number, for the launcher's own use."""
+    """Return the number of the system call `name` on the architecture `of`.
+
+    Only calls on the denylist are known. The launcher needs some of them to set up the sandbox.
+    """
     number = (_KILLED | _REFUSED)[name][0 if of is X86_64 else 1]
     assert number is not None
     return number

@@ -123,7 +123,10 @@ class DiskWatch:
             raise CannotJail(why)
 
     def why_over(self) -> str:
-        """Poll once, scanning briefly. Return why the program must be killed, or ""."""
+        """Continue the disk usage scan briefly, and return which limit is exceeded, or "" if none.
+
+        The caller must kill the program if the result is not empty.
+        """
         before = self._last
         self._last = os.fstatvfs(self._place)
         self._grown_bytes += max(before.f_bfree - self._last.f_bfree, 0) * before.f_frsize

@@ -44,7 +44,7 @@ def _is_delegated(unit: str) -> bool:
 
 
 class ControlGroup:
-    """The cgroup for this launcher's jail."""
+    """The cgroup that limits the memory and processes of one sandboxed program."""
 
     def __init__(self, path: str) -> None:
         self._path = path

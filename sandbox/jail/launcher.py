@@ -41,7 +41,12 @@ _ROUNDS_MAX: Final = 1_000  # rounds of killing; each kills all processes that e
 
 
 def main(argv: list[str]) -> int:
-    """Run the launcher: `LEVEL POLICY LIFELINE STATUS` (three descriptors), or `probe [PLACE]`."""
+    """Run a program in a sandbox, and return the exit code.
+
+    `argv` is the isolation level followed by three file descriptors: for reading the policy, for
+    detecting the node's exit, and for reporting status. Alternatively, `probe [WORKSPACE]` only
+    tests which isolation this host supports.
+    """
     if argv[0] == "probe":
         return _probe(JailPolicy(argv=(), workspace="".join(argv[1:]), is_agent=len(argv) > 1))
     level: Level = "full" if argv[0] == "full" else "no-namespaces"

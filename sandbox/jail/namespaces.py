@@ -99,11 +99,11 @@ def fork_workspace_jail(
     prepare: Callable[[], None] = lambda: None,
     in_child: Callable[[], None] = lambda: None,
 ) -> tuple[int, bool]:
-    """Enter the workspace jail's namespaces and fork. Return the results of `fork` and `enter`.
+    """Enter the namespaces for a program that has a workspace, and fork.
 
-    The child builds the root, after calling `in_child`, because only it can mount its own /proc.
-    The parent keeps its privileges, so that it can scan directories with any mode. Both processes
-    may raise `OSError`.
+    Return the results of `os.fork` and of `enter`. The child calls `in_child` and then builds the
+    root file system, because only it can mount its own /proc. The parent keeps its privileges, so
+    that it can scan directories with any mode. Both processes may raise `OSError`.
     """
     os.umask(0o022)
     is_root = os.geteuid() == 0
@@ -306,7 +306,10 @@ def _mount_grant(of: Table, grant: PathGrant, *, as_owner: int | None) -> None:
 
 
 def _copy_device(path: str, copy: str) -> bool:
-    """Copy a device node for `nobody`. Return False if not root, when no copy is needed."""
+    """Create `copy`, a copy of the device node `path` that the user `nobody` owns.
+
+    Return False without root privileges, in which case no copy is needed.
+    """
     try:
         os.mknod(copy, stat.S_IFCHR | 0o600, os.stat(path).st_rdev)
     except PermissionError:

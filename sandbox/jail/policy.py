@@ -235,7 +235,10 @@ def _passes_through(path: str, writable: list[str]) -> bool:
 
 
 def is_covered(grant: PathGrant, earlier: list[PathGrant]) -> bool:
-    """Return whether a mount in `earlier` already provides `grant` with enough access."""
+    """Return whether the path `grant` needs no mount, because one in `earlier` contains it.
+
+    A read-only path does not cover a writable one.
+    """
     return any(
         _is_below(grant.path, other.path) and not (grant.may_write and not other.may_write)
         for other in earlier

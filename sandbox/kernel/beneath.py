@@ -37,7 +37,7 @@ class FoundPath(Protocol):
         """Return a new descriptor for reading; only for a regular file or a directory."""
 
     def hides(self, entry: os.DirEntry[str]) -> bool:
-        """Return whether an entry of this directory is one of the hidden paths."""
+        """Return whether `entry`, a name in this directory, must be hidden from agents."""
 
 
 def find(root: str, below: str, hidden: Sequence[str]) -> AbstractContextManager[FoundPath]:

@@ -48,7 +48,10 @@ class ChildWatch:
             self.held = frozenset({held})
 
     def begin(self, pid: int, channel: socket.socket) -> None:
-        """Start watching the child `pid`. Call this before sending `channel` to another process."""
+        """Start watching the child process `pid`, to which the socket `channel` is connected.
+
+        Call this before sending `channel` to another process.
+        """
         if libc.LINUX:
             self.descriptor = libc.pidfd_open(pid)
             return
@@ -96,7 +99,10 @@ def send_signal(pid: int, descriptor: int, number: int) -> None:
 
 
 def hang_up(channel: socket.socket) -> None:
-    """Shut down `channel` before closing it, because `ChildWatch` holds a duplicate on macOS."""
+    """On macOS, shut down the socket `channel` so that the child process sees EOF.
+
+    Closing it is not enough there, because `ChildWatch` holds a duplicate.
+    """
     if not libc.LINUX:
         with contextlib.suppress(OSError):  # the child has ended
             channel.shutdown(socket.SHUT_RDWR)

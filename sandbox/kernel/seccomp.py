@@ -52,9 +52,7 @@ class Table(NamedTuple):
 
 
 class ForkingNumbers(NamedTuple):
-    """The numbers of the system calls that only a template process, which forks workers, may
-    use.
-    """
+    """The numbers of the system calls that are only allowed in a process that forks workers."""
 
     clone: int
     recvmsg: int
@@ -178,7 +176,7 @@ def available() -> bool:
 
 
 def allowlist(of: Table, *, own_pid: int | None, more: Program | None = None) -> Program:
-    """Return the filter for a worker that has not loaded its component yet.
+    """Return the seccomp filter for a worker process that has not loaded its agent yet.
 
     `seccomp` itself stays allowed, because additional filters can only remove permissions. `more`
     adds rules, such as `file_calls`. Pass None for `own_pid` if the process will fork. It then
@@ -225,8 +223,9 @@ def forking_numbers(of: Table) -> ForkingNumbers:
 
 
 def forking_calls(of: Table) -> Program:
-    """Return the extra rules that let a template process receive a socket, fork and jail the
-    fork.
+    """Return the extra seccomp rules for a process that forks workers.
+
+    They let it receive a socket, fork, and sandbox the child.
     """
     numbers = forking_numbers(of)
     dies_with_parent = {low(0): libc.PR_SET_PDEATHSIG, low(1): signal.SIGKILL, high(1): 0}
@@ -265,7 +264,7 @@ def after_fork(of: Table, *, own_pid: int) -> Program:
 
 
 def no_new_code(of: Table, *, is_last: bool = True) -> Program:
-    """Return an additional filter that forbids new executable pages, for a loaded component."""
+    """Return a seccomp filter that forbids new executable memory after the agent is loaded."""
     program = preamble(of)
     for name in ("mmap", "mprotect"):
         program += unless_any_bit(of.numbers[name], 2, _PROT_EXEC)
@@ -275,8 +274,9 @@ def no_new_code(of: Table, *, is_last: bool = True) -> Program:
 
 
 def preamble(of: Table) -> Program:
-    """Return the prefix of every filter: kill on a foreign architecture, then load the call
-    number.
+    """Return the instructions that start every seccomp filter.
+
+    They kill the process if the architecture is not `of`, and then load the system call number.
     """
     # Check the architecture first: the same number means different calls on others.
     program: Program = [
@@ -292,8 +292,10 @@ def preamble(of: Table) -> Program:
 
 
 def only_if(number: int, words: dict[int, int]) -> Program:
-    """Return rules that allow call `number` if each offset in `words` has its value, or else
-    kill.
+    """Return seccomp rules that allow system call `number` only with specific arguments.
+
+    `words` gives offsets into `seccomp_data` and their required values. A mismatch kills the
+    process.
     """
     block: Program = []
     for offset, value in words.items():

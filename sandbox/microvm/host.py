@@ -98,7 +98,10 @@ def _tsc_khz() -> int:
 
 
 class HostEnd:
-    """The host's end of a guest's `channel`. `pipes` are stdin, stdout and stderr."""
+    """The host's end of the connection `channel` to a microVM.
+
+    `pipes` are the stdin, stdout and stderr to relay for the program in the VM.
+    """
 
     def __init__(self, plan: MachinePlan, channel: int, *, pipes: tuple[int, int, int]) -> None:
         self.console = b""

@@ -28,7 +28,7 @@ _READ_BYTES: Final = 64 << 10
 
 
 class Opcode(enum.IntEnum):
-    """Relay frame types. For the first four, the frame's number is a stream ID."""
+    """The types of message between the host and a microVM. The first four carry a stream ID."""
 
     OPEN = 1  # connect to the `ADDRESS` in the payload
     DATA = 2
@@ -57,7 +57,9 @@ class _Stream:
 
 
 class StreamRelay:
-    """One end of the multiplexed microVM channel. Call `turn` in a loop.
+    """Multiplexes pipes and connections over one channel between the host and a microVM.
+
+    Each side has one instance, and calls `turn` in a loop.
 
     Args:
         channel: A read-write descriptor.

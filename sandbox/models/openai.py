@@ -227,7 +227,10 @@ def tool_of(kind: object, tool: Json) -> Json:
 
 
 def custom_names(asked: Sequence[Json], tools: Sequence[Json]) -> frozenset[str]:
-    """Return the names of the `tools` whose original definition in `asked` has type `custom`."""
+    """Return the names of the OpenAI `custom` tools, which take free-form text instead of JSON.
+
+    `asked` has the client's tool definitions, and `tools` their translations in the same order.
+    """
     pairs = zip(asked, tools, strict=True)
     names = (tool["name"] for original, tool in pairs if original.get("type") == "custom")
     return frozenset(name for name in names if isinstance(name, str))

@@ -50,10 +50,10 @@ class Stage(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Piece:
-    """A fragment of streamed text, found at `holder[key]` inside a provider's event.
+    """A fragment of a model's streamed text, located at `holder[key]` in a provider's event.
 
-    `channel` identifies the text that it continues. `event_with` builds an event that appends other
-    text to the same channel.
+    A response can stream several texts, and `channel` identifies the one that this fragment
+    continues. `event_with` builds an event that appends a given string to that text.
     """
 
     channel: tuple[object, ...]
@@ -188,7 +188,10 @@ class _Chat(Assembly):
             self._merge(self._details[-1], detail)
 
     def _add_call(self, part: Json) -> None:
-        """Merge a tool call delta. A new index, a new ID, or else a name starts a new call."""
+        """Merge a streamed fragment of a tool call into the response.
+
+        A new index or ID starts a new call. If the fragment has neither, a tool name does.
+        """
         index = part.get("index")
         id = part.get("id")
         function = _table(part.get("function"))
@@ -396,7 +399,10 @@ def _within(
 
 
 def _refuse_provider_tool(item: Json) -> None:
-    """Abort a response that uses a provider-side tool, in case the request check missed it."""
+    """Abort a response in which the model uses a tool that runs on the provider's servers.
+
+    Such tools are already rejected in requests, so this is a second line of defense.
+    """
     if str(item.get("type")).startswith(_PROVIDER_TOOLS):
         raise RequestFailed("the model sent a response that uses a provider-side tool")
 

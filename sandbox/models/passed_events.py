@@ -17,7 +17,10 @@ def is_whole(event: Json) -> bool:
 
 
 def events_of(api: ModelApi, body: Json) -> Iterator[Json]:
-    """Yield the stream events for a complete response, except for chat's usage chunk."""
+    """Convert a complete model response, `body`, to the events that would have streamed it.
+
+    For chat completions, the final event with the token counts is omitted.
+    """
     if api == "messages":
         yield from _of_message(body)
     elif api == "responses":

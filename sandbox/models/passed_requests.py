@@ -105,7 +105,7 @@ def examine(api: ModelApi, body: Json, headers: Iterable[tuple[str, str]]) -> Pa
 
 
 def body_for(request: PassedRequest, route: Route, *, effort: str | None, is_openai: bool) -> Json:
-    """Build the final passthrough body for the provider of `route`.
+    """Build the body with which a client's request is forwarded to the model provider.
 
     Args:
         request: The result of `examine`.
@@ -151,7 +151,10 @@ def _with_whole_text(message: Json) -> Json:
 
 
 def _with_thinking(body: Json, max_tokens: int, effort: str | None) -> Json:
-    """Apply the default effort to an Anthropic body, and fit its thinking budget to the limit."""
+    """Apply the default reasoning `effort` to an Anthropic request.
+
+    Also adjust its thinking token budget to fit the output limit `max_tokens`.
+    """
     thinking = body.get("thinking") or {}
     output = body.get("output_config") or {}
     budget = thinking.get("budget_tokens")
@@ -467,9 +470,10 @@ def _unknown(given: Json) -> Json:
 
 
 def _refuse_own_state(text: object) -> None:
-    """Reject reasoning state that this node generated, because no provider can decode it.
+    """Raise `MalformedInput` if `text` is model reasoning in this node's own encoding.
 
-    The node generates such state when it translates between model APIs.
+    The node gives clients such strings when it translates between model APIs, and clients send them
+    back. No provider can decode them, so they must not be forwarded.
     """
     if isinstance(text, str) and text.startswith(STATE):
         raise MalformedInput(

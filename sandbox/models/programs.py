@@ -29,7 +29,7 @@ from sandbox.models.restrictions import split_restrictions
 
 
 class ProgramPrompt(dict[str, Any]):
-    """The argument of `inference.prompt`, with the request that it was made from."""
+    """The encoded prompt for an `inference.prompt` call, with the API client's original request."""
 
     original: Original
 
@@ -111,7 +111,10 @@ class ProgramRequest:
         return b"".join(line_of(event, encode) for event in self._writer.text(part))
 
     def aside(self, text: str, encode: Callable[[object], bytes]) -> bytes:
-        """Encode a status note as stream events, or as an SSE comment if the API has none."""
+        """Encode a status note for the client as server-sent events.
+
+        If the client's API has no event for such notes, use an SSE comment.
+        """
         line = " ".join(text.split())
         events = b"".join(line_of(event, encode) for event in self._writer.aside(line))
         return events or b": " + encode(line) + b"\n\n"

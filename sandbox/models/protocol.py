@@ -69,13 +69,16 @@ class ModelRefusal:
 
     @property
     def status(self) -> int:
-        """The HTTP status: the provider's, unless a retry could be billed twice."""
+        """The HTTP status for the client: the provider's error status, or else the one for `code`.
+
+        The provider's is not used if the outcome is unknown, since a retry could be billed twice.
+        """
         upstream = self.provider.status if self.provider and self.code != FaultCode.UNKNOWN else 0
         return upstream if 400 <= upstream < 600 else STATUSES[self.code]
 
     @property
     def message(self) -> str:
-        """The provider's sanitized message if there is one, else the node's."""
+        """The error message for the client: the provider's sanitized one, or else the node's."""
         return self.provider.words if self.provider and self.provider.words else self.why
 
     @property
@@ -256,7 +259,10 @@ class ArgumentReader:
 
 
 def state_of(answer: Answer) -> str:
-    """Encode the reasoning state that the client must send back as an opaque string, or ""."""
+    """Pack the model's reasoning into an opaque string, or return "" if there is none.
+
+    The client sends the string back in its next request, since some providers need it.
+    """
     calls = answer.get("tool_calls", ())
     extras = {call["id"]: call["extra_content"] for call in calls if "extra_content" in call}
     state = {key: answer[key] for key in _STATE_KEYS if key in answer}

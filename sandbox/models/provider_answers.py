@@ -80,7 +80,9 @@ class PartialAnswer:
 
     @classmethod
     def of_whole(cls, answer: dict[str, Any]) -> Self:
-        """Load a response decoded by the helper process, enforcing the usual limits.
+        """Build an instance from a complete model response that a helper process has decoded.
+
+        The same size limits apply as for a streamed response.
 
         Raises:
             RequestFailed: It is malformed or too long.
@@ -213,7 +215,10 @@ class PartialAnswer:
                 self._add_thinking("reasoning_details", detail, ("text", "summary", "signature"))
 
     def _add_thinking(self, name: str, block: dict[str, Any], texts: tuple[str, ...]) -> None:
-        """Add a reasoning block to `state[name]`, or append its `texts` fields to the last one."""
+        """Add a streamed `block` of model reasoning to the list `state[name]`.
+
+        If it continues the last block, the fields named in `texts` are appended to that block's.
+        """
         blocks = self.state.setdefault(name, [])
         last = blocks[-1] if blocks else {}
         pieces = {key: block[key] for key in texts if isinstance(block.get(key), str)}

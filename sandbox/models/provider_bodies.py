@@ -68,10 +68,10 @@ def written(body: Table, images: Mapping[str, str], *, is_long: bool = False) ->
 
 
 def checked(body: object, route: Route, *, is_responses: bool) -> Json:
-    """Validate and filter a request body that the helper process encoded.
+    """Validate and filter a model request that a helper process encoded, before it is sent.
 
     Raises:
-        RequestFailed: It could exceed the reservation, or make the provider fetch or run something.
+        RequestFailed: It could exceed the token limit, or make the provider fetch or run something.
     """
     if not isinstance(body, dict):
         raise RequestFailed("a request that is not an object")

@@ -17,7 +17,7 @@ _EPHEMERAL: Final = {MARK: {"type": "ephemeral"}}
 
 
 def is_worth_marks(prompt: Prompt) -> bool:
-    """Return whether to use prompt caching, because the next prompt will likely start the same."""
+    """Return whether to use prompt caching, because the next prompt will likely extend this one."""
     first = prompt.messages[0] if prompt.messages else None
     is_instructed = first and first.role == "system" and len(first.content) > INSTRUCTIONS_CHARS_MIN
     return bool(is_instructed) or _goes_on(prompt)

@@ -25,7 +25,10 @@ _BOUNDS: Final = frozenset(
 
 
 def body_of(provider: Provider, route: Route, prompt: Prompt) -> Table:
-    """Return the body of the request. The model name comes from the route, never from the agent."""
+    """Build the JSON request that sends `prompt` to a model provider.
+
+    The model name comes from the configured `route`, never from the agent.
+    """
     if prompt.embed:
         # A base64 response is a quarter of the size. Ollama always sends numbers, and by default
         # silently truncates long inputs.

@@ -130,7 +130,7 @@ def _flattened(offered: list[Json]) -> tuple[list[Json], dict[str, Json]]:
 
 
 def _flat_name(item: Json) -> Any:
-    """Return a tool's flattened name, shortened with a hash if it is too long."""
+    """Return a single name for a tool and its namespace, shortened with a hash if too long."""
     namespace = item.get("namespace")
     name = item.get("name")
     if not isinstance(namespace, str) or not isinstance(name, str) or namespace == "functions":

@@ -30,7 +30,7 @@ _OWN: Final = frozenset[str]().union(*known.OF_BODIES.values())
 
 
 def split_restrictions(body: Json) -> tuple[Json, Json]:
-    """Split a request into its routing restrictions and everything else.
+    """Split a model request into the fields that restrict where it may be sent, and the rest.
 
     Raises `MalformedInput` if a restriction cannot be forwarded.
 
@@ -82,7 +82,10 @@ def _name(value: object, field: str) -> str:
 
 
 def _unknown_restrictions(body: Json) -> Iterator[tuple[str, str]]:
-    """Yield (top-level key, dotted path) for each unknown field that looks like a restriction."""
+    """Yield (top-level key, dotted path) for unknown fields that seem to restrict routing.
+
+    Such fields limit where the provider may send a prompt.
+    """
     todo: list[tuple[tuple[str, ...], Any]] = [
         ((key,), value) for key, value in body.items() if key not in _OWN
     ]

@@ -99,7 +99,10 @@ def _delete_passages(entries: Sequence[int]) -> None:
 
 
 def queue_older_formats() -> None:
-    """Queue the files that an older format indexed. Their passages stay until they are reread."""
+    """Queue for reindexing the files that were indexed in an older index format.
+
+    Their text stays in the index until they are read again.
+    """
     execute(
         f"UPDATE entries SET state = {State.WAITING:d}, problem = '', after = '',"
         f" stamp = '{FORMAT}' || substr(stamp, instr(stamp, ' '))"
@@ -126,7 +129,10 @@ def forget_problems(folders: Iterable[int]) -> None:
 
 
 def add_entries(folder: int, listing: DirectoryListing, entries: Sequence[ListedName]) -> None:
-    """Add the new entries of a directory, and note that it is up to date. Raises IndexFull."""
+    """Add a directory's new `entries` to the index, and store the checksum of its `listing`.
+
+    Raises IndexFull.
+    """
     _require_room(sum(2 * len(entry.path) + 60 for entry in entries))
     fields = ", ".join(f"value ->> {at}" for at in range(len(ListedName._fields)))
     _insert_json(
@@ -150,7 +156,10 @@ def _insert_json(sql: str, first: str, values: Sequence[Sequence[Any]]) -> None:
 
 
 def note_read(files: Sequence[tuple[int, int, str, str, int]]) -> None:
-    """Update files from (id, state, problem, resume cursor, new passage count) tuples."""
+    """Store the indexing progress of `files`.
+
+    Each item is (file id, state, error message, cursor to resume from, number of new passages).
+    """
     _insert_json(
         "UPDATE entries SET state = value ->> 1, problem = value ->> 2, after = value ->> 3,"
         " passages = passages + (value ->> 4) FROM json_each(?2)"
@@ -161,7 +170,7 @@ def note_read(files: Sequence[tuple[int, int, str, str, int]]) -> None:
 
 
 def add_passages(folder: int, passages: Sequence[tuple[int, Passage]]) -> None:
-    """Add passages of one folder, each with the id of its entry. Raises IndexFull."""
+    """Add text passages to a folder's index. Each comes with its file's id. Raises IndexFull."""
     _require_room(sum(len(passage.text.encode()) for _, passage in passages))
     last = rows(f"SELECT max(id) FROM texts WHERE {_within(folder)}")[0][0]
     numbered = list(enumerate(passages, (last or folder << FOLDER_SHIFT) + 1))
@@ -195,7 +204,10 @@ def _require_room(size: int) -> None:
 
 
 def _insert(table: str, values: Sequence[tuple[str, str | bytes | None]]) -> None:
-    """Insert rows given as (SQL for numeric columns, value), skipping any that contain a secret."""
+    """Insert rows into `table`, skipping those that the node rejects for containing a secret.
+
+    Each row is a pair: its leading numeric columns as SQL text, and the value of its last column.
+    """
     for at in range(0, len(values), _PARAMETERS_MAX):
         some = values[at : at + _PARAMETERS_MAX]
         size = sum(len(value or "") * (2 if value and value.isascii() else 12) for _, value in some)

@@ -108,8 +108,9 @@ class Documents:
         return [entry for entry in new if entry.state == State.WAITING]
 
     def _read(self, entries: Sequence[ListedName]) -> None:
-        """Read files until time runs out, starting with names that match the question, then by
-        size.
+        """Read the files in `entries` until time runs out.
+
+        Files whose names match the user's question go first, and ties are ordered by size.
         """
         end_ms = akshi.task.now() + 1_000 * self._seconds if entries else 0
         for entry in sorted(entries, key=lambda file: (not self.is_named(file.path), file.size)):

@@ -99,7 +99,7 @@ def stamp_of(size: int, modified_ms: int) -> str:
 
 
 def is_same_version(stamp: str, other: str) -> bool:
-    """Return whether two stamps describe the same file contents, ignoring the index format."""
+    """Return whether two file version strings are equal, apart from their index format prefix."""
     return _FORMAT_PREFIX.sub("", stamp) == _FORMAT_PREFIX.sub("", other)
 
 

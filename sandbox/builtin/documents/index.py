@@ -89,7 +89,10 @@ class Index:
             yield id, ListedName(*values)
 
     def changes(self, listing: DirectoryListing) -> tuple[dict[int, ListedName], list[ListedName]]:
-        """Return the entries of a directory that are outdated, by id, and those that are new."""
+        """Compare a directory's current `listing` with the index.
+
+        Return the indexed entries that changed or disappeared, by id, and the entries to add.
+        """
         new = {entry.path: entry for entry in listing.entries()}
         outdated = {}
         for id, known in self.entries(listing.path):
@@ -146,7 +149,7 @@ class Index:
         return list(self._passages(f"{best} ORDER BY rank LIMIT {most}", any_of))
 
     def nearest(self, vector: bytes, most: int) -> dict[Passage, float]:
-        """Return the passages that are nearest to a vector, with their cosines."""
+        """Return up to `most` passages closest to the embedding `vector`, with similarities."""
         distance = "vec_distance_cosine(vec_int8(vector), vec_int8(?))"
         where = f"id >> {FOLDER_SHIFT} IN {self._seen} AND vector NOT NULL"
         best = f"SELECT id AS number, {distance} AS score FROM vectors WHERE {where}"

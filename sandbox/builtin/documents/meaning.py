@@ -46,7 +46,7 @@ def cosine(first: bytes, second: bytes) -> float:
 
 
 def by_sentence(asked: bytes, texts: Sequence[str]) -> dict[str, float]:
-    """Map multi-sentence passages to the similarity between `asked` and their closest sentence.
+    """Score each multi-sentence passage by its sentence most similar to the embedding `asked`.
 
     The embedding of a passage about five topics is close to none of them. Only the first
     SENTENCES_MAX sentences are compared. Raises Fault.

@@ -103,7 +103,10 @@ class Form(NamedTuple):
 
     @property
     def pattern(self) -> str:
-        """The term with spaces as word boundaries, for substring search in `terms_of(text)`."""
+        """The string to look for in a space-separated list of search terms to find this term.
+
+        It is the term with a leading space and, unless it is a prefix, a trailing one.
+        """
         return f" {self.term}" + " " * (not self.is_prefix)
 
 

@@ -50,8 +50,9 @@ class WordRanking:
 
     @property
     def absent(self) -> list[Word]:
-        """The question's words that occur in no passage, if the corpus is large enough to
-        matter.
+        """The question's keywords that occur in none of the documents.
+
+        In a small collection, only names and numbers are reported.
         """
         return [
             word
@@ -90,7 +91,10 @@ class WordRanking:
         )
 
     def fit(self, passage: Passage, *, with_earlier: bool) -> Fit:
-        """Return the passage's best coverage of the whole question or of one of its sentences."""
+        """Measure how well `passage` covers the words of the question, or of one of its sentences.
+
+        The best match counts. With `with_earlier`, the words of earlier questions are also tried.
+        """
         asked = [word for word in self._words if not word.is_small]
         most = max((word.weight for word in asked if word.sentence >= 0), default=0.0)
         numbers = {word.sentence for word in asked if word.weight == most or word.sentence < 0}

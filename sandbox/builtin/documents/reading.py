@@ -99,7 +99,10 @@ class IndexUpdate:
         changes.end(self._settings)
 
     def _has_time(self, progress: str) -> bool:
-        """Count a step, report progress periodically, and return whether the task may continue."""
+        """Return whether indexing may continue within this task's time and size limits.
+
+        Each call counts as one step. The message `progress` is periodically sent to the user.
+        """
         self._steps += 1
         self._now_ms = akshi.task.now()
         if self._now_ms - self._told_ms >= PROGRESS_MS:
@@ -203,7 +206,10 @@ class IndexUpdate:
 
 
 def _vectors_of(texts: Sequence[str]) -> Sequence[bytes | None]:
-    """Embed each string. A rejected string is truncated, or finally gets None. Raises Fault."""
+    """Return an embedding for each string. Raises Fault.
+
+    A string that the model rejects is halved and retried, and gets None if even a short one fails.
+    """
     try:
         return meaning.vectors_of(texts)
     except akshi.Fault as fault:

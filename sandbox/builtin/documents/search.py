@@ -101,7 +101,10 @@ def _rarest(counts: dict[Form, int]) -> list[str]:
 
 
 def _vector(corpus: Documents, question: str) -> tuple[bytes, dict[Passage, float]] | None:
-    """Return the question's embedding and its similarity to unindexed passages, if available."""
+    """Return the question's embedding, and its similarity to each passage not yet indexed.
+
+    Return None if embeddings are unavailable.
+    """
     if corpus.index.settings.baseline is None:
         return None
     fresh = corpus.fresh[: meaning.TEXTS_MAX - 1]

@@ -50,7 +50,10 @@ def words_of(text: str) -> list[str]:
 
 
 def _pairs(run: str) -> list[str]:
-    """Return the bigrams of `run`, and the single characters that can be words."""
+    """Split text written without spaces, such as Chinese, into overlapping character pairs.
+
+    Single characters that can be words are also included.
+    """
     return [*map(add, run, run[1:]), *(_SYLLABLE.findall(run) if run[1:] else run)]
 
 

@@ -110,9 +110,9 @@ def _joined(parts: list[Json]) -> list[Json]:
 
 
 def _sort_of(part: Json) -> tuple[object, ...]:
-    """Return the key for grouping text chunks.
+    """Return a key that is equal for A2A text parts that may be merged, or () for other parts.
 
-    It ignores metadata values, which may be counters.
+    It has the file name, media type and metadata keys, but not the values, which may be counters.
     """
     if "text" not in part:
         return ()

@@ -55,7 +55,10 @@ def is_card(value: object) -> bool:
 
 
 def interface_in(card: Json, bindings: Collection[str]) -> Interface | None:
-    """Pick the first 1.0 interface with one of `bindings`, falling back to 0.3 JSON-RPC."""
+    """Return the agent card's first A2A 1.0 endpoint that uses a transport in `bindings`.
+
+    Fall back to its A2A 0.3 JSON-RPC endpoint.
+    """
     offered = [
         (entry.get("url"), entry.get("protocolBinding"), entry.get("protocolVersion") or V1_0)
         for entry in card.get("supportedInterfaces") or ()
