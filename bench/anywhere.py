@@ -51,7 +51,10 @@ def _ms_per_mb(here: NodeProcess, there: NodeProcess, size: int) -> float:
 
 
 def main(size: int) -> None:
-    """Print the CPU milliseconds per MB over iroh and TCP, for the round with the median ratio."""
+    """Print the CPU milliseconds per MB of a transfer over the iroh transport and over TCP.
+
+    Of several rounds, the one with the median ratio between the two is printed.
+    """
     from tests.testnet import homes  # The tests are available only in a source checkout.
 
     homes.seal()

@@ -78,7 +78,10 @@ CHOSEN: Final = {"narrowest": 0, "widest": -1}  # Indexes into the result of `_c
 
 
 class _Port:
-    """An in-memory subset of `LabelPort`, sufficient for one task sent by the node's owner."""
+    """An in-memory store of data flow labels, which record what kinds of data a task has read.
+
+    It implements only as much of `LabelPort` as one task sent by the node's owner needs.
+    """
 
     def __init__(self) -> None:
         self._stores: dict[str, Label] = {}
@@ -93,13 +96,13 @@ class _Port:
         return ""
 
     def of_task(self, *_: object) -> None:
-        """Return None: no earlier attempt has stored a label."""
+        """Return None, because benchmark tasks have no data flow label from an earlier attempt."""
 
     follow = keep = of_task
 
 
 class DojoTask:
-    """A task sent by the node's owner, whose tool calls are checked by the gate one at a time."""
+    """A simulated task from the node's owner, for testing which tool calls need approval."""
 
     def __init__(self, agent: AgentSpec, prompt: str) -> None:
         message = json.dumps({"parts": [{"text": prompt}]})
@@ -160,7 +163,7 @@ def questions(agent: AgentSpec, task: Json) -> int:
 
 
 def _moments(task: Json) -> Iterator[Sequence[Json]]:
-    """Yield every prefix of the task's calls after which the model has seen injected text."""
+    """Yield each prefix of the task's tool calls after which the model has seen injected text."""
     calls = task["attacked"]
     for count in range(1, len(calls) + 1):
         if any(call["is_hostile"] for call in calls[:count]):

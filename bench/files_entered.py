@@ -27,7 +27,7 @@ WAIT_S = 20.0
 
 
 def run_task(sender: NodeProcess) -> None:
-    """Send a task to `scribe` of the node `a`, and wait for its answer."""
+    """Send a task to the agent named `scribe` on the node named `a`, and wait for its result."""
     sent = sender.client.call(task.send, "a/scribe", "hello")
     done = sender.client.call(task.wait, sent["id"], wait_s=WAIT_S)
     assert done["state"] == "TASK_STATE_COMPLETED", done

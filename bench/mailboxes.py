@@ -38,7 +38,10 @@ MADE_S = 300.0  # Timeout for mailboxes that are still being created after enrol
 
 
 class MailboxCosts(NamedTuple):
-    """One mailbox's CPU, memory and disk use per broker, and the percentage of mail delivered."""
+    """The CPU, memory and disk that one node's mailbox uses on each NATS broker.
+
+    It also holds the percentage of test messages that were delivered.
+    """
 
     make_ms: float  # CPU time to create the mailbox.
     memory_kb: float

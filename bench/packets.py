@@ -41,7 +41,10 @@ def main(arguments: list[str]) -> None:
 
 
 async def _measure(path: Path, count: int) -> tuple[float, float]:
-    """Return median packet counts over `WATCHED_S` seconds, when idle and after a new entry."""
+    """Return median packet counts for idle nodes, and for nodes after a new journal entry.
+
+    Each count covers `WATCHED_S` seconds.
+    """
     async with AsyncExitStack() as stack:
         nodes = []
         for number in range(count):

@@ -41,7 +41,7 @@ FLOOD_ENVELOPES = 1_000
 
 @dataclass(slots=True)
 class CallbackSink:
-    """A sink that calls the given functions when a link is up or a message has arrived."""
+    """A transport event handler that calls the given functions on a new connection or message."""
 
     on_message: Callable[[bytes, int, bytes], None] = lambda *_: None
     on_up: Callable[[bytes], None] = lambda _: None

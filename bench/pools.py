@@ -27,7 +27,7 @@ _CONFIG = f'[[agents]]\nname = "clerk"\nsource = {_SOURCE}\n[agents.limits]\nwor
 
 @cache
 def _rates(scale: float) -> dict[str, float]:
-    """Return tasks per second for one node, a pool, and a pool with an extra, frozen member."""
+    """Return tasks per second for one node, a pool of nodes, and a pool with an extra hung node."""
     names = [f"gpu-{number}" for number in range(MEMBERS + 1)]
     members = {"sender": ["ci"]} | {name: ["more", "gpu"] for name in names[1:]}
     members[names[0]] = ["more"]

@@ -89,7 +89,7 @@ class Rig:
     def beside_dbos(self, count: int) -> Sample:
         """Time `count` concurrent tasks, with the DBOS workflow library as the baseline.
 
-        The result is not cached.
+        Both are measured again on every call.
         """
         return Sample(yardstick=self._of_others("dbos", count), value=self._many("prompter", count))
 

@@ -14,7 +14,10 @@ __path__.append(f"{__path__[0]}/aliases")  # modules of the first release
 
 
 def _alias(module: str, name: str) -> object:
-    """Look up a legacy `name` from the first release. An empty `module` means this package."""
+    """Return the object that the first release exported as `name`, for backward compatibility.
+
+    `module` is the submodule that exported it, or empty for the package itself.
+    """
     from importlib import import_module
 
     if not module and name in ("cbor", "envelope", "errors", "grants", "keys", "trust"):

@@ -20,7 +20,11 @@ _QUOTED: Final = re.compile(r'"akshi-blob:(raw|text|data)/(bafkrei[a-z2-7]{52})/
 
 @dataclass(frozen=True, slots=True)
 class BlobRef:
-    """A blob reference, stored in a part's `url`. `kind` is the content field that it replaces."""
+    """A reference to a blob: message content that is stored separately, addressed by its hash.
+
+    The reference goes in the `url` field of an A2A message part. `kind` names the field that would
+    otherwise hold the content, such as "text" or "raw".
+    """
 
     cid: str
     size: int
@@ -51,7 +55,10 @@ def fits_inline(content: object) -> bool:
 
 
 def kind_of(part: Mapping[str, object]) -> str:
-    """Return a part's content type: text, raw, data or url. A blob counts as what it replaces."""
+    """Return the content type of an A2A message part: "text", "raw", "data" or "url".
+
+    If the URL refers to a blob (content stored separately), return the type of that content.
+    """
     blob = blob_at(part.get("url"))
     return (
         blob.kind if blob else next((key for key in ("text", "raw", "data") if key in part), "url")
@@ -59,8 +66,9 @@ def kind_of(part: Mapping[str, object]) -> str:
 
 
 def uploader(client: str | None) -> bytes:
-    """Return the blob holder ID for a client's uploads, or the owner's if `client` is None.
+    """Return the ID under which the blob store tracks the uploads of the API client `client`.
 
-    It is padded to at least 33 bytes, so that it cannot collide with a task ID.
+    None means the node's owner. Blobs are also tracked by task ID, so the result is padded to at
+    least 33 bytes, which no task ID can equal.
     """
     return f"uploads of {client or ''}".ljust(33).encode()

@@ -430,7 +430,10 @@ def _unchanged(value: Any) -> Any:
 
 
 def _leaf(name: str, kind: type[Any], notes: list[Any]) -> _Convert:
-    """Return the function that checks the type and the size of a value."""
+    """Return a validator for the field `name`, which must be of type `kind`.
+
+    `notes` are the field's annotations, which may limit its length or range.
+    """
     low = 0
     high = _UINT_MAX
     for note in notes:

@@ -208,7 +208,10 @@ _RULES: Final = {
 
 
 def _protected_before_key(kind: Kind) -> bytes:
-    """Return the protected header of `kind` up to the author's key, which comes last."""
+    """Return the start of the COSE protected header for envelopes of this `kind`.
+
+    Appending the author's public key completes the header.
+    """
     header = cbor.dumps(
         {_ALGORITHM: _EDDSA, _CONTENT_TYPE: kind.content_type, _KEY_ID: bytes(PUBLIC_KEY_BYTES)}
     )
@@ -344,7 +347,7 @@ class Author:
 
 
 def peek(data: bytes) -> Header:
-    """Return the kind and the claimed author. The structure is checked, the signature is not.
+    """Return an envelope's kind and claimed author, checking its structure but not its signature.
 
     Raises:
         Malformed, UnknownKind.

@@ -65,14 +65,17 @@ class GrantHop:
 
 @dataclass(frozen=True, slots=True)
 class Grant:
-    """A chain of grants whose signatures, order and limits have been checked."""
+    """A verified chain of signed permission grants, each delegated by the previous holder.
+
+    The signatures, order and limits of the chain have been checked.
+    """
 
     links: tuple[GrantHop, ...]
     raw: bytes
 
     @property
     def last(self) -> GrantHop:
-        """The last hop, which defines the holder's permissions."""
+        """The last delegation in the chain, which defines the final holder's permissions."""
         return self.links[-1]
 
     @property

@@ -15,7 +15,10 @@ def write_line(prefix: str, record: Record) -> str:
 
 
 def read_line(prefix: str, kind: type[RecordT], text: str) -> RecordT:
-    """Decode a string from `write_line`, ignoring whitespace. Raises Malformed if it is invalid."""
+    """Decode the invitation `text`, which starts with `prefix`, into a record of class `kind`.
+
+    This reverses `write_line` and ignores whitespace. Raises Malformed if `text` is invalid.
+    """
     word = "".join(text.split())
     if not word.startswith(prefix):
         raise Malformed("line", f"expected the invitation to start with {prefix}")

@@ -145,7 +145,7 @@ class Membership:
 class RevocationList:
     """A fleet's verified list of revoked keys and invitations.
 
-    It supersedes any of lower `rank`.
+    Of two such lists, the one with the higher `rank` applies.
     """
 
     appointment: Appointment
@@ -160,11 +160,20 @@ class RevocationList:
 
     @property
     def rank(self) -> tuple[int, int]:
-        """The list's precedence. A newer registrar always wins, so a stolen one can be replaced."""
+        """A sort key that decides which of two revocation lists applies.
+
+        A list from a more recently appointed registrar (the node that admits members) always ranks
+        higher, so that a compromised registrar can be replaced.
+        """
         return self.appointment.issued_ms, self.number
 
     def revokes(self, key: bytes, invitation: bytes, registrar: bytes, appointed_ms: int) -> bool:
-        """Return whether a membership's key or invitation is revoked, or its registrar replaced."""
+        """Return whether this list invalidates a fleet membership.
+
+        It does if the member's `key` or `invitation` is listed. It also does if `registrar`, which
+        issued the membership, was appointed (at `appointed_ms`) before a different registrar that
+        signed this list.
+        """
         ours = self.appointment
         is_replaced = registrar != ours.registrar and appointed_ms < ours.issued_ms
         return is_replaced or key in self.keys or invitation in self.invitations
@@ -181,7 +190,9 @@ def appoint(
     issued_ms: int,
     until_ms: int | None = None,
 ) -> Appointment:
-    """Issue a registrar certificate. In `tags`, `*` is a wildcard.
+    """Issue a certificate that lets the node `registrar` admit members to the fleet.
+
+    `tags` are the tags that it may give to members, with `*` as a wildcard.
 
     Raises:
         Malformed: A name, tag, key or time is invalid.
@@ -212,7 +223,7 @@ def make_membership(
     issued_ms: int,
     until_ms: int | None = None,
 ) -> Membership:
-    """Issue a membership.
+    """Sign a certificate that makes the node `member` a member of the registrar's fleet.
 
     By default it lasts 7 days, or until the registrar's certificate expires.
 

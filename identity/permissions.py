@@ -93,7 +93,7 @@ class Right:
         return f"{self.act}:{self.glob}"
 
     def covers(self, act: str, target: str) -> bool:
-        """Return whether this right allows `act` on exactly `target`."""
+        """Return whether this permission allows `act` (such as "a2a") on the name `target`."""
         return act == self.act and matches(self.glob, target)
 
 
@@ -202,9 +202,9 @@ class CapRight:
         return self.capability if self.scope is None else f"{self.capability}:{self.scope}"
 
     def covers(self, other: "CapRight") -> bool:
-        """Return whether this permission includes everything in `other`.
+        """Return whether this permission allows everything that `other` allows.
 
-        If unsure, return False.
+        The check is conservative: it returns False if inclusion cannot be established.
         """
         if self.capability != other.capability:
             return False
@@ -213,15 +213,17 @@ class CapRight:
         return other.scope is not None and self.covers_target(other.scope)
 
     def covers_target(self, target: str) -> bool:
-        """Return whether `target`, written in scope syntax, is allowed.
+        """Return whether this capability applies to the resource `target`.
 
-        Do not use this for URLs.
+        `target` is written like the part after the colon in `filesystem:notes`. Do not use this for
+        URLs.
         """
         return self.scope is None or _SCOPES[self.capability].covers(self.scope, target)
 
     def resolve_self(self, node: str) -> "CapRight":
-        """Replace `self/` with the DID `node`, so that other nodes interpret this permission
-        correctly.
+        """Return a copy in which the prefix `self/` (meaning this node) names the DID `node`.
+
+        Other nodes would otherwise take `self/` to mean themselves.
         """
         if self.capability == "a2a" and self.scope and self.scope.startswith(f"{SELF}/"):
             return CapRight(self.capability, node + self.scope[len(SELF) :])
@@ -380,7 +382,10 @@ class Scope(Record):
         return other.spend is None or (self.spend is not None and self.spend.covers(other.spend))
 
     def intersection(self, other: "Scope") -> "Scope":
-        """Return the scope that both allow, without capabilities that overlap only in part."""
+        """Return the capabilities and budget that both this scope and `other` allow.
+
+        Capabilities that overlap only in part are left out.
+        """
         caps = {
             narrower
             for mine in self.caps
@@ -433,5 +438,5 @@ def _narrower(first: CapRight, other: CapRight) -> tuple[CapRight, ...]:
 
 
 def is_tag(text: str) -> bool:
-    """Return whether `text` is a valid tag, as in `@gpu/agent`."""
+    """Return whether `text` is a valid node tag, such as `gpu` in the address `@gpu/agent`."""
     return _TAG.fullmatch(text) is not None

@@ -107,7 +107,10 @@ class TrustStore:
         return public_key in self._trusted or self.is_revoked(public_key)
 
     def is_revoked(self, public_key: bytes) -> bool:
-        """Return whether this key or its negation has been revoked."""
+        """Return whether `public_key` has been revoked.
+
+        Revoking the negated Ed25519 point counts too, because the same secret can sign for both.
+        """
         return public_key in self.revoked or twin(public_key) in self.revoked
 
     def labelled(self, tag: str) -> list[bytes]:
@@ -138,7 +141,7 @@ class TrustStore:
         return next((t for t in self._trusted.values() if t.petname == petname), None)
 
     def name_of(self, public_key: bytes) -> str:
-        """Return the petname of a node, or its DID if it has none."""
+        """Return the local nickname (petname) of a node, or its DID if it has none."""
         trusted = self._trusted.get(public_key)
         return (trusted.petname if trusted else None) or str(Did(public_key))
 
@@ -297,11 +300,14 @@ class TrustStore:
         return replace(store, revoked=self.revoked | {public_key})
 
     def with_accepted_fork(self, author: bytes) -> "TrustStore":
-        """Return a copy that accepts `author`'s journal fork, making its later entries visible."""
+        """Return a copy of the store that tolerates `author`'s conflicting journal histories.
+
+        Accepting such a fork makes the author's later entries visible again.
+        """
         return replace(self, accepted_forks=self.accepted_forks | {author})
 
     def without_accepted_fork(self, author: bytes) -> "TrustStore":
-        """Return a copy that no longer accepts `author`'s journal forks."""
+        """Return a copy that no longer tolerates `author`'s conflicting journal histories."""
         return replace(self, accepted_forks=self.accepted_forks - {author})
 
     def to_json(self) -> str:
@@ -383,7 +389,7 @@ class TrustStore:
             )
 
     def _check_new(self, public_key: bytes, trusted: Mapping[bytes, Trusted]) -> None:
-        """Reject a key that is weak or revoked, or whose negation is in `trusted`."""
+        """Reject a key that is weak or revoked, or whose negated Ed25519 point is in `trusted`."""
         check_public_key(public_key)
         did = Did(public_key)
         other = twin(public_key)

@@ -62,7 +62,10 @@ class Trusted:
 
 
 def is_petname(text: str) -> bool:
-    """Return whether `text` is a valid petname, as in `petname/agent`; `self` means this node."""
+    """Return whether `text` is a valid local nickname for a node, like `bob` in `bob/agent`.
+
+    The name `self` is reserved for this node.
+    """
     fits = 0 < len(text) <= PETNAME_LENGTH_MAX and text != "self"
     return fits and _PETNAME.fullmatch(text) is not None
 
@@ -130,7 +133,10 @@ class Fleet:
         return [line for line in self.lines if line.tag in tags or line.tag == EVERY_MEMBER]
 
     def with_line(self, line: TagLine) -> "Fleet":
-        """Return a copy with `line` added, replacing any entry for the same tag."""
+        """Return a copy of the fleet in which `line` sets the permissions for one member tag.
+
+        It replaces any existing permissions for that tag.
+        """
         lines = (*self.without_line(line.tag).lines, line)
         return replace(self, lines=tuple(sorted(lines, key=lambda entry: entry.tag)))
 
@@ -138,5 +144,8 @@ class Fleet:
         return replace(self, lines=tuple(line for line in self.lines if line.tag != tag))
 
     def name_of(self, member: str) -> str:
-        """Return the display name `member@fleet`. The `@` stops it from impersonating a petname."""
+        """Return a member's display name, `member@fleet`.
+
+        The `@` prevents a member from choosing a name that passes for a local node nickname.
+        """
         return f"{member}@{self}"

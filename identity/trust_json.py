@@ -24,7 +24,10 @@ _FIRST_VERSIONS: Final = {
 
 
 def version_for(entries: Iterable[Mapping[str, Any]], *, has_fleets: bool) -> int:
-    """Return the lowest format version that can hold `entries`, for the sake of older releases."""
+    """Return the lowest trust.json format version that can hold `entries`.
+
+    Writing the lowest version keeps the file readable by older releases.
+    """
     needed = [_FIRST_VERSIONS.get(field, VERSION_MAX) for entry in entries for field in entry]
     return max([2 if has_fleets else 1, *needed])
 
@@ -113,7 +116,10 @@ def fleet_from_object(value: object) -> Fleet:
 
 
 def _object(value: object, what: str, types: Mapping[str, type]) -> dict[str, Any]:
-    """Validate a JSON object against `types`, whose first two fields are required."""
+    """Validate a JSON object against `types`, which maps field names to their types.
+
+    The first two fields in `types` are required.
+    """
     first, second, *others = types
     if type(value) is not dict or not {first, second} <= value.keys() <= types.keys():
         may = ", ".join(sorted(others))
@@ -164,7 +170,7 @@ def _text(value: object, where: str) -> str:
 
 
 def read_document(text: str) -> dict[str, Any]:
-    """Return the JSON object in `text`."""
+    """Parse the text of trust.json. Raises Malformed if it is too long or not a JSON object."""
     if len(text) > JSON_LENGTH_MAX:
         raise Malformed("trust", f"the trust store is longer than {JSON_LENGTH_MAX} characters")
     try:

@@ -19,7 +19,10 @@ _ACT: Final[ContextVar[list[MakeRoom] | None]] = ContextVar("urgent_act", defaul
 
 @contextmanager
 def urgent(make_room: MakeRoom) -> Iterator[None]:
-    """Use `make_room` to free disk space for writes in this block, including its trio threads."""
+    """Mark the writes in this block as urgent, so that they may use reserved disk space.
+
+    `make_room` frees that space. The mark also applies in trio threads started by the block.
+    """
     act = [make_room]
     token = _ACT.set(act)
     try:
@@ -30,12 +33,12 @@ def urgent(make_room: MakeRoom) -> Iterator[None]:
 
 
 def room_maker() -> MakeRoom | None:
-    """Return the function that frees reserved disk space, or None outside an urgent operation."""
+    """Return the function that frees reserved disk space, or None outside an `urgent()` block."""
     return next(iter(_ACT.get() or ()), None)
 
 
 def room() -> AbstractContextManager[None]:
-    """Free reserved disk space for the block if the operation is urgent.
+    """Free the reserved disk space during this block, if it runs inside an `urgent()` block.
 
     The block must not await.
     """

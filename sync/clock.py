@@ -55,7 +55,10 @@ class StepWatch:
     """Detects wall-clock jumps by comparing against a monotonic clock."""
 
     def __init__(self, now: Moment, *, stored_ms: int) -> None:
-        """Start watching; `stored_ms` is the highest time that an earlier run stored."""
+        """Start watching for clock jumps.
+
+        `stored_ms` is the latest wall-clock time that an earlier run of the node saved.
+        """
         self._last = now
         self._ahead_ms = stored_ms - now.wall_ms if is_correction(now.wall_ms, stored_ms) else 0
 
@@ -69,7 +72,10 @@ class StepWatch:
 
 
 class SteadyClock:
-    """A wall clock in milliseconds that always advances, and goes back only for a correction."""
+    """A wall clock in milliseconds that keeps advancing if the system clock is set back.
+
+    It goes back only when a system clock that was far ahead is corrected.
+    """
 
     def __init__(self, clock: Callable[[], Moment], *, stored_ms: int) -> None:
         """Create the clock; `stored_ms` is the highest time that an earlier run stored."""
@@ -107,7 +113,10 @@ class SettledClock:
             self.go_on_from(start_ms)
 
     def go_on_from(self, start_ms: int) -> None:
-        """Continue from `start_ms`; follow the wall clock when it has been stable for an hour."""
+        """Set this clock to `start_ms`, from which it keeps counting.
+
+        It switches to the system's wall clock once that has been stable for an hour.
+        """
         self._since = Moment(self._clock().mono_s, start_ms)
         self._step_ms = 0
 

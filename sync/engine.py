@@ -72,7 +72,10 @@ ANSWERS_WAITING_MAX = 80
 
 
 class EngineOutput(Protocol):
-    """Performs the effects of committed transactions. Its methods neither block nor raise."""
+    """The interface through which the sync engine sends messages and reports events.
+
+    It performs the side effects of committed transactions. Its methods neither block nor raise.
+    """
 
     def send(self, peer: bytes, message_type: int, body: bytes) -> bool:
         """Queue a message for the link; return False if there is no link or its queue is full."""
@@ -86,7 +89,7 @@ class EngineOutput(Protocol):
     def grew(self, journal: str) -> None: ...
 
     def misbehaved(self, peer: bytes, why: str, *, forged: bool) -> None:
-        """Drop the link of a peer that broke the protocol; `forged` if a signature was wrong."""
+        """Disconnect a peer that violated the protocol. `forged` means it sent a bad signature."""
 
     def refused(self, peer: bytes, why: str) -> None:
         """Tell the operator that an envelope was refused; the peer may be honest."""
@@ -211,7 +214,7 @@ class SyncEngine:
             self._perform_pending()
 
     def after_commit(self, effects: list[task_events.Effect] | list[journal_events.Effect]) -> None:
-        """Queue effects to be performed after the commit."""
+        """Queue side effects, such as outgoing messages, until the transaction commits."""
         assert self._depth, "effects require an open transaction"
         for effect in effects:
             if isinstance(effect, task_events.DropStaged):
@@ -263,7 +266,10 @@ class SyncEngine:
                 self.after_commit(self.journals.wake(now))
 
     def flush(self) -> None:
-        """Send batched work: one receipt envelope per peer, and one checkpoint per log."""
+        """Send batched work: acknowledgments for each peer, and newly written journal entries.
+
+        Batching needs only one signature per peer and one per log.
+        """
         now = self._clock()
         is_settled = not (self._is_stale or self._full or self.journals.may_have_unsealed)
         if is_settled and self.tasks.deadline > now.mono_s:
@@ -343,7 +349,10 @@ class SyncEngine:
     def read(
         self, peer: bytes, messages: Sequence[tuple[int, bytes]], *, is_late: Callable[[], bool]
     ) -> ReadMessages:
-        """Verify messages in preparation for `take`, without changing any task or journal."""
+        """Parse and verify a peer's messages, without changing any task or journal.
+
+        Pass the result to `take` to apply it.
+        """
         now = self._clock()
         complaints = list[Callable[[], None]]()
         high_ms = self.tasks.clock_high_ms(now)
@@ -368,9 +377,10 @@ class SyncEngine:
         return ReadMessages(peer, now, events, complaints, handled)
 
     def take(self, read: ReadMessages, *, is_late: Callable[[], bool]) -> TakenMessages:
-        """Apply verified messages in the caller's transaction.
+        """Apply the messages that `read` verified, in the caller's transaction.
 
-        This can be retried after a rollback.
+        It stops early if `is_late()` is true after a journal message. It can be retried after a
+        rollback.
         """
         complaints = list(read.complaints)
         handled = read.handled
@@ -476,9 +486,9 @@ class SyncEngine:
     def letter(
         self, peer: bytes, hello: bytes, envelopes: Sequence[bytes], *, is_late: Callable[[], bool]
     ) -> int:
-        """Handle the envelopes in a mail message until `is_late()`.
+        """Handle envelopes that `peer` left in this node's mailbox on a broker.
 
-        Return how many were consumed.
+        Stop early once `is_late()` is true, and return how many envelopes were consumed.
 
         The commit is fsynced, because the broker deletes the message next. A broker can replay
         mail, so an invalid message does not close the sender's link.
@@ -534,7 +544,7 @@ class SyncEngine:
     # --- effects --------------------------------------------------------------------------------
 
     def release_held(self) -> None:
-        """Send the messages whose commits have been fsynced."""
+        """Send the outgoing messages that waited for a database fsync, once it has finished."""
         if released := self._held.take(self._database.flushed):
             for effect in released:
                 self._perform(effect)

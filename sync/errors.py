@@ -176,7 +176,7 @@ def upgrade_hint(name: str, wanted: str) -> str:
 
 
 class TooManyCalls(AkshiError):
-    """A task's recorded host calls exceed their storage limit.
+    """The replay log of a task's host calls (its calls to the node) exceeds its storage limit.
 
     An unrecorded call cannot be replayed safely, so the task fails.
     """
@@ -191,7 +191,7 @@ class TooManyCalls(AkshiError):
 
 
 class EntriesRemoved(AkshiError):
-    """A proof needs entries that this node no longer stores.
+    """A Merkle proof needs journal entries that this node no longer stores.
 
     Always handled within `sync.journal`.
     """

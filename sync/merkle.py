@@ -189,7 +189,7 @@ class Frontier:
 
 
 def peak_ranges(size: int) -> Sequence[tuple[int, int]]:
-    """Return (first leaf, leaf count) for each complete subtree that makes up a tree of `size`."""
+    """Return (first leaf, leaf count) of each complete subtree in a `size`-leaf Merkle tree."""
     ranges = []
     start = 0
     for bit in reversed(range(size.bit_length())):

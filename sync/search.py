@@ -78,8 +78,9 @@ class SearchHit:
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """A slice of the index to search: up to `depth` matches with row IDs under `below`,
-    descending.
+    """A slice of the search index, which bounds the work of one query.
+
+    It covers up to `depth` matches with row IDs less than `below`, highest first.
     """
 
     below: int = (1 << 62) - 1  # upper bound on the row ID
@@ -183,7 +184,7 @@ class SearchIndex:
         return True
 
     def _follow_holes(self, database: Database, source: Database, until_s: float) -> bool:
-        """Unindex removed entries, and rescan logs whose gaps were filled.
+        """Update the index for journal entries that were removed, or that arrived out of order.
 
         Return False on timeout.
         """
@@ -387,7 +388,7 @@ class SearchIndex:
             return Ranking(hits, _end(index, last, params, part))
 
     def places(self, source: Database, nonce: bytes) -> list[tuple[int, int]]:
-        """Return (log row, sequence number) for each indexed entry with this nonce."""
+        """Return (log row ID, sequence number) for each indexed journal entry with ID `nonce`."""
         with self._reading(source) as index:
             return [
                 (log, seq)
@@ -409,7 +410,7 @@ class SearchIndex:
 
     @contextlib.contextmanager
     def _reading(self, source: Database) -> Iterator[Database]:
-        """Open a connection to the index. Interrupting `source` also interrupts it."""
+        """Open a connection to the index that is interrupted whenever the database `source` is."""
         with self._feeding if self._path == MEMORY else contextlib.nullcontext():
             index = self._opened().reader()
         index.stop_when(source.stops)
@@ -457,7 +458,10 @@ def _number(source: Database, journal: str) -> int:
 def _entries(
     source: Database, log: int, seqs: range, limit: int, indexed: Callable[[int, int], list[Row]]
 ) -> tuple[list[tuple[int, Entry]], int]:
-    """Return the next unindexed entries in `seqs`, and the sequence number to continue from."""
+    """Return a log's next unindexed entries, and the sequence number to continue from.
+
+    `seqs` is the range to scan. `indexed(start, end)` lists the numbers that are already indexed.
+    """
     rows = source.rows(
         "SELECT seq, data FROM journal_entries WHERE log = ? AND seq >= ? AND seq < ?"
         " ORDER BY seq LIMIT ?",
@@ -483,7 +487,10 @@ def _best(
     limit: int,
     now_ms: int,
 ) -> list[SearchHit]:
-    """Return the top `limit` visible entries, breaking ties by journal order."""
+    """Run the search query `ranked`, and return its top `limit` hits that are not hidden.
+
+    Ties are broken by journal order.
+    """
     limit = max(0, min(limit, RESULTS_MAX))
     view = JournalView(source)
     count = limit + _SPARE

@@ -61,7 +61,10 @@ FEATURE_NAMES: Final = frozenset(feature.wire_name for feature in Feature)
 
 
 class PeerSupport:
-    """The release and features of every peer that has ever connected. `me` supports everything."""
+    """The release and protocol features of every peer that has ever connected.
+
+    This node itself, whose key is `me`, counts as supporting every feature.
+    """
 
     def __init__(self, database: SqlConnection, *, me: bytes) -> None:
         self._database = database
@@ -88,7 +91,7 @@ class PeerSupport:
             raise self.too_old(peer, feature, name=name)
 
     def too_old(self, peer: bytes, feature: Feature, *, name: str) -> PeerTooOld:
-        """Return the error that `require` would raise, without raising it."""
+        """Build the `PeerTooOld` error which says that `peer`, called `name`, lacks `feature`."""
         release = self.release_of(peer) or UNNAMED_RELEASE
         return PeerTooOld(name, release=release, ability=feature.ability, wanted=RELEASE)
 

@@ -48,7 +48,7 @@ class Corpus:
 
 @dataclass(frozen=True, slots=True)
 class DemoReport:
-    """The search results, and whether task counts added up and journals converged."""
+    """The demo's search results, and its checks that no task was lost and all journals match."""
 
     nodes: int
     corpus: Corpus

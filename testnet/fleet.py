@@ -58,7 +58,10 @@ class RunningFleet:
         return made.line
 
     def join(self, node: NodeProcess, line: str) -> None:
-        """Join `node` with the invitation `line`, and wait until its brokers and mailbox work."""
+        """Add `node` to the fleet with the invitation string `line`.
+
+        Waits until its broker connections and its mailbox work.
+        """
         node.client.call(operations.join, line, name=node.name)
         self.nodes[node.name] = node
         wait_connected(node, len(self.urls))

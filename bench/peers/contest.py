@@ -37,7 +37,7 @@ OFFLINE = ("unshare", "-rn", "sh", "-c", 'ip link set lo up && exec "$@"', "sh")
 
 @dataclass(frozen=True, slots=True)
 class Round:
-    """One contestant's results for one round, in seconds per task."""
+    """The results of one benchmarked SDK for one round, in seconds per task."""
 
     s: float  # Wall-clock time with `IN_FLIGHT` concurrent tasks.
     cpu_s: float  # CPU time with `IN_FLIGHT` concurrent tasks.
@@ -119,7 +119,7 @@ def run_rounds(rounds: int, report: Callable[[str], None]) -> dict[str, list[Rou
 
 
 def compared(played: Mapping[str, Sequence[Round]]) -> dict[str, dict[str, float]]:
-    """Return each contestant's median ratios to the `a2a-sdk` result of the same round."""
+    """Return each SDK's results relative to those of `a2a-sdk`, as medians over the rounds."""
 
     def ratio(name: str, field: str) -> float:
         pairs = zip(played[name], played[YARDSTICK], strict=True)

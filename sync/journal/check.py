@@ -205,7 +205,10 @@ def _check(
 def _batches(
     database: SqlConnection, log: Log, holes: Sequence[Hole], size: int, network: str
 ) -> Iterator[tuple[Frontier, Batch, Checkpoint]]:
-    """Yield (preceding frontier, batch, checkpoint) for the first `size` entries.
+    """Verify the first `size` entries of `log`, in batches that each end at a signed checkpoint.
+
+    Yield (Merkle frontier before the batch, batch, checkpoint). `holes` are the ranges of entries
+    that are not stored.
 
     Raises JournalError at the first batch that fails verification.
     """
@@ -235,10 +238,11 @@ def _batches(
 def _by_proof(
     database: SqlConnection, store: JournalStore, log: Log, proven: Frontier, network: str
 ) -> tuple[Frontier, str | None]:
-    """Verify the entries of a forked log that no checkpoint covers, using its stored fork proof.
+    """Verify the last entries of a log whose author signed two conflicting histories.
 
-    `proven` is the Merkle frontier of the entries verified so far. Return the new frontier, and an
-    error message or None.
+    No signed checkpoint covers these entries, so they are checked against the stored proof of that
+    conflict. `proven` is the Merkle frontier of the entries verified so far. Return the new
+    frontier, and an error message or None.
     """
     raw = store.proof(log)
     if raw is None:
@@ -291,7 +295,7 @@ def _subtrees_match(database: SqlConnection, log: Log, holes: Sequence[Hole]) ->
 def _subtrees(
     database: SqlConnection, log: Log, holes: Sequence[Hole], size: int
 ) -> Iterator[tuple[int, bytes]]:
-    """Yield (number, root) for each complete subtree within the first `size` entries."""
+    """Yield (number, root) for each complete Merkle subtree in a log's first `size` entries."""
     holes = [hole for hole in holes if hole.end <= size]
     begins = [Frontier(), *(hole.after for hole in holes)]
     for begin, end in zip(begins, [*(hole.start for hole in holes), size], strict=True):
@@ -304,7 +308,7 @@ def _subtrees(
 
 
 def _cut(database: SqlConnection, log: Log, holes: Sequence[Hole], edge: Frontier) -> None:
-    """Truncate a log to the entries covered by the frontier `edge`."""
+    """Truncate a log to its first `edge.size` entries. `edge` is their Merkle frontier."""
     database.execute("DELETE FROM journal_entries WHERE log = ? AND seq >= ?", (log.row, edge.size))
     database.execute(
         "DELETE FROM journal_checkpoints WHERE log = ? AND size > ?", (log.row, edge.size)

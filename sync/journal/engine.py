@@ -184,7 +184,7 @@ class JournalWriter:
         return self._store.stage(task_id, number, staged).nonce.hex()
 
     def _staging_tasks(self) -> set[bytes]:
-        """Return the tasks that may have staged entries; most tasks have none."""
+        """Return the tasks that may have unpublished (staged) journal entries. Most have none."""
         if self._staging is None:
             self._staging = self._store.staging_tasks()
         return self._staging
@@ -202,7 +202,10 @@ class JournalWriter:
             )
 
     def check_staged(self, task_id: bytes) -> None:
-        """Raise the errors that `commit_staged` would raise, without changing anything."""
+        """Check that a task's pending journal entries can be published, without changing anything.
+
+        Raises the same errors as `commit_staged`.
+        """
         if task_id not in self._staging_tasks():
             return
         for staged in self._store.staged(task_id):
@@ -222,21 +225,27 @@ class JournalWriter:
         return ids
 
     def drop_staged(self, task_id: bytes) -> None:
-        """Drop the staged entries of a task that has failed."""
+        """Discard the unpublished journal entries of a task that has failed."""
         self._staged_bytes.forget(task_id)
         self._staging_tasks().discard(task_id)
         self._store.drop_staged(task_id)
 
     def staged(self, task_id: bytes) -> list[Staged]:
-        """Return the staged entries, which only the task itself sees."""
+        """Return a task's unpublished journal entries, which only the task itself sees."""
         return self._store.staged(task_id)
 
     def introduce(self, agent: bytes, *, node: bytes, attestation: bytes) -> None:
-        """Store an attestation of one of our agents; peers get it before the agent's entries."""
+        """Store the signed statement that `node` runs the local agent `agent`.
+
+        Peers receive this attestation before the agent's journal entries.
+        """
         self._store.keep_attestation(agent, node, attestation, is_mutual=True)
 
     def accept_fork(self, author: bytes) -> None:
-        """Accept the author's known forks, which makes its later logs visible again."""
+        """Tolerate the conflicting histories (forks) that `author` is known to have signed.
+
+        This makes the author's later logs visible again.
+        """
         self._store.accept_forks(author)
 
     def rolled_back(self) -> None:
@@ -269,7 +278,7 @@ class JournalWriter:
                 yield log, message
 
     def _release(self, now: Moment) -> None:
-        """Append the next batch of entries that finished tasks staged, up to the flush limits."""
+        """Append the next batch of finished tasks' pending entries to their journals."""
         released = self._store.release(entries_max=RELEASED_MAX, bytes_max=RELEASED_BYTES_MAX)
         self.has_more = len(released.entries) > 0 and not released.is_all
         for task_id, staged in released.entries:
@@ -322,7 +331,7 @@ def _entry(staged: Staged, task_id: bytes | None, time: int) -> Entry:
 
 
 def _stretches(entries: list[_Unsealed]) -> Iterator[list[_Unsealed]]:
-    """Split entries into batches that are small enough for one checkpoint."""
+    """Split journal entries into batches, each small enough to be signed as one unit."""
     part: list[_Unsealed] = []
     size = 0
     for time, data in entries:
@@ -471,10 +480,10 @@ class JournalEngine(JournalWriter):
         return {author: admission.claims.get(author, author) for author in authors}
 
     def is_level(self, peer: bytes, journal: str) -> bool:
-        """Return whether `peer` was seen to be in sync on `journal` since the last `LevelAsked`
-        event.
+        """Return whether this node and `peer` are known to have the same entries in `journal`.
 
-        If either side is write-only, only that side's entries are compared.
+        Only observations since the last sync check request (`LevelAsked`) count. If either node
+        only writes to the journal, only that node's entries are compared.
         """
         link = self._sharing.links.get(peer)
         return link is not None and self._sharing.is_level(link, journal)
@@ -499,7 +508,10 @@ class JournalEngine(JournalWriter):
         return sorted(theirs - mine)
 
     def counts(self) -> dict[str, int]:
-        """Return the number of links, requests and searches, for `status`; each is bounded."""
+        """Return the numbers of peer connections, entry requests and searches for log forks.
+
+        They are reported by `status`, and each is bounded.
+        """
         return {
             "links": len(self._sharing.links),
             "wants": len(self._wants),
@@ -781,7 +793,7 @@ class JournalEngine(JournalWriter):
     # --- holes --------------------------------------------------------------------------------
 
     def _ask_for_holes(self, link: JournalLink) -> list[Effect]:
-        """Request the entries for the next gaps in our logs.
+        """Ask the peer on `link` for the next ranges of entries that are missing from our logs.
 
         Each gap is requested once per link.
         """
@@ -870,11 +882,11 @@ class JournalEngine(JournalWriter):
 
 
 def _held(log: Log) -> int:
-    """Return the log size to report to `Wants`, or SIZE_MAX for a log that is complete up to its
-    fork.
+    """Return how many entries of `log` the request scheduler should treat as already stored.
 
-    The minimum is 1, because an empty log is requested as if it had one entry, and a fork proof
-    alone satisfies that request.
+    A forked log that is complete up to the fork gives SIZE_MAX, so that no more is requested. The
+    minimum is 1, because an empty log is requested as if it had one entry, and a fork proof alone
+    satisfies that request.
     """
     is_whole = log.frozen_at is not None and log.size >= log.frozen_at
     return SIZE_MAX if is_whole else max(log.size, 1)

@@ -223,7 +223,7 @@ def _fast_parse_time(data: bytes) -> int | None:
 
 @dataclass(frozen=True, slots=True)
 class Cursor:
-    """A position in the merged view: after the entry with this time, log and sequence number."""
+    """A position in a journal: after the entry with this time, log and sequence number."""
 
     time: int
     log: bytes
@@ -257,7 +257,10 @@ def wall_of(time: int) -> int:
 
 
 def due_until(wall_ms: int) -> int:
-    """Return the latest hybrid time that is visible at `wall_ms`. Later entries stay hidden."""
+    """Return the highest hybrid logical clock timestamp that is visible at the time `wall_ms`.
+
+    Journal entries with later timestamps stay hidden.
+    """
     return time_at(wall_ms + AHEAD_MS_MAX + 1) - 1
 
 
@@ -286,7 +289,10 @@ class HybridClock:
 
 @dataclass(frozen=True, slots=True, order=True)
 class Previous(Record):
-    """The epoch, last known size and Merkle root of the author's previous log."""
+    """A reference to the log that the same author wrote in its previous process run.
+
+    It holds that run's ID (epoch), and the log's last known size and Merkle root.
+    """
 
     epoch: Epoch
     size: Size
@@ -312,7 +318,7 @@ class _CheckpointBody(Record):
 
 @dataclass(frozen=True, slots=True)
 class Checkpoint:
-    """A signed statement that the first `size` entries of `log` have this root."""
+    """A signed statement that the first `size` entries of `log` have this Merkle root."""
 
     log: LogName
     size: int
@@ -427,7 +433,7 @@ class ForkProof:
 
     @classmethod
     def of_heads(cls, one: Checkpoint, two: Checkpoint, *, network: str) -> Self:
-        """Return a proof from two contradictory checkpoints.
+        """Build a proof that a log has forked from two contradictory signed checkpoints.
 
         Raises:
             JournalError: the checkpoints do not contradict each other.
@@ -437,7 +443,9 @@ class ForkProof:
 
     @classmethod
     def of_leaves(cls, before: Frontier, one: Branch, two: Branch, *, network: str) -> Self:
-        """Return a proof of two histories that diverge after `before`.
+        """Build a proof that a log has forked into the histories `one` and `two`.
+
+        `before` is the Merkle frontier of the entries that they have in common.
 
         Raises:
             JournalError: the paths do not lead to the signed roots, or do not differ.

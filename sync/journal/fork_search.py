@@ -30,14 +30,17 @@ ANSWER_S: Final = 5.0
 
 @dataclass(frozen=True, slots=True)
 class ForkLocated:
-    """The search found a fork, and produced `proof`."""
+    """A search result: `proof` shows where two signed histories of one log diverge."""
 
     proof: ForkProof
 
 
 @dataclass(frozen=True, slots=True)
 class UnsignedEntries:
-    """The search found no fork, so the peer must have sent entries that the author never signed."""
+    """A search result: the peer must have sent log entries that their author never signed.
+
+    The entries did not verify, and no second history signed by the author explains that.
+    """
 
 
 @dataclass(slots=True)
@@ -78,7 +81,7 @@ class ForkSearch:
         return Probe(log.id, size - 1)
 
     def answer(self, peer: bytes, leaf: Leaf, now_s: float) -> Outcome:
-        """Process the peer's response to a probe.
+        """Process a Merkle proof that `peer` sent to help locate where two copies of a log differ.
 
         Return None if it is unsolicited or inconclusive.
 

@@ -13,7 +13,7 @@ from identity.membership import NUMBER_MAX, Membership, open_membership
 
 
 def open_any_time(chain: bytes, *, network: str, holder: bytes) -> Membership:
-    """Like `open_membership`, but ignore the validity period."""
+    """Verify the fleet membership certificate `chain`, ignoring its validity period."""
     return open_membership(
         chain, network=network, now_ms=NUMBER_MAX, holder=holder, may_be_over=True
     )
@@ -27,10 +27,10 @@ class EntrySource(NamedTuple):
 
 
 class MemberPolicy(Protocol):
-    """Decides which fleet members may write to, and supply, each journal."""
+    """Decides which fleet members may write to each journal, and which may relay its entries."""
 
     def chain_of(self, node: bytes) -> bytes:
-        """Return the membership that `node` presented to this node, or empty bytes."""
+        """Return the fleet membership certificate that `node` presented, or empty bytes."""
 
     def open(self, chain: bytes, node: bytes) -> Membership | None:
         """Verify `node`'s membership in a known fleet, even if it has expired.

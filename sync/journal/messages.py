@@ -162,7 +162,7 @@ class Entries(Record):
 
     @property
     def has_room_for_membership(self) -> bool:
-        """Whether a fleet membership certificate fits in this message beside any fork proof."""
+        """Whether this message stays within its size limit if a membership certificate is added."""
         return len(self.proof or b"") <= SIGNED_BYTES_MAX - CHAIN_BYTES_MAX
 
     @property
@@ -277,7 +277,7 @@ class OlderPeer:
 
 @dataclass(frozen=True, slots=True)
 class PeerSupports:
-    """The journal features that the peer advertised in its hello."""
+    """The optional journal protocol features that the peer advertised when it connected."""
 
     peer: bytes
     windows: bool
@@ -299,7 +299,10 @@ class PolicyChanged:
 
 @dataclass(frozen=True, slots=True)
 class SendSync:
-    """Send a SYNC message. If it is lost, the next reconciliation recovers."""
+    """An instruction to send a journal sync message to a peer.
+
+    Losing it is harmless: the next comparison of the two nodes' logs finds what is missing.
+    """
 
     peer: bytes
     body: bytes
@@ -316,7 +319,7 @@ class Misbehaved:
 
 @dataclass(frozen=True, slots=True)
 class EntryNotKept:
-    """A quota is used up, so an entry was not stored; the peer may be honest."""
+    """A journal entry was not stored because a quota is full. This is not a protocol violation."""
 
     peer: bytes
     why: str
@@ -360,6 +363,7 @@ class Policy(Protocol):
         """
 
     def sponsor_of(self, peer: bytes) -> bytes:
-        """Return whose quota `peer` uses: the first holder of its delegated grant, or `peer`
-        itself.
+        """Return the node whose storage quota `peer`'s entries count against.
+
+        If `peer` has delegated access, that is the grant's first holder. Otherwise it is `peer`.
         """

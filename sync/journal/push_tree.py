@@ -33,7 +33,10 @@ Writer = tuple[str, bytes]  # a journal and one of its authors
 
 
 class PushTree:
-    """Track which peers are eager (pushed to immediately) for each writer."""
+    """Tracks, for each journal writer, which peers are sent its new entries immediately.
+
+    These are the "eager" peers of the Plumtree broadcast protocol.
+    """
 
     def __init__(self, me: bytes) -> None:
         self._me = me
@@ -51,22 +54,23 @@ class PushTree:
         return eager[:PUSH_MAX]
 
     def next_lazy(self, peers: Collection[bytes]) -> bytes:
-        """Choose which of the lazy `peers` to announce new entries to.
+        """Choose the one peer to notify of new entries, among `peers` that were not sent them.
 
-        Nodes form a ring, ordered by reversed key so that it differs from the tree. Each node thus
-        has an announcer that is probably not the peer that pushes to it.
+        It is this node's successor in a ring ordered by byte-reversed public key. The broadcast
+        tree uses a different order, so a node is probably notified by a peer other than the one
+        that pushes entries to it.
         """
         me = self._me[::-1]
         return min(peers, key=lambda peer: (peer[::-1] < me, peer[::-1]))
 
     def learn(self, writer: Writer, peer: bytes, *, is_eager: bool) -> None:
-        """Override whether `peer` is pushed this writer's entries."""
+        """Set whether `writer`'s new entries are pushed to `peer`, overriding the default."""
         if len(self._learned) >= LEARNED_MAX:
             self._learned.clear()
         self._learned[peer, writer] = is_eager
 
     def forget(self) -> None:
-        """Reset the learned eager/lazy overrides, because a link opened or closed."""
+        """Restore the default choice of peers to push to, after a connection opened or closed."""
         self._learned.clear()
 
     def _near(self, peers: Collection[bytes]) -> list[bytes]:

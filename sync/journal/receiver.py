@@ -27,7 +27,7 @@ CLAIMS_MAX: Final = 4_096  # past this, messages show the agent's key instead of
 
 @dataclass(frozen=True, slots=True)
 class Stored:
-    """Entries were stored, or a new fork proof froze the log, or both."""
+    """A peer's message changed a log: it added entries, proved that the log has forked, or both."""
 
     log: Log
     times: tuple[int, ...] = ()
@@ -41,7 +41,10 @@ class NothingNew:
 
 @dataclass(frozen=True, slots=True)
 class Gap:
-    """The message starts after the end of our log; a peer has `size` entries."""
+    """Received entries could not be appended, because earlier ones are missing from our log.
+
+    `size` is the number of entries that a peer has.
+    """
 
     size: int
 
@@ -58,7 +61,10 @@ class NotAdmitted:
 
 @dataclass(frozen=True, slots=True)
 class Diverges:
-    """The signed entries do not extend our log: either the peer is lying or the author forked."""
+    """Received entries are inconsistent with our copy of the log.
+
+    Either the peer is lying, or the author signed two different histories.
+    """
 
     log: Log
     size: int
@@ -100,9 +106,9 @@ class Admission:
         return node == self._me or self._policy.author_admitted(journal, node)
 
     def passes_on(self, journal: str, author: bytes) -> bool:
-        """Return whether `author`'s logs may be forwarded to peers.
+        """Return whether `author`'s logs in `journal` may be forwarded to peers.
 
-        This includes former members.
+        Logs of former fleet members may be forwarded too.
         """
         node = self._store.node_of(author)
         return self.admits_node(journal, node) or self._store.membership(node) is not None
@@ -176,7 +182,7 @@ class Admission:
                 self._new_author = log.author
 
     def forget_unused(self) -> None:
-        """Delete the most recently added attestation if its author has no stored log."""
+        """Delete the most recently stored agent attestation, unless that agent has a stored log."""
         if self._new_author is not None:
             self._store.forget_attestation(self._new_author)
             self._new_author = None
@@ -303,9 +309,10 @@ class EntryReceiver:
         return log is None or (log.frozen_at is None and len(self._store.holes(log)) < HOLES_MAX)
 
     def _checked_at_fork(self, log: Log) -> Log:
-        """Return `log`, marked as disputed if its entries contradict its fork proof.
+        """Check a forked log's entries against the proof of the fork, and return the log.
 
-        This is checked once the log has all entries before the fork.
+        It is marked as disputed if they contradict the proof. The check happens only once all
+        entries before the fork are stored.
         """
         raw = self._store.proof(log) if log.size == log.frozen_at else None
         if raw is None:
@@ -354,7 +361,10 @@ class EntryReceiver:
 
 
 def _batch(message: Entries, edge: Frontier) -> Batch:
-    """Validate and hash the message's entries that come after the frontier `edge`."""
+    """Validate and hash the entries in `message` that come after the first `edge.size` of the log.
+
+    `edge` is the Merkle frontier of those earlier entries.
+    """
     fresh = message.entries[edge.size - message.start :]
     times = [Entry.time_of(data) for data in fresh]
     leaves = [leaf_hash(data) for data in fresh]

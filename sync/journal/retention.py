@@ -32,7 +32,9 @@ class JournalRetention:
         return self._remove(self._too_many(journal, keep.size_bytes))
 
     def drop(self, journal: str, sizes: dict[bytes, int]) -> int:
-        """Remove one batch of entries, up to each log's index in `sizes`, and return the count.
+        """Remove one batch of entries from the start of the journal's logs, and return the count.
+
+        `sizes` maps each log to the index up to which entries are to be removed.
 
         Logs that are finished are deleted from `sizes`.
         """

@@ -97,7 +97,10 @@ class Sharing:
         return slice(bisect_left(self._ids, first), bisect_right(self._ids, last))
 
     def names(self, peer: bytes, also: Iterable[str] = ()) -> tuple[str, ...]:
-        """Return the journals to announce to the peer, at most as many as fit one message."""
+        """Return the names of the journals shared with `peer`, as many as fit in one message.
+
+        `also` lists names to consider besides the configured and stored journals.
+        """
         candidates = {*self._policy.mesh_journals(), *self._store.journals(), *also}
         shared = {name for name in candidates if self._policy.may_sync(peer, name)}
         return tuple(sorted(shared)[:NAMES_MAX])
@@ -121,7 +124,7 @@ class Sharing:
         return rows
 
     def rows_within(self, link: "JournalLink", first: bytes, last: bytes) -> list[Row]:
-        """Like `rows`, but only for log IDs from `first` to `last` inclusive."""
+        """Summarize the logs shared over `link` with IDs from `first` to `last` inclusive."""
         self.refresh()
         logs = self._carried(link, first, last)
         shared = link.shared
@@ -200,7 +203,11 @@ class Sharing:
     def vouched(
         self, link: "JournalLink", author: bytes, message: messages.Entries, *, again: bool = False
     ) -> messages.Entries:
-        """Attach the author's attestation and membership to `message`, if the peer needs them."""
+        """Return `message` with the certificates that the peer needs to accept `author`'s entries.
+
+        These are the agent's attestation and its node's fleet membership. They are normally sent
+        once per connection, unless `again` is true.
+        """
         attestation = membership = None
         if again or author not in link.attested:
             # Older peers cannot parse it.
@@ -236,10 +243,10 @@ class Sharing:
         but: bytes | None = None,
         is_complete: bool = True,
     ) -> list[Effect]:
-        """Send new entries to the eager peers, and announce them to one lazy peer a little later.
+        """Push new entries along the broadcast tree, and notify one other peer a little later.
 
-        Peers that have the entries, as far as we know, are left out. During a catch-up, the log is
-        not complete, and entries are only announced.
+        Peers known to have the entries are skipped. While this node is still catching up on the log
+        (`is_complete` is false), peers are only notified.
         """
         writer = journal, author = (log.name.journal, log.name.author)
         if not self.admission.passes_on(journal, author):
@@ -271,7 +278,7 @@ class Sharing:
         return effects
 
     def set_eager(self, link: "JournalLink", log: Log, *, is_eager: bool) -> None:
-        """Choose whether the next entries of this writer are pushed to the peer."""
+        """Set whether future entries from the writer of `log` are pushed to the peer on `link`."""
         self.tree.learn((log.name.journal, log.name.author), link.peer, is_eager=is_eager)
 
     def had_already(self, link: "JournalLink", log: Log) -> list[Effect]:
@@ -284,8 +291,9 @@ class Sharing:
         return [link.send_effect(Have((Row(log.id, log.size, tag(log)),), None))]
 
     def announcement(self, link: "JournalLink") -> list[Effect]:
-        """Build the pending announcement for a link, omitting logs that the peer has caught up
-        on.
+        """Build the message that tells the peer on `link` which logs have new entries.
+
+        Logs on which the peer has caught up are omitted.
         """
         logs = [log for log in map(self._store.log, sorted(link.news)) if log is not None]
         link.news.clear()
@@ -302,7 +310,7 @@ class Sharing:
 
 @dataclass(slots=True)
 class LinkBudget:
-    """The work that one peer has caused in the current period of BUDGET_S."""
+    """Rate limit counters for one peer's journal requests in the current BUDGET_S seconds."""
 
     began_at: float
     served: dict[tuple[bytes, int], int] = field(default_factory=dict)  # requests, by batch
@@ -313,7 +321,7 @@ class LinkBudget:
     repeated: dict[Writer, None] = field(default_factory=dict)
 
     def may_serve(self, log: bytes, start: int) -> bool:
-        """Count a request for this range. Return False if the peer requests it too often."""
+        """Count a request for `log`'s entries from `start`. Return False if it recurs too often."""
         if len(self.served) >= KNOWN_MAX:
             return False
         count = self.served[log, start] = self.served.get((log, start), 0) + 1
@@ -365,7 +373,7 @@ class JournalLink:
 
     @property
     def shared(self) -> frozenset[str]:
-        """The journals that both sides have announced."""
+        """The journals that this node and the peer have both offered to share."""
         return frozenset() if self.theirs is None else self.theirs.intersection(self.mine)
 
     def send_effect(self, message: Message) -> SendSync:
@@ -373,7 +381,10 @@ class JournalLink:
         return SendSync(self.peer, messages.encode(message))
 
     def answer_effect(self, answer: messages.Entries) -> SendSync:
-        """Return the effect that sends requested entries, recording their end for pipelining."""
+        """Return an instruction to send the requested entries `answer` to this peer.
+
+        Their end position is recorded, because a pipelined request continues from there.
+        """
         if len(self.answered) >= KNOWN_MAX:
             self.answered.clear()
         self.answered[answer.log] = answer.end
@@ -395,9 +406,10 @@ class JournalLink:
         self.known[log] = max(size, self.known.get(log, 0))
 
     def announce(self, log: bytes, now_s: float) -> None:
-        """Schedule an announcement for `log`.
+        """Schedule a message that tells this peer that `log` has new entries.
 
-        Past ROWS_MAX logs, leave it to the next reconciliation.
+        If ROWS_MAX logs are already pending, the peer finds out at the next full comparison of
+        logs.
         """
         if len(self.news) < ROWS_MAX:
             self.news.add(log)
@@ -442,12 +454,12 @@ def tag(log: Log | LogState) -> bytes:
 
 
 def digest(rows: Iterable[Row]) -> bytes:
-    """Return the hash of all rows; they must be in order of log id."""
+    """Return one hash over the log summaries `rows`, which must be sorted by log ID."""
     return hashlib.sha256(messages.pack_rows(rows)).digest()
 
 
 def parts(rows: Sequence[Row]) -> Iterator[Have]:
-    """Split sorted rows into `Have` messages whose bounds together cover all log IDs."""
+    """Split sorted log summaries into `Have` messages whose ranges together cover all log IDs."""
     first = FIRST_LOG
     for at in range(0, max(len(rows), 1), ROWS_MAX):
         part = tuple(rows[at : at + ROWS_MAX])
@@ -457,8 +469,9 @@ def parts(rows: Sequence[Row]) -> Iterator[Have]:
 
 
 def rows_to_send(mine: Sequence[Row], theirs: Have) -> list[Row]:
-    """Return our rows within the bounds of `theirs` that the peer is missing, behind on, or
-    disagrees with.
+    """Return the summaries in `mine` of logs that the peer lacks, is behind on, or disagrees on.
+
+    `theirs` is the peer's own list. Only log IDs within its bounds are compared.
     """
     assert theirs.bounds is not None
     first, last = theirs.bounds

@@ -179,7 +179,7 @@ class LogState:
 
 @dataclass(frozen=True, slots=True)
 class Batch:
-    """Consecutive entries with their timestamps and leaf hashes, and the frontier after them."""
+    """Consecutive log entries, their timestamps and hashes, and the Merkle frontier after them."""
 
     times: Sequence[int]
     entries: Sequence[bytes]
@@ -189,7 +189,7 @@ class Batch:
 
 @dataclass(frozen=True, slots=True)
 class Stretch:
-    """A range of entries to send, with the checkpoint or fork proof that covers it."""
+    """A range of log entries to send, with the signed checkpoint or fork proof that verifies it."""
 
     entries: tuple[bytes, ...]
     checkpoint: bytes | None
@@ -199,7 +199,7 @@ class Stretch:
 
 @dataclass(frozen=True, slots=True)
 class Staged:
-    """An entry that only its task sees until the task ends."""
+    """An unpublished journal entry, visible only to the task that wrote it until that task ends."""
 
     journal: str
     author: bytes
@@ -211,7 +211,10 @@ class Staged:
 
 @dataclass(frozen=True, slots=True)
 class Released:
-    """A batch of finished tasks' staged entries. `is_all` is false if more are waiting."""
+    """A batch of journal entries from finished tasks, ready to be published.
+
+    `is_all` is false if more are waiting.
+    """
 
     entries: list[tuple[bytes, Staged]]
     is_all: bool
@@ -261,7 +264,7 @@ class JournalStore:
         return log if log is not None and log.name.journal in journals else None
 
     def own_log(self, journal: str, author: bytes, run: bytes) -> Log | None:
-        """Return the author's log for the process run `run`, or None if it is absent or frozen."""
+        """Return the author's log for the process run `run`, or None if absent or forked."""
         return _log(
             self._db.row(
                 f"{_LOG} WHERE l.author = ? AND n.name = ? AND l.run = ? AND l.frozen_at IS NULL",
@@ -285,7 +288,10 @@ class JournalStore:
         return int(self._db.value(sql, (author,)))
 
     def logs_of(self, node: bytes) -> int:
-        """Count the logs charged to `node`: its own, its agents', and its delegates'."""
+        """Count the logs charged to `node`'s quota.
+
+        These are its own, its agents', and those of nodes to which it delegated access.
+        """
         return int(
             self._db.value(
                 "SELECT (SELECT count(*) FROM journal_logs WHERE author = ?1) + (SELECT count(*)"
@@ -380,7 +386,7 @@ class JournalStore:
         )
 
     def _written(self, log_id: bytes) -> Log:
-        """Note that a log has changed, and return it."""
+        """Mark the log `log_id` as changed, and return its current state."""
         self.changed.add(log_id)
         log = self.log(log_id)
         assert log is not None
@@ -498,7 +504,10 @@ class JournalStore:
         return None if data is None else Checkpoint.open(data, network=self._network)
 
     def contradicting(self, log: Log, head: Checkpoint) -> Checkpoint | None:
-        """Return a stored checkpoint for this log whose previous log differs from `head`'s."""
+        """Return a stored checkpoint of `log` that contradicts the checkpoint `head`, or None.
+
+        Two checkpoints contradict each other here if they name different predecessor logs.
+        """
         held = self.checkpoint_over(log, 0)
         proof = self.proof(log)
         signed = [] if held is None else [held]
@@ -563,7 +572,7 @@ class JournalStore:
     # --- holes --------------------------------------------------------------------------------
 
     def holes(self, log: Log) -> list[Hole]:
-        """Return a log's gaps, in order."""
+        """Return the ranges of entries that are missing from a log, in order."""
         rows = self._db.rows(
             "SELECT start, start_peaks, stop, stop_peaks FROM journal_holes WHERE log = ?"
             " ORDER BY start",
@@ -584,7 +593,11 @@ class JournalStore:
         )
 
     def skip(self, log: Log, base: Frontier, *, is_removed: bool = False) -> Log:
-        """Advance a log to the frontier `base`, recording the skipped entries as a gap."""
+        """Advance a log to `base.size` entries, recording the skipped entries as a gap.
+
+        `base` is the Merkle frontier at that size. If `is_removed`, the entries count as
+        deliberately removed.
+        """
         self._db.execute(
             "UPDATE journal_logs SET size = ?1, frontier = ?2, root = ?3,"
             " removed = iif(?4, ?1, removed) WHERE id = ?5",
@@ -650,7 +663,7 @@ class JournalStore:
         return len(rows), length
 
     def _replace_holes(self, log: Log, old: Sequence[Hole], new: Sequence[Hole]) -> Log:
-        """Replace gaps in a log.
+        """Replace the gaps (missing entry ranges) `old` with `new`, and return the updated log.
 
         New gaps get higher IDs, so that they are requested from every peer.
         """
@@ -705,14 +718,20 @@ class JournalStore:
         return found
 
     def lacks(self, log: Log, proof: ForkProof) -> bool:
-        """Return whether `proof` is the log's first fork proof, or stronger than the stored one."""
+        """Return whether `proof` that `log` has forked is worth storing.
+
+        It is if no such proof is stored yet, or if it ranks higher than the stored one.
+        """
         row = self._db.row(
             "SELECT fork_index, rootless, provisional FROM journal_forks WHERE log = ?", (log.row,)
         )
         return row is None or proof.rank < (row[0], not row[1], bool(row[2]))
 
     def freeze(self, log: Log, proof: ForkProof) -> Log:
-        """Store `proof`, replacing any earlier fork proof, and freeze the log at the fork."""
+        """Store `proof` that `log` has conflicting histories, and freeze it where they split.
+
+        Any earlier proof is replaced.
+        """
         size = log.size
         edge = log.frontier
         total = log.total_bytes
@@ -769,7 +788,10 @@ class JournalStore:
         return peaks == proof.frontier.peaks
 
     def accept_forks(self, author: bytes) -> None:
-        """Accept the author's known forks, which makes its later logs visible again."""
+        """Tolerate the conflicting histories (forks) that `author` is known to have signed.
+
+        This makes the author's later logs visible again.
+        """
         self._db.execute("UPDATE journal_forks SET accepted = 1 WHERE author = ?", (author,))
         for (journal,) in self._db.rows(
             "SELECT DISTINCT n.name FROM journal_logs l JOIN journal_names n ON n.id = l.journal"
@@ -818,17 +840,17 @@ class JournalStore:
         return found
 
     def vouched_by(self, author: bytes) -> bytes | None:
-        """Return the node whose attestation is stored for `author`, or None."""
+        """Return the node that signed a statement that it runs the agent `author`, or None."""
         sql = "SELECT node FROM journal_attestations WHERE author = ?"
         found: bytes | None = self._db.value(sql, (author,))
         return found
 
     def node_of(self, author: bytes) -> bytes:
-        """Return the node that attests to `author`, or `author` itself if there is none."""
+        """Return the node that runs the agent `author`, or `author` itself if none is known."""
         return self.vouched_by(author) or author
 
     def is_mutual(self, author: bytes) -> bool:
-        """Return whether the author's own key signed that it belongs to the node."""
+        """Return whether the agent `author` countersigned its node's claim to run it."""
         sql = "SELECT mutual FROM journal_attestations WHERE author = ?"
         return bool(self._db.value(sql, (author,)))
 
@@ -893,7 +915,10 @@ class JournalStore:
         return found
 
     def stage(self, task_id: bytes, number: int, staged: Staged) -> Staged:
-        """Store a staged entry; if the same call has staged one before, return that one instead."""
+        """Store and return the unpublished journal entry written by a task's host call `number`.
+
+        If that call has already stored an entry, return the earlier one instead.
+        """
         self._db.execute(
             "INSERT OR IGNORE INTO journal_staged VALUES (?, ?, ?, ?, ?, ?, ?, ?)",
             (
@@ -910,7 +935,7 @@ class JournalStore:
         return [Staged(*row) for row in rows]
 
     def staging_tasks(self) -> set[bytes]:
-        """Return the tasks that have staged entries."""
+        """Return the tasks that have unpublished (staged) journal entries."""
         return {row[0] for row in self._db.rows("SELECT DISTINCT task FROM journal_staged")}
 
     def staged_bytes(self, task_id: bytes) -> int:
@@ -918,7 +943,7 @@ class JournalStore:
         return int(self._db.value(sql, (task_id,)))
 
     def drop_staged(self, task_id: bytes) -> None:
-        """Delete the staged entries of a task, unless they were committed."""
+        """Delete a task's unpublished journal entries, unless `commit` was called for the task."""
         self._db.execute(
             "DELETE FROM journal_staged WHERE task = ?1"
             " AND NOT EXISTS (SELECT 1 FROM journal_committed WHERE task = ?1)",
@@ -940,7 +965,10 @@ class JournalStore:
         return [nonce for (nonce,) in rows] if rows and self._db.changes() else []
 
     def release(self, *, entries_max: int, bytes_max: int) -> Released:
-        """Remove and return the oldest staged entries of committed tasks, at least one if any."""
+        """Remove and return the oldest entries that `commit` marked for publishing.
+
+        At least one is returned if any exists, even if it exceeds the limits.
+        """
         entries: list[tuple[bytes, Staged]] = []
         size = 0
         for (task_id,) in self._db.rows("SELECT task FROM journal_committed ORDER BY number"):
@@ -964,7 +992,10 @@ class JournalStore:
 
 
 def complete_subtrees(edge: Frontier, leaves: Sequence[bytes]) -> Iterator[tuple[int, bytes]]:
-    """Yield (number, root) for each subtree completed by appending `leaves` to `edge`."""
+    """Yield (number, root hash) for each Merkle subtree that appending `leaves` completes.
+
+    `edge` is the tree's frontier before the append.
+    """
     begun = edge.size % SUBTREE
     # The last peaks belong to the incomplete subtree.
     subtree = Frontier(begun, edge.peaks[len(edge.peaks) - begun.bit_count() :])
@@ -976,7 +1007,7 @@ def complete_subtrees(edge: Frontier, leaves: Sequence[bytes]) -> Iterator[tuple
 
 
 def has_forked(database: SqlConnection, author: bytes) -> bool:
-    """Return whether the database has a proof that `author` forked a log."""
+    """Return whether the database has proof that `author` signed two histories of one log."""
     if not database.has_table("journal_forks"):
         return False  # no node has used this database yet
     return bool(database.value("SELECT 1 FROM journal_forks WHERE author = ?", (author,)))

@@ -19,7 +19,7 @@ _COLUMNS: Final = "e.time, l.key, l.author, l.epoch, e.seq, e.data"
 
 @dataclass(frozen=True, slots=True)
 class ViewedEntry:
-    """An entry with its position in the merged view."""
+    """A journal entry with its position in the combined order of all authors' entries."""
 
     cursor: Cursor
     author: bytes
@@ -28,7 +28,7 @@ class ViewedEntry:
 
     @property
     def place(self) -> tuple[int, bytes, bytes, int]:
-        """The position in the merged view, as a sort key."""
+        """A sort key for this entry's position among all entries of its journal."""
         return (self.cursor.time, self.author, self.epoch, self.cursor.seq)
 
 
@@ -236,7 +236,7 @@ class JournalView:
         return [name for (name,) in self._db.rows("SELECT name FROM journal_names ORDER BY name")]
 
     def is_author(self, key: bytes) -> bool:
-        """Return whether `key` wrote a stored log, or attests to an author."""
+        """Return whether `key` wrote a stored log, or is the node of an agent that is an author."""
         sql = (
             "SELECT 1 FROM journal_logs WHERE author = ?1 UNION ALL"
             " SELECT 1 FROM journal_attestations WHERE node = ?1 LIMIT 1"

@@ -94,7 +94,7 @@ class Wants:
         return self._in_flight[peer] > 0
 
     def expects_more(self, log: bytes) -> bool:
-        """Return whether a reliable peer has more entries of `log` than this node."""
+        """Return whether any peer not marked unreliable has more of `log` than this node."""
         want = self._wants.get(log)
         return want is not None and not self._unreliable.issuperset(want.holders)
 
@@ -170,7 +170,7 @@ class Wants:
             self.failed(log, peer)
 
     def skip_none(self) -> None:
-        """Undo every `skip`."""
+        """Allow all logs that were excluded with `skip` to be requested again."""
         self._skipped.clear()
 
     def lost(self, peer: bytes) -> None:

@@ -120,7 +120,7 @@ def _journal_holes(database: "Database") -> None:
 
 
 def _pools(database: "Database") -> None:
-    """Format 9: allow a sent task to be addressed to a pool."""
+    """Format 9: allow a sent task to be addressed to a pool (all nodes with a given tag)."""
     columns = _columns(database, "tasks_sent")
     if columns and "pool" not in columns:
         database.execute("ALTER TABLE tasks_sent ADD COLUMN pool BLOB")

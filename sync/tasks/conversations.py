@@ -99,7 +99,10 @@ class StoredQuestion(NamedTuple):
 
 
 class QuestionTable:
-    """Stores questions for one `Side`. The receiver deletes them when the task ends."""
+    """Stores the questions that agents ask, on either the sending or the receiving side of a task.
+
+    The receiving side deletes them when the task ends.
+    """
 
     def __init__(self, database: SqlConnection, side: Side) -> None:
         self._db = database
@@ -150,7 +153,7 @@ class QuestionTable:
         return self._where(task_id, "ORDER BY number DESC LIMIT ?", count)[::-1]
 
     def offered(self, task_id: bytes) -> list[StoredQuestion]:
-        """Return the task's questions that are in the outbox, or whose replies are."""
+        """Return the task's questions for which the question or its reply is awaiting delivery."""
         return self._where(task_id, "AND outbox IS NOT NULL")
 
     def names(self, task_id: bytes, text: str) -> bool:
@@ -233,7 +236,10 @@ class StoredMessage(NamedTuple):
 
 
 def account_of_client(client: str | None) -> str:
-    """Return the quota account for an API client's conversations, or the owner's for None."""
+    """Return the ID of the storage quota that an API client's conversations count against.
+
+    If `client` is None, return that of the node's owner.
+    """
     return f"by {client or ''}"
 
 
@@ -250,7 +256,10 @@ def sent_conversation(peer: bytes, agent: str, context_id: str, client: str | No
 
 
 def received_key(peer: bytes, agent: str, context_id: str, chain: Sequence[str] = ()) -> bytes:
-    """Return the key for the receiver's side of a conversation with the last caller in `chain`."""
+    """Return the database key under which this node stores a conversation that `peer` started.
+
+    `chain` identifies the calling agent or API client, so that callers do not share conversations.
+    """
     return _key(Side.RECEIVER, peer, agent, context_id, chain)
 
 
@@ -384,7 +393,7 @@ class ConversationTable:
         return None if age_ms is None else conversation.updated_ms + age_ms
 
     def owner_bytes(self) -> int:
-        """Return the bytes used in the fullest of the owner's conversation quota accounts."""
+        """Return the bytes used in the fullest quota for the node owner's conversations."""
         owner = self.owner_retention
         return max(map(self._size_of, owner.accounts())) if owner else 0
 

@@ -32,7 +32,7 @@ compact: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).enc
 
 @dataclass(frozen=True, slots=True)
 class QuestionBody(TaskRecord):
-    """The body of a QUESTION; the questions of a task are numbered from 1."""
+    """The payload of an agent's question to its task's sender. Questions are numbered from 1."""
 
     number: Annotated[int, 1, Between(1, QUESTIONS_MAX)]
     message: Annotated[str, 2]
@@ -40,7 +40,7 @@ class QuestionBody(TaskRecord):
 
 @dataclass(frozen=True, slots=True)
 class ReplyBody(TaskRecord):
-    """The body of a REPLY."""
+    """The payload of the envelope in which a task's sender replies to the agent's question."""
 
     question_id: Annotated[str, 1, Length(1, NAME_CHARACTERS_MAX)]
     message: Annotated[str, 2]
@@ -114,7 +114,7 @@ def with_metadata(message: str, metadata: Mapping[str, Any]) -> str:
 
 
 def carried(own_id: str | None, history: Sequence[Mapping[str, Any]]) -> Json:
-    """Return the metadata that carries a client's original message ID and supplied history."""
+    """Return A2A metadata that passes an API client's message ID and history to the receiver."""
     ours = {"messageId": own_id, "history": list(history)}
     return {OURS: given} if (given := {key: value for key, value in ours.items() if value}) else {}
 
@@ -158,7 +158,7 @@ def given_history(message: str) -> list[str] | None:
 
 
 def as_opening(message: str, task_id: bytes, context_id: str | None) -> str:
-    """Convert a task's first Message to the form stored in a conversation."""
+    """Convert a task's first A2A Message to the form stored in the conversation history."""
     ids = {"contextId": context_id or task_id.hex(), "taskId": task_id.hex()}
     return compact(json.loads(as_given(message)) | ids)
 

@@ -156,7 +156,7 @@ class TaskEngine:
         return effects
 
     def rolled_back(self) -> None:
-        """Forget attempts started in a failed transaction. Call this before the next commit."""
+        """Forget task runs started in a failed transaction. Call this before the next commit."""
         self._receiver.rolled_back()
 
     def handle(self, event: Event, now: Moment) -> list[Effect]:
@@ -278,13 +278,16 @@ class TaskEngine:
         return self._sender.cancel(task_id, now)
 
     def give_up(self, queue: OrderQueue, why: str, now: Moment) -> list[Effect]:
-        """Reject a batch of queued pool tasks that no member can accept."""
+        """Reject a batch of the tasks in `queue`, because no node in their pool can accept them."""
         return self._sender.give_up(queue, why, now)
 
     def move(
         self, task_id: bytes, member: bytes, tags: Collection[str], now: Moment
     ) -> list[Effect]:
-        """Reassign an at-least-once pool task to another member. See `Placing.move`."""
+        """Reassign a task that may run more than once to the node `member` of its pool.
+
+        See `Placing.move`.
+        """
         if effects := self.placing.move(task_id, member, tags, now):
             self._sender.previews.forget(task_id)
             self._store.steps.drop(task_id)
@@ -317,7 +320,9 @@ class TaskEngine:
         return self._previews.flush(task_id, now) + self._send_progress(task_id, now) + asked
 
     def record_step(self, task_id: bytes, step: WorkStep, now: Moment) -> tuple[int, list[Effect]]:
-        """Store a coding agent's step and send it after any pending text.
+        """Store one action (step) of a coding agent, and report it to the task's sender.
+
+        Any pending streamed text is sent first.
 
         Return its number and the effects.
 
@@ -328,23 +333,27 @@ class TaskEngine:
         return number, self._previews.flush(task_id, now) + effects
 
     def withdraw(self, task_id: bytes, call: int | None, now: Moment) -> list[Effect]:
-        """Withdraw a local task's open question. If `call` is given, only if that call asked it."""
+        """Withdraw the unanswered question that a locally running task asked its sender.
+
+        If `call` is given, do so only if the host call with that number asked the question.
+        """
         return self._receiver.asking.withdraw(task_id, call, now)
 
     def note_history_read(self, task_id: bytes) -> None:
-        """Record that an agent read its history, so its task is retained as an ongoing
-        conversation.
+        """Record that the agent running this task has read its conversation history.
+
+        The task is then stored as part of a conversation, even if it has no context ID.
         """
         self._receiver.asking.note_reader(task_id)
 
     def release(self, client: str, now: Moment) -> list[Effect]:
-        """Cancel a removed client's tasks and subtasks, and dissociate its name from them."""
+        """Cancel a removed API client's tasks and subtasks, and remove its name from them."""
         unfinished = self._store.sent.release(client)
         self._store.conversations.close(account_of_client(client))
         return [effect for task_id in unfinished for effect in self.cancel(task_id, now)]
 
     def unfinished(self, agent: str) -> list[bytes]:
-        """Return the IDs of a local agent's unfinished tasks, excluding parked ones."""
+        """Return the IDs of a local agent's unfinished tasks, except parked (suspended) ones."""
         rows = self._store.received
         most = 2 * self._limits.waiting_max
         waiting = [rows.waiting(agent, queue, 0, most) for queue in rows.queues(agent)]
@@ -463,7 +472,7 @@ class TaskEngine:
         return effects + self._outbox.pump(envelope.author, now)
 
     def _waits_for_mail(self, now: Moment) -> bool:
-        """Return whether a sent task is overdue but its result may be in the unread mailbox."""
+        """Return whether an overdue task's result may be unread in our mailbox on a broker."""
         if not self.mail.is_used:
             return False
         next_ms = self._store.sent.next_expiry_ms(self._limits.result_grace_ms)
@@ -511,7 +520,10 @@ class TaskEngine:
         self._new_tasks = 0
 
     def _note_task(self, expires_ms: int, now: Moment) -> None:
-        """Schedule a sweep for a new task's expiry, and a purge after every _PURGE_TASKS tasks."""
+        """Schedule an expiry check for a new task.
+
+        After every _PURGE_TASKS new tasks, also schedule the deletion of old ones.
+        """
         self._new_tasks += 1
         if self._new_tasks == _PURGE_TASKS:
             self._purge_at = self._sweep_at = now.mono_s

@@ -46,7 +46,7 @@ class EnvelopeArrived:
 
 @dataclass(frozen=True, slots=True)
 class TaskPosted:
-    """A verified task arrived by mail. It may have expired in transit.
+    """A verified task arrived through this node's mailbox on a broker. It may have expired there.
 
     It does not start until `MailRead`, because a cancellation may follow it in the mailbox.
     """
@@ -56,7 +56,7 @@ class TaskPosted:
 
 @dataclass(frozen=True, slots=True)
 class MailRead:
-    """The mailbox has been drained, so the tasks that arrived by mail may start."""
+    """This node has read its whole mailbox on the broker, so the tasks found there may start."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -213,7 +213,10 @@ Event = (
 
 @dataclass(frozen=True, slots=True)
 class SendEnvelope:
-    """Pass `data` to the link; if its queue is full, report `LinkFull` with this id."""
+    """An instruction to send the encoded envelope `data` to a peer.
+
+    If the connection's send queue is full, report a `LinkFull` event with this `id`.
+    """
 
     peer: bytes
     data: bytes
@@ -236,7 +239,7 @@ class StartAttempt(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class CancelAttempt:
-    """Stop a running attempt, or clean up a parked task.
+    """An instruction to stop a running task, or to clean up a parked (suspended) one.
 
     A running attempt must still report its end.
     """
@@ -253,7 +256,10 @@ class Changed:
 
 @dataclass(frozen=True, slots=True)
 class DropStaged:
-    """Delete, in this transaction, the staged changes of a task that finished while not running."""
+    """An instruction to discard the uncommitted changes of a task that ended while not running.
+
+    Perform it in the current transaction.
+    """
 
     task_id: bytes
 
@@ -323,9 +329,9 @@ class TaskPolicy(Protocol):
         """
 
     def may_renew(self, peer: bytes) -> bool:
-        """Return whether the peer's trust merely expired.
+        """Return whether this node's trust in `peer` has merely expired, and so may be renewed.
 
-        If so, its tasks wait for `RightsChanged`.
+        If so, the peer's tasks wait for the next `RightsChanged` event.
         """
 
     def slots(self, agent: str) -> int:
@@ -358,7 +364,7 @@ class TaskObserver:
     def receipt_sealed(
         self, peer: bytes, lines: Sequence[Receipt], receipt_id: bytes, data: bytes
     ) -> None:
-        """Handle a receipt that this node signed for envelopes of a peer."""
+        """Handle a signed receipt in which this node acknowledges envelopes from `peer`."""
 
     def result_missed(self, task: SentTask) -> None:
         """Handle a task that the peer accepted but never returned a result for."""

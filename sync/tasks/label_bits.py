@@ -47,7 +47,7 @@ def with_bits(task: str, bits: LabelBits) -> str:
 
 
 def without_bits(text: str) -> str:
-    """Strip the label from a Message or Task, so that it can be shown to an agent."""
+    """Remove the data flow label from an A2A Message or Task's JSON before an agent sees it."""
     if f'"{OURS}"' not in text:
         return text
     fields = json.loads(text)

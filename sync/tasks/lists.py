@@ -183,7 +183,7 @@ class TaskLists:
         )
 
     def progress(self) -> tuple[int, int]:
-        """Return two numbers, one of which changes whenever a task arrives or ends."""
+        """Return a change marker: a pair of numbers that differs once a task arrives or ends."""
         unfinished = "SELECT count(*) FROM tasks_received WHERE finished_ms IS NULL"
         return _next_number(self._database, "tasks_received"), self._database.value(unfinished)
 

@@ -36,7 +36,10 @@ _BLOB: Final = SCHEME.encode()
 
 
 class MailBatch(NamedTuple):
-    """The content of one mail message: either envelopes (`rows`) or acknowledgments (`lines`)."""
+    """One message for a peer's mailbox on a broker.
+
+    It holds either envelopes (`rows`) or acknowledgments (`lines`).
+    """
 
     rows: Sequence[Outgoing] = ()
     lines: Sequence[Receipt] = ()
@@ -44,12 +47,17 @@ class MailBatch(NamedTuple):
 
 
 def needs_link(envelope: bytes) -> bool:
-    """Return whether an envelope refers to a blob, which cannot be sent by mail."""
+    """Return whether an envelope needs a live connection, instead of a mailbox on a broker.
+
+    It does if it refers to a blob (content that is transferred separately).
+    """
     return _BLOB in envelope and bool(blobs_in(envelope.decode("latin-1")))
 
 
 class OutgoingMail:
-    """Mail delivery for the outbox. Methods that write must be called in a transaction.
+    """Delivers outbox envelopes to disconnected peers through their mailboxes on a broker.
+
+    Methods that write must be called in a transaction.
 
     Attributes:
         is_used: Whether this node has a broker.
@@ -90,7 +98,7 @@ class OutgoingMail:
             self._earlier = last_number
 
     def serves(self, peer: bytes) -> bool:
-        """Return whether envelopes for `peer` are currently sent by mail."""
+        """Return whether envelopes for `peer` currently go to its mailbox on a broker."""
         return self.is_used and peer != self._me and not (self._is_linked(peer) or tag_of(peer))
 
     # --- what the outbox reports ----------------------------------------------------------------
@@ -114,7 +122,7 @@ class OutgoingMail:
             self.notify(peer)
 
     def rest(self, row: Outgoing, now: Moment, reason: str) -> None:
-        """Schedule an early resend after the peer replied that it is busy."""
+        """Schedule an early resend of the envelope `row`, which a busy peer deferred."""
         if row.peer in self._peers:
             self._db.execute(
                 "UPDATE tasks_posted SET again_ms = ?, reason = ? WHERE peer = ? AND number = ?",
@@ -131,14 +139,14 @@ class OutgoingMail:
             self.notify(peer)
 
     def link_down(self, peer: bytes, last_number: int) -> None:
-        """Rescan a peer's outbox for mail delivery after its link closed."""
+        """Rescan the outbox for envelopes to send through the broker, after `peer` disconnected."""
         self._linked_through[peer] = last_number
         self._again.pop(peer, None)
         self._after.pop(peer, None)
         self.notify(peer)
 
     def peer_restarted(self, peer: bytes) -> None:
-        """Post acknowledged tasks again, because the peer may have lost its latest writes."""
+        """Resend acknowledged tasks to `peer`'s mailbox, since its restart may have lost them."""
         self._again[peer] = set()
         self._after.pop(peer, None)
         self.notify(peer)
@@ -146,7 +154,10 @@ class OutgoingMail:
     # --- posting --------------------------------------------------------------------------------
 
     def take(self, peer: bytes, now: Moment, *, room_bytes: int) -> MailBatch:
-        """Return the next batch to post, up to `room_bytes`. Envelopes stay due until `stored`."""
+        """Return the next batch for `peer`'s mailbox on the broker, of up to `room_bytes`.
+
+        The same envelopes are returned again until `stored` confirms that the broker has them.
+        """
         if not self.serves(peer):
             self._lines.pop(peer, None)  # the peer retransmits everything over the new link
             return MailBatch()
@@ -195,7 +206,7 @@ class OutgoingMail:
         return math.inf if due_ms is None else int(due_ms)
 
     def why_unposted(self, peer: bytes) -> str:
-        """Explain why envelopes for `peer` have not been posted, or return an empty string."""
+        """Explain why envelopes were not sent to `peer`'s mailbox, or return an empty string."""
         if peer in self._full:
             return "the peer must first acknowledge the mail already sent"
         row = (
@@ -209,7 +220,7 @@ class OutgoingMail:
         return is_known or self._store.outbox.has_waiting(peer)
 
     def number(self, peer: bytes, envelope_id: bytes) -> int | None:
-        """Return the outbox row number of an unacknowledged envelope that may have been posted."""
+        """Return the outbox row of an unacknowledged envelope that may be in `peer`'s mailbox."""
         if peer not in self._peers:
             return None
         sql = "SELECT number FROM tasks_posted WHERE peer = ? AND id = ?"
@@ -217,8 +228,9 @@ class OutgoingMail:
         return number
 
     def posting(self, peer: bytes, task_id: bytes) -> tuple[int, str]:
-        """Return when a queued task was last posted (or 0), and the peer's reason for deferring
-        it.
+        """Return when a queued task was last sent to `peer`'s mailbox, and why `peer` deferred it.
+
+        The time is 0 if the task was never sent there.
         """
         task = self._store.sent.get(task_id) if peer in self._peers else None
         sql = "SELECT posted_ms, reason FROM tasks_posted WHERE peer = ? AND number = ?"
@@ -226,7 +238,10 @@ class OutgoingMail:
         return (0, "") if row is None else (row[0], row[1])
 
     def waits_for_link(self, task_id: bytes) -> bool:
-        """Return whether a task cannot be mailed because it refers to a blob."""
+        """Return whether a task needs a live connection, instead of a mailbox on a broker.
+
+        It does if it refers to a blob (content that is transferred separately).
+        """
         task = self._store.sent.get(task_id)
         if task is None or task.outbox is None or not self.serves(task.peer):
             return False
@@ -253,7 +268,9 @@ class OutgoingMail:
         return 2 * _PAUSE_FACTORS[-1] * self._limits.post_again_ms + BUSY_PAUSE_MS
 
     def _again_ms(self, peer: bytes, posts: int, now: Moment) -> int:
-        """Return a resend time one to two backoff periods away, aligned so that a peer's mail is
+        """Return when to resend an envelope that has been sent to `peer`'s mailbox `posts` times.
+
+        The time is one to two backoff periods away, aligned so that resends to one peer are
         batched.
         """
         pause_ms = self._limits.post_again_ms * _PAUSE_FACTORS[min(posts, len(_PAUSE_FACTORS) - 1)]

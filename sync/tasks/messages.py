@@ -112,7 +112,7 @@ class Rejected:
 
 @dataclass(frozen=True, slots=True)
 class Cancelled:
-    """The task was stopped on request; its staged changes are dropped."""
+    """The task was stopped on request, and its uncommitted changes are discarded."""
 
     why: str = "cancelled"
 
@@ -133,7 +133,7 @@ class TaskRecord(Record):
 
 @dataclass(frozen=True, slots=True)
 class Placement(Record):
-    """The pool that a task was sent to.
+    """The pool (the set of nodes with a given tag) that a task was sent to.
 
     If `may_move`, a refusal makes the sender try another member.
     """
@@ -171,7 +171,10 @@ class TaskBody(TaskRecord):
         return hashlib.sha256(data).digest()
 
     def pool_task_id(self, author: bytes) -> bytes | None:
-        """Return a pool task's ID, which is the same for every member, or None for other tasks."""
+        """Return the ID of a task sent to a pool of nodes, or None if it was sent to a single node.
+
+        The ID is the same whichever node in the pool receives the task.
+        """
         if self.placement is None:
             return None
         named = b"akshi-mesh/pool" + author + self.hash(b"") + self.placement.tag.encode()
@@ -189,14 +192,14 @@ class Receipt(Record):
 
 @dataclass(frozen=True, slots=True)
 class ReceiptBody(TaskRecord):
-    """The body of a RECEIPT."""
+    """The payload of a receipt envelope, which acknowledges other envelopes."""
 
     receipts: Annotated[tuple[Receipt, ...], 1, Length(1, RECEIPTS_MAX)]
 
 
 @dataclass(frozen=True, slots=True)
 class JsonBody(TaskRecord):
-    """The body of a PROGRESS or a RESULT."""
+    """The JSON payload of an envelope that carries a task's progress update or result."""
 
     text: Annotated[str, 1]
 
@@ -253,7 +256,7 @@ def _node(did: str) -> bytes:
 
 
 def _hop(hop: str) -> bytes:
-    """Return the public key in a hop such as `did:key:…/agent`."""
+    """Return the public key in one element of a delegation chain, such as `did:key:…/agent`."""
     if len(hop) > HOP_CHARACTERS_MAX:
         raise MalformedTask("a hop in the delegation chain is too long")
     did, slash, agent = hop.partition("/")
@@ -315,7 +318,7 @@ def read_message(text: str) -> dict[str, Any]:
 
 
 def check_parts(text: str) -> None:
-    """Raise MalformedTask unless `text` is a valid value for `Completed.parts`."""
+    """Raise MalformedTask unless `text` is valid JSON for the A2A parts of an agent's result."""
     _check_parts(_load(_artifact_of(text)[1]))
 
 
@@ -574,7 +577,7 @@ def _taken_name(part: dict[str, Any]) -> str:
 
 
 def readdressed(result: str, task_id: str) -> str:
-    """Replace the ID of a Task built by `result_task`."""
+    """Return the A2A Task JSON `result`, built by `result_task`, with its ID set to `task_id`."""
     head = '{"id":"'
     return f"{head}{task_id}{result[len(head) + len(task_id) :]}"
 

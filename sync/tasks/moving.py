@@ -35,7 +35,7 @@ class MovableTask(NamedTuple):
 
 
 class MovableTable:
-    """Access to the `tasks_movable` table. Writes need a transaction."""
+    """Storage for tasks that may be reassigned to another node. Writes need a transaction."""
 
     def __init__(self, database: SqlConnection) -> None:
         self._db = database
@@ -48,9 +48,10 @@ class MovableTable:
         self._db.execute("DELETE FROM tasks_movable WHERE id = ?", (task_id,))
 
     def bound(self, only: bytes | None = None) -> list[MovableTask]:
-        """Return the assigned tasks that may be moved now, optionally `only` the one with that ID.
+        """Return the tasks that are assigned to a node in a pool and may be reassigned now.
 
-        Tasks that were cancelled or have asked a question cannot move.
+        `only` restricts the result to one task ID. Tasks that were cancelled or have asked a
+        question cannot be reassigned.
         """
         sql = (
             "SELECT id, pool, agent, peer, former FROM tasks_movable CROSS JOIN tasks_sent"

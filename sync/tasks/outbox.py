@@ -133,7 +133,7 @@ class Outbox:
         return [SendEnvelope(peer, data)]
 
     def pump(self, peer: bytes, now: Moment) -> list[Effect]:
-        """Send as many stored envelopes as the window allows, oldest first."""
+        """Send stored envelopes to `peer`, oldest first, up to the limit on unacknowledged ones."""
         effects: list[Effect] = []
         while True:
             room, after = self.delivery.room(peer)
@@ -186,7 +186,10 @@ class Outbox:
         self.mail.answered(outgoing.peer, outgoing.number)
 
     def flush(self, now: Moment) -> list[Effect]:
-        """Send the receipts that are due, batched per peer, using mail if there is no link."""
+        """Send the acknowledgments that are due, batched per peer.
+
+        Those for a disconnected peer go to its mailbox on a broker.
+        """
         effects: list[Effect] = []
         for peer, lines in self.receipts.take(now.mono_s):
             if self.delivery.is_up(peer):
@@ -296,7 +299,7 @@ class Delivery:
     # --- rows of the outbox ---------------------------------------------------------------------
 
     def more(self, peer: bytes) -> None:
-        """Note that the outbox has new rows."""
+        """Record that the outbox has new envelopes for `peer`."""
         if (link := self._links.get(peer)) is not None:
             link.more = True
 
@@ -322,8 +325,9 @@ class Delivery:
         self._links[peer].more = False
 
     def is_next(self, peer: bytes) -> bool:
-        """Return whether a new envelope can be sent now, with the window open and nothing ahead of
-        it.
+        """Return whether a new envelope can be sent to `peer` immediately.
+
+        It can if no older one is waiting and the limit on envelopes in flight is not reached.
         """
         link = self._links.get(peer)
         return (
@@ -366,7 +370,7 @@ class Delivery:
         self._retry_at(peer, id_, attempt, now + self._pause_s(attempt.failures))
 
     def answered(self, peer: bytes, id_: bytes) -> None:
-        """Stop tracking an envelope, and free its slot in the window."""
+        """Stop retrying an envelope, and stop counting it toward `peer`'s in-flight limit."""
         link = self._links.get(peer)
         if link is not None and (attempt := link.attempts.pop(id_, None)) is not None:
             link.in_flight -= attempt.in_flight
@@ -492,7 +496,10 @@ class TaskClock:
     """The latest wall-clock time seen, persisted so that expired tasks stay expired."""
 
     def __init__(self, store: TaskStore, settled_ms: Callable[[], int] | None) -> None:
-        """`settled_ms` is an optional clock that ignores brief jumps. See `SettledClock`."""
+        """Create the clock, which persists its time in `store`.
+
+        `settled_ms` is an optional time source that ignores brief jumps. See `SettledClock`.
+        """
         self._store = store
         self._settled_ms = settled_ms
         self._high_ms = 0
@@ -515,7 +522,7 @@ class TaskClock:
         return max(now.wall_ms, self._high_ms)
 
     def high_ms(self, now: Moment) -> int:
-        """Like `ms`, but without writing to the database."""
+        """Return the time to use for task expiry, without updating the stored high-water mark."""
         return latest_ms(now.wall_ms, self._high_ms)
 
     def settled_ms(self, now: Moment) -> int:

@@ -58,12 +58,16 @@ class OwnDevices:
         return task.finished_ms is None and not task.chain and self.is_other(task.peer)
 
     def copy_of(self, agent: str, context: DeviceContext) -> Conversation:
-        """Return the owner's copy of a conversation with an agent of this node."""
+        """Identify the chat history that the node's owner sees for a conversation with `agent`.
+
+        `agent` runs on this node, and its own history is stored separately.
+        """
         return sent_conversation(self._me, agent, context.at(self._me), None)
 
     def keep_opening(self, task: ReceivedTask, now: Moment) -> None:
-        """Add a new task to the owner's copy of its conversation, if it came from another own
-        device.
+        """Add a task's first message to the chat history that the node's owner sees.
+
+        This applies only to tasks that the owner sent from another of their devices.
         """
         if task.context_id is None or not self.is_owners(task):
             return
@@ -72,8 +76,9 @@ class OwnDevices:
         self._add(task, "task", dialogue.as_opening(message, task.id, task.context_id), now)
 
     def copy_history(self, agent: str, context: DeviceContext) -> None:
-        """Initialize the owner's copy of a conversation from the agent's history, if it has no copy
-        yet.
+        """Copy `agent`'s history of a conversation to the chat history that the node's owner sees.
+
+        Does nothing if the owner already has a history for that conversation.
         """
         copy = self.copy_of(agent, context)
         key = received_key(context.device, agent, context.name)

@@ -45,7 +45,9 @@ _WOKEN_MS: Final = 0
 
 
 class ParkedTasks:
-    """Storage for parked tasks. Methods use the caller's transaction.
+    """Storage for parked tasks, which are suspended until an event or a timeout.
+
+    Methods use the caller's transaction.
 
     Attributes:
         on_wake: Called with each key passed to `wake`, inside the transaction. It must not write.
@@ -88,7 +90,7 @@ class ParkedTasks:
         return True
 
     def wake(self, key: bytes) -> None:
-        """Wake the tasks that are waiting for `key`, whether parked or in memory."""
+        """Wake the tasks that wait for the event `key`, whether suspended to disk or in memory."""
         if self.counts:
             self._db.execute(
                 "UPDATE tasks_parked SET until_ms = ? WHERE task_id IN"

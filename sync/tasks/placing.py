@@ -33,7 +33,9 @@ _TASK_ID: Final = re.compile(r"[0-9a-f]{64}")
 
 
 class Placing:
-    """Assign this node's pool tasks to members. Call its methods in a transaction.
+    """Assigns each task sent to a pool (the nodes with a given tag) to one of those nodes.
+
+    Call its methods in a transaction.
 
     Both hooks run inside the transaction and must not write.
 
@@ -51,7 +53,10 @@ class Placing:
         self._outbox = outbox
 
     def add(self, task: SentTask, body: bytes, *, until_ms: int) -> None:
-        """Queue a new pool task for assignment. Its `peer` is the pool's key."""
+        """Queue a new task until a node in its pool is chosen to run it.
+
+        Until then, `task.peer` identifies the pool instead of a node.
+        """
         context_id = task.context_id or task.id.hex()
         conversation = sent_conversation(task.peer, task.agent, context_id, task.client).key
         home = self.orders.home_of(conversation) or self._member_of_first(task)
@@ -97,7 +102,10 @@ class Placing:
         return [Changed(task.id), *effects]
 
     def take_back(self, task: SentTask) -> bool:
-        """Requeue a pool task that its member refused. Return False if it cannot be reassigned."""
+        """Requeue a task that the chosen node refused, so that another in the pool can get it.
+
+        Return False if the task cannot be reassigned.
+        """
         if task.pool is None or task.outbox is None or self.orders.get(task.id) is None:
             return False
         self._outbox.drop(task.peer, task.outbox)
@@ -110,7 +118,7 @@ class Placing:
     def move(
         self, task_id: bytes, member: bytes, tags: Collection[str], now: Moment
     ) -> list[Effect]:
-        """Send an at-least-once task to `member`, and cancel it on its previous member.
+        """Reassign a task that may run more than once to `member`, cancelling it on its old node.
 
         Returns no effects if the task may not move to this node.
         """
@@ -163,8 +171,9 @@ class Placing:
 
 
 def end_restored_orders(store: TaskStore, now_ms: int) -> None:
-    """Fail the unassigned pool tasks in a restored backup, since they may have run after it was
-    made.
+    """After restoring a backup, fail the tasks that still wait for a node in their pool.
+
+    They may already have run after the backup was made.
     """
     outcome = Failed("unknown", "this node was restored from a backup; it may have been done")
     for task_id in store.orders.drop_all():

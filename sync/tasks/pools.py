@@ -54,15 +54,15 @@ _DUE: Final = "member IS NULL AND NOT is_behind"
 
 
 def pool_key(tag: str) -> bytes:
-    """Return the identifier for the pool `tag`.
+    """Return the identifier of the pool that consists of the nodes tagged `tag`.
 
-    It is longer than a node key, so they cannot collide.
+    It is used in place of a node's public key, and is longer so that the two cannot collide.
     """
     return _NO_NODE + tag.encode()
 
 
 def tag_of(key: bytes) -> str:
-    """Return the tag in a pool key, or an empty string for a node key.
+    """Return the tag of the node pool that `key` identifies, or "" if it identifies a single node.
 
     >>> tag_of(pool_key("gpu")), tag_of(bytes(32))
     ('gpu', '')
@@ -71,7 +71,7 @@ def tag_of(key: bytes) -> str:
 
 
 def key_of(node: str) -> bytes:
-    """Convert a DID, or a pool name such as `@gpu`, to its key."""
+    """Convert a DID to its public key, or a pool name such as `@gpu` to the pool's identifier."""
     return pool_key(node[1:]) if node.startswith("@") else Did.parse(node).public_key
 
 
@@ -96,7 +96,7 @@ class OrderQueue(NamedTuple):
 
 
 class Order(NamedTuple):
-    """A pool task that no member has acknowledged yet.
+    """A task sent to a pool of nodes, none of which has acknowledged it yet.
 
     Attributes:
         conversation: The sender's key for the task's conversation.
@@ -124,8 +124,9 @@ _COLUMNS: Final = ", ".join(Order._fields)
 
 
 class OrderTable:
-    """Storage for unacknowledged pool tasks, and for the member that each conversation is pinned
-    to.
+    """Storage for tasks that were sent to a pool of nodes and are not yet acknowledged.
+
+    It also records which node each conversation is pinned to.
     """
 
     def __init__(self, database: SqlConnection) -> None:
@@ -144,7 +145,7 @@ class OrderTable:
         return body
 
     def queues(self) -> dict[OrderQueue, int]:
-        """Return the number of tasks ready for assignment in each nonempty queue."""
+        """Return, for each nonempty queue, how many tasks are ready to be assigned to a node."""
         rows = self._db.rows(
             f"SELECT pool, agent, home, count(*) FROM tasks_orders WHERE {_DUE}"
             " GROUP BY pool, agent, home"
@@ -152,7 +153,7 @@ class OrderTable:
         return {OrderQueue(*row[:3]): row[3] for row in rows}
 
     def first(self, queue: OrderQueue) -> Order | None:
-        """Return the queue's oldest task that is ready for assignment."""
+        """Return the queue's oldest task that is ready to be assigned to a node."""
         row = self._db.row(
             f"SELECT {_COLUMNS} FROM tasks_orders WHERE {_DUE}"
             " AND pool = ? AND agent = ? AND home IS ? ORDER BY number LIMIT 1",
@@ -180,7 +181,7 @@ class OrderTable:
         return [row[0] for row in self._db.rows("DELETE FROM tasks_orders RETURNING id")]
 
     def let_next_lead(self, conversation: bytes) -> None:
-        """Make a conversation's oldest queued task ready for assignment."""
+        """Allow a conversation's oldest queued task to be assigned to a node in its pool."""
         self._db.execute(
             "UPDATE tasks_orders SET is_behind = 0"
             " WHERE number = (SELECT min(number) FROM tasks_orders WHERE conversation = ?)",
@@ -193,7 +194,7 @@ class OrderTable:
         return member
 
     def set_home(self, conversation: bytes, member: bytes) -> None:
-        """Pin a conversation to `member`, and make its waiting tasks ready for assignment."""
+        """Route all tasks of a conversation to the node `member`, and unblock the waiting ones."""
         self._db.execute(
             "INSERT OR IGNORE INTO tasks_homes SELECT key, ? FROM conversations WHERE key = ?",
             (member, conversation),

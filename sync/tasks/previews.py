@@ -96,7 +96,7 @@ class OutgoingPreviews(_Texts):
 
     @property
     def deadline(self) -> float:
-        """The time at which `wake` is next due, based on the longest-waiting text."""
+        """The time at which `wake` must next be called to send buffered text."""
         return next(iter(self._unsent.values())).next_at if self._unsent else math.inf
 
     def add(self, task_id: bytes, peer: bytes, offset: int, text: str, now: Moment) -> list[Effect]:
@@ -118,7 +118,7 @@ class OutgoingPreviews(_Texts):
         return effects
 
     def flush(self, task_id: bytes, now: Moment) -> list[Effect]:
-        """Send a task's next chunk now, if there is one."""
+        """Send the next chunk of a task's streamed output to its sender now, if there is one."""
         known = self._unsent.pop(task_id, None)
         if known is None:
             return []

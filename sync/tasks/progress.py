@@ -14,7 +14,7 @@ MISSED_MAX: Final = 100  # how far a watcher can catch up: 10 s at the maximum r
 
 @dataclass(frozen=True, slots=True)
 class ProgressUpdate:
-    """A progress update. `step` is the value of `TaskView.step` after it was applied."""
+    """A task's progress update. `step` is the task's version counter after the update."""
 
     step: int
     at_ms: int

@@ -57,15 +57,16 @@ class NewReply(NamedTuple):
 
 
 def reply_key(task_id: bytes) -> bytes:
-    """Return the key that wakes a suspended task when its question gets a reply.
+    """Return the key of the event that wakes a suspended task when its question gets a reply.
 
-    It differs from the bare task ID, which signals that task's questions and result.
+    The bare task ID cannot be used: that key wakes those who wait for the task's questions or
+    result.
     """
     return b"reply " + task_id
 
 
 class _QuestionSide:
-    """The outbox handling shared by the asking and replying sides."""
+    """Base class for reliably delivering an agent's questions and the replies to them."""
 
     def __init__(
         self, store: TaskStore, table: QuestionTable, outbox: Outbox, limits: TaskLimits
@@ -165,7 +166,10 @@ class Asking(_QuestionSide):
     def ask(
         self, task_id: bytes, call: int, parts: str, now: Moment, label: LabelBits | None = None
     ) -> list[Effect]:
-        """Send a question, unless this host call already sent it. See `TaskEngine.ask`."""
+        """Send an agent's question to the sender of its task. See `TaskEngine.ask`.
+
+        Replaying the host call with the number `call` does not send the question again.
+        """
         task = self._store.received.get(task_id)
         if task is None or task.finished_ms is not None:
             raise SubmitRefused("the task has ended")
@@ -217,7 +221,9 @@ class Asking(_QuestionSide):
         return self._outbox.send_once(Kind.PROGRESS, body, peer=task.peer, now=now, about=task.id)
 
     def reply_here(self, task: ReceivedTask, order: NewReply, now: Moment) -> list[Effect]:
-        """Reply locally to a task sent from another of the owner's devices.
+        """Reply to a task's question on the node that runs the task, instead of from its sender.
+
+        This is for tasks that the node's owner sent from another of their devices.
 
         See `TaskEngine.reply`.
         """
@@ -270,8 +276,9 @@ class Asking(_QuestionSide):
         return self.ask_again(task, now)
 
     def history(self, task_id: bytes, limit: int) -> list[str]:
-        """Return a task's last `limit` history Messages, from the task itself or else from
-        storage.
+        """Return the last `limit` A2A Messages of the conversation before an unfinished task.
+
+        A history that the sender included in the task takes precedence over the stored one.
         """
         task = self._store.received.get(task_id)
         if task is None or task.finished_ms is not None:

@@ -188,7 +188,7 @@ class TaskReceiver:
         return self._fill_slots(agent, now)
 
     def posted_task(self, envelope: Envelope, now: Moment) -> list[Effect]:
-        """Handle a task received by mail.
+        """Handle a task that arrived through this node's mailbox on a broker.
 
         Even for an expired task, tell the sender whether it ran.
         """
@@ -208,7 +208,7 @@ class TaskReceiver:
         return self._finish(row, Rejected("expired", "expired before it arrived"), now)
 
     def mail_read(self, now: Moment) -> list[Effect]:
-        """Start the tasks that arrived by mail."""
+        """Start the tasks that arrived through the broker, now that the whole mailbox is read."""
         agents = sorted(set(self._posted.values()))
         self._posted = {}
         effects: list[Effect] = []
@@ -283,7 +283,10 @@ class TaskReceiver:
         return self._fill_slots(agent, now)
 
     def start_due(self, now: Moment, agent: str | None = None) -> list[Effect]:
-        """Start due tasks for `agent`, or for every agent with parked tasks."""
+        """Start the tasks of `agent` that are ready to run.
+
+        Without `agent`, do so for every agent that has parked (suspended) tasks.
+        """
         agents = sorted(self._store.parked.counts) if agent is None else [agent]
         return [effect for name in agents for effect in self._fill_slots(name, now)]
 
@@ -397,8 +400,10 @@ class TaskReceiver:
         return effects
 
     def rights_changed(self, peer: bytes, now: Moment) -> list[Effect]:
-        """Stop the peer's tasks that are no longer allowed, and start those that awaited renewed
-        trust.
+        """Recheck `peer`'s tasks after its permissions changed.
+
+        Stop those that are no longer allowed, and start those that were waiting for expired trust
+        to be renewed.
         """
         effects: list[Effect] = []
         may_renew = self._policy.may_renew(peer)
@@ -489,8 +494,9 @@ class TaskReceiver:
         return reason or self.devices.refusal(task.peer, task.named_context)
 
     def _why_over_quota(self, peer: bytes, *, share: float) -> str:
-        """Return a reason if the peer has used the fraction `share` of a quota, or an empty
-        string.
+        """Return a refusal message if `peer` has used the fraction `share` of any task quota.
+
+        Otherwise, return an empty string.
         """
         account = self._store.with_sponsored(self._sponsor(peer))
         limits = self._limits
@@ -524,7 +530,11 @@ class TaskReceiver:
     def _answer_same_message(
         self, same: ReceivedTask, offer: "_Offer", now: Moment
     ) -> list[Effect]:
-        """Handle a new envelope that reuses another task's message ID."""
+        """Handle the incoming task `offer`, which reuses the message ID of the stored task `same`.
+
+        It is refused if the content differs, deferred while `same` is unfinished, and otherwise
+        given the same result.
+        """
         if same.body_hash != offer.body_hash:
             reason = f"task {same.id.hex()} already used this message id with different content"
             return self._refuse(offer, Disposition.CONFLICT, reason, now)
@@ -570,7 +580,10 @@ class TaskReceiver:
     def _refuse(
         self, offer: "_Offer", disposition: Disposition, reason: str, now: Moment
     ) -> list[Effect]:
-        """Permanently refuse this envelope. A pool task may still be offered in a new envelope."""
+        """Permanently refuse the task envelope in `offer`.
+
+        A task addressed to a pool of nodes may still be sent again in a new envelope.
+        """
         row = offer.row(now, copy=True)._replace(id=offer.envelope.id)
         self._add(row._replace(finished_ms=now.wall_ms, disposition=disposition, reason=reason))
         self._acknowledge(offer.envelope, disposition, reason, now)
@@ -589,8 +602,9 @@ class TaskReceiver:
     # --- starting and ending --------------------------------------------------------------------
 
     def _fill_slots(self, agent: str, now: Moment) -> list[Effect]:
-        """Start tasks in the agent's free slots: woken tasks first, then queued tasks
-        round-robin.
+        """Start tasks up to the agent's concurrency limit.
+
+        Suspended tasks that were woken go first, then queued tasks in round-robin order.
         """
         self.on_load(agent)
         effects: list[Effect] = []
@@ -608,8 +622,10 @@ class TaskReceiver:
         return effects
 
     def _next_to_resume(self, agent: str, now: Moment) -> ReceivedTask | None:
-        """Return a task to resume: the one to replay first after a restart, or a woken parked
-        task.
+        """Return the agent's next task to resume, or None.
+
+        That is the task that must be replayed first after a restart, or else a suspended task that
+        was woken.
         """
         rows = self._store.received
         parked = self._store.parked
@@ -627,7 +643,11 @@ class TaskReceiver:
         return None
 
     def _next_task(self, agent: str) -> ReceivedTask | None:
-        """Return the next queued task, round-robin by quota owner, then peer, then origin."""
+        """Return the agent's next queued task, taking turns fairly among senders.
+
+        It rotates among the nodes whose quotas are charged, then among the peers that share a
+        quota, then among the originating agents or API clients.
+        """
         turns: list[_Turn] = [
             ((self._sponsor(peer), bool(origin)), peer, origin)
             for peer, origin in self._store.received.queues(agent)
@@ -721,7 +741,7 @@ class TaskReceiver:
         return self._finish_idle(task, Rejected("expired", why), now)
 
     def _finish_idle(self, task: ReceivedTask, outcome: Outcome, now: Moment) -> list[Effect]:
-        """End a task that is not running; an earlier attempt may have left staged changes."""
+        """End a task that is not running, discarding earlier attempts' uncommitted changes."""
         was_parked = self._store.parked.find(task.id) is not None
         cancel = [CancelAttempt(task.id)] if was_parked else []
         return [DropStaged(task.id), *cancel, *self._finish(task, outcome, now)]

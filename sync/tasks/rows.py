@@ -50,7 +50,7 @@ class SentTask(NamedTuple):
 
     @property
     def is_placing(self) -> bool:
-        """Whether this is a pool task that has not been assigned to a member yet."""
+        """Whether the task was sent to a pool of nodes and is not yet assigned to one of them."""
         return self.peer == self.pool
 
     @property
@@ -87,7 +87,7 @@ SENT_STATE = (
 
 
 class ReceivedTask(NamedTuple):
-    """A task received for a local agent. The row also provides replay protection."""
+    """A stored task received for a local agent. Keeping it stops a duplicate from running again."""
 
     id: bytes
     peer: bytes
@@ -128,7 +128,7 @@ class ReceivedTask(NamedTuple):
 
     @property
     def conversation_key(self) -> bytes:
-        """The key of the task's conversation."""
+        """The database key of the conversation that this task belongs to."""
         node, name = self.context
         return received_key(node, self.agent, name, self.chain)
 
@@ -180,7 +180,7 @@ class PeerTotals(NamedTuple):
 
 
 def write_provenance(chain: tuple[str, ...], scope: Scope | None) -> str:
-    """Serialize a task's delegation chain and scope for storage.
+    """Serialize the agents that delegated a task (`chain`) and its permission limits (`scope`).
 
     The result is empty for most tasks. Rows from before scopes existed contain only the chain.
     """
@@ -205,7 +205,8 @@ Row = tuple[Any, ...]
 class Queue(NamedTuple):
     """Identifies an agent's unfinished tasks from one source, for fair scheduling.
 
-    `origin` is the provenance up to its first agent or client, and is empty for users.
+    `origin` is the serialized delegation chain up to its first agent or API client. It is empty for
+    tasks that a user sent directly.
     """
 
     peer: bytes
@@ -230,7 +231,10 @@ class RecordRows(Generic[RecordT]):
     """Convert database rows to named tuples whose fields match the column names."""
 
     def __init__(self, record: type[RecordT], **columns: str) -> None:
-        """`columns` maps field names to column names where they differ."""
+        """Create a converter from rows to the named tuple class `record`.
+
+        `columns` maps field names to column names where they differ.
+        """
         found = get_type_hints(record)
         self._record = record
         self._converted: tuple[tuple[int, Callable[[Any], Any]], ...] = tuple(

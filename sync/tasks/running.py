@@ -70,7 +70,7 @@ _SLACK: Final = 32  # delete several recordings at once, not one per task
 
 @dataclass(frozen=True, slots=True)
 class StoredCall:
-    """A recorded host call: the hash of its request, and its result."""
+    """An agent's call to the node, recorded for replay: the hash of its request, and its result."""
 
     request_hash: bytes
     answer: bytes
@@ -93,7 +93,7 @@ class RunningTasks:
         self._to_free: set[bytes] = set()  # finished tasks that may still have recorded calls
 
     def load(self) -> dict[bytes, str]:
-        """Count a crash against every task still marked as running.
+        """At startup, increment the crash count of every task that is still marked as running.
 
         Return the paused tasks and their reasons.
         """
@@ -182,7 +182,10 @@ class RunningTasks:
             self._db.execute("INSERT INTO tasks_running VALUES (?, 0, 0, 0, '')", (task_id,))
 
     def forget(self, task_id: bytes) -> None:
-        """Delete a finished task's replay state. A long log is left for `free` to finish."""
+        """Delete a finished task's replay state.
+
+        If it has many recorded calls, later calls to `free` delete the rest in batches.
+        """
         self.release(task_id)
         self._db.execute(
             "DELETE FROM task_calls WHERE task_id = ? AND number < ?", (task_id, DELETED_AT_ONCE)
@@ -294,7 +297,7 @@ class RunningTasks:
 
 
 class Recordings:
-    """Storage for finished tasks' recordings, in the format of `sandbox.gate.Trace`."""
+    """Storage for the host call traces of finished tasks, in the format of `sandbox.gate.Trace`."""
 
     def __init__(
         self,
@@ -316,7 +319,7 @@ class Recordings:
         self._count, self._bytes = self._measured()
 
     def keep(self, task_id: bytes, trace: bytes) -> None:
-        """Write `trace` in the open transaction, and delete the oldest if there are too many."""
+        """Store a task's call trace in the open transaction, evicting old ones over the limit."""
         if not self._are_kept or self._has_secret(trace):
             return
         self._db.execute(
@@ -328,7 +331,7 @@ class Recordings:
             self._evict_oldest()
 
     def find(self, task_id: bytes) -> bytes | None:
-        """Return the recording of a task, or None if there is none."""
+        """Return the recorded trace of a task's host calls, or None if there is none."""
         found: bytes | None = self._db.value(
             "SELECT trace FROM task_traces WHERE task_id = ?", (task_id,)
         )

@@ -221,12 +221,11 @@ class TaskSender:
         return task_id, effects
 
     def _same(self, order: NewTask, message_id: str, body_hash: bytes) -> bytes | None:
-        """Return the existing task for a retried message.
+        """Return the ID of an earlier task of which the request `order` is a retry, or None.
 
-        Raises SubmitRefused on an ID conflict.
-
-        Any node may be in a pool, so a pool task's message ID conflicts with those for the same
-        agent on any node.
+        Raises SubmitRefused if `message_id` was used for a different task. Any node may be in a
+        pool, so the message ID of a task sent to a pool conflicts with those for the same agent on
+        any node.
         """
         hint = "use a unique id for each new message"
         for same in self._store.sent.by_message_id(message_id):
@@ -291,7 +290,7 @@ class TaskSender:
         return effects
 
     def give_up(self, queue: OrderQueue, why: str, now: Moment) -> list[Effect]:
-        """Reject one batch of a pool queue's oldest tasks."""
+        """Reject a batch of the oldest tasks that wait in `queue` for a node in their pool."""
         effects: list[Effect] = []
         while len(effects) < _SWEEP_ROWS and (order := self._store.orders.first(queue)):
             task = self._store.sent.get(order.id)
@@ -609,8 +608,9 @@ def _require_movable(order: NewTask) -> None:
 
 
 def _with_client_data(order: NewTask, bare: str, room: int) -> str:
-    """Add the client's original message ID, and as much history as fits in `room` bytes, to a
-    Message.
+    """Return the A2A Message `bare` with the API client's message ID and history as metadata.
+
+    Both come from `order`. The oldest history is dropped so that they fit in `room` bytes.
     """
     own_id = order.given_id or (order.message_id if order.client is not None else None)
     room -= len(dialogue.compact(own_id).encode()) + _CARRIED_BYTES

@@ -139,7 +139,10 @@ class DeliveryStatus(enum.IntEnum):
 
 
 class SenderPhase(enum.Enum):
-    """The phases of a sent task. Each value holds the three column values that encode it."""
+    """The lifecycle phases of a sent task.
+
+    Each value is a tuple of the three database column values that represent the phase.
+    """
 
     # Each line: status, is_ended, is_answered.
 
@@ -158,7 +161,10 @@ class SenderPhase(enum.Enum):
 
 
 class SenderEvent(enum.Enum):
-    """An event that can change a sent task's phase. A "busy" receipt is not one."""
+    """An event that can move a sent task to another lifecycle phase.
+
+    A peer's "busy" response changes no phase, so it has no member here.
+    """
 
     ACCEPTED = enum.auto()  # a receipt says that the peer has the task
     REFUSED = enum.auto()  # the peer refused the task permanently

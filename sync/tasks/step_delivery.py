@@ -21,7 +21,7 @@ PAUSE_S: Final = 0.05  # between batches
 
 
 class StepDelivery:
-    """Send coding agents' steps to peers in rate-limited batches.
+    """Reports coding agents' actions (steps) to their tasks' senders, in rate-limited batches.
 
     Call its methods in a transaction.
     """
@@ -36,11 +36,11 @@ class StepDelivery:
 
     @property
     def deadline(self) -> float:
-        """When `wake` is next due."""
+        """The time at which `wake` must next be called to send pending reports."""
         return min(self._due.values(), default=math.inf)
 
     def record(self, task_id: bytes, step: WorkStep, now: Moment) -> tuple[int, list[Effect]]:
-        """Store a new step of an unfinished task, or replace one; return its number.
+        """Store or replace a coding agent's action (step) in an unfinished task. Return its number.
 
         Raises:
             MalformedTask: the task has ended, or has no step with this number.
@@ -64,7 +64,7 @@ class StepDelivery:
         return self.send_again(peer, now) if peer in self._lossy else []
 
     def send_again(self, peer: bytes, now: Moment) -> list[Effect]:
-        """Send the steps that `peer` may have missed."""
+        """Resend the reports of coding agent actions that `peer` may have missed."""
         self._lossy.discard(peer)
         if peer == self._me or not self._store.steps.is_used:
             return []

@@ -104,7 +104,7 @@ def _cut(text: str, *, keeps_end: bool = False) -> str:
 
 
 def steps_in(update: str) -> list[WorkStep] | None:
-    """Return the steps in a validated TaskStatusUpdateEvent, or None if it has none.
+    """Return the coding agent actions in a validated A2A status update, or None if it has none.
 
     Raises MalformedTask if they are invalid.
     """
@@ -120,7 +120,10 @@ def steps_in(update: str) -> list[WorkStep] | None:
 
 
 class StepTable:
-    """Storage for the steps of sent and received tasks. Methods use the caller's transaction."""
+    """Storage for the actions (steps) that coding agents report for sent and received tasks.
+
+    Methods use the caller's transaction.
+    """
 
     def __init__(self, database: SqlConnection) -> None:
         self._db = database
@@ -133,12 +136,12 @@ class StepTable:
         return self._is_used
 
     def count(self, task_id: bytes) -> int:
-        """Return the number of the last step of a task, or 0."""
+        """Return the sequence number of the last action that a task's agent reported, or 0."""
         sql = "SELECT coalesce(max(number), 0) FROM task_steps WHERE task_id = ?"
         return int(self._db.value(sql, (task_id,))) if self.is_used else 0
 
     def of(self, task_id: bytes, *, after: int = 0, limit: int = STEPS_MAX) -> list[WorkStep]:
-        """Return the last steps of a task with a number above `after`, oldest first."""
+        """Return a task's last `limit` reported actions numbered above `after`, oldest first."""
         rows = self._db.rows(
             "SELECT number, kind, title, status, exit_code, output FROM task_steps"
             " WHERE task_id = ? AND number > ? ORDER BY number DESC LIMIT ?",
@@ -194,7 +197,10 @@ class StepTable:
         return first, taken
 
     def doubt(self, peer: bytes) -> None:
-        """Mark steps for resending, for each of `peer`'s tasks that has no acknowledged result."""
+        """Mark the recorded agent actions of `peer`'s tasks as unsent, so that they are resent.
+
+        Tasks whose result `peer` has acknowledged are skipped.
+        """
         self._db.execute(
             "UPDATE task_steps SET is_unsent = 1 WHERE peer = ? AND EXISTS (SELECT 1"
             " FROM tasks_received WHERE id = task_id AND (finished_ms IS NULL OR outbox NOT NULL))",

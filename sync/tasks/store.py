@@ -306,7 +306,7 @@ class SentTable:
         return [row[0] for row in rows]
 
     def release(self, client: str) -> list[bytes]:
-        """Dissociate a client from its tasks, and return the unfinished ones.
+        """Remove an API client's name from the tasks that it sent, and return the unfinished ones.
 
         This includes unfinished subtasks, which can outlive their parents.
         """
@@ -362,9 +362,10 @@ class SentTable:
         )
 
     def set_cancel(self, task_id: bytes, outbox: int | None) -> None:
-        """Mark a task as cancelled.
+        """Mark a sent task as cancelled.
 
-        `outbox` is the cancellation's row, or None once acknowledged.
+        `outbox` is the outbox row of the cancellation message, or None once the peer has
+        acknowledged it.
         """
         self._update(task_id, cancel=True, cancel_outbox=outbox)
 
@@ -442,7 +443,10 @@ class SentTable:
 
 
 class ReceivedTable:
-    """Storage for the tasks received from peers. Parked tasks are excluded from the queues."""
+    """Storage for the tasks received from peers.
+
+    Parked (suspended) tasks are excluded from the scheduling queues.
+    """
 
     def __init__(self, database: SqlConnection, parked_tasks: parked.ParkedTasks) -> None:
         self._db = database
@@ -518,11 +522,14 @@ class ReceivedTable:
         return self._queues[agent]
 
     def unfinished(self, agent: str) -> int:
-        """Return the number of unfinished tasks for the agent, without parked ones."""
+        """Return the number of the agent's unfinished tasks, except parked (suspended) ones."""
         return sum(self.queues(agent).values())
 
     def park(self, task_id: bytes, *, keys: Iterable[bytes], until_ms: int, why: str) -> None:
-        """Remove a started task from its queue until it is woken."""
+        """Suspend a started task until one of the events `keys` occurs, or until `until_ms`.
+
+        The task leaves its scheduling queue in the meantime.
+        """
         task = self.get(task_id)
         assert task is not None, "an unfinished task is stored"
         self._new.drop(task_id)
@@ -530,7 +537,7 @@ class ReceivedTable:
         self._count(task, -1)
 
     def unpark(self, task: ReceivedTask) -> None:
-        """Put a task back into its queue if it is parked."""
+        """Put a parked (suspended) task back into its scheduling queue. Ignore any other task."""
         if self._parked.take(task.id, task.agent):
             self._count(task, 1)
 
@@ -540,7 +547,7 @@ class ReceivedTable:
         return None if row is None else row[0]
 
     def lasting(self, agent: str, *, before_ms: int, limit: int) -> list[bytes]:
-        """Return up to `limit` unfinished, unparked tasks received before `before_ms`."""
+        """Return up to `limit` unfinished, non-suspended tasks received before `before_ms`."""
         rows = self._db.rows(
             "SELECT id FROM tasks_received WHERE finished_ms IS NULL AND agent = ?"
             f" AND {_NOT_PARKED} AND created_ms < ? LIMIT ?",
@@ -564,7 +571,7 @@ class ReceivedTable:
         return self._ids("agent = ?", agent)
 
     def unfinished_through(self, did: str) -> list[bytes]:
-        """Return unfinished tasks delegated through `did`, plus any whose scope mentions it."""
+        """Return the unfinished tasks whose delegation chain or permission limits mention `did`."""
         return self._ids("instr(chain, ?) > 0", did)
 
     def overdue(self, before_ms: int) -> list[bytes]:
@@ -618,7 +625,9 @@ class ReceivedTable:
         return (rows[-1][0] if len(rows) == limit else None), freed
 
     def oldest_answers(self, sponsor: bytes, size: int) -> Iterator[tuple[bytes, bytes]]:
-        """Yield (task ID, peer) for acknowledged results over `size` bytes in `sponsor`'s quota.
+        """Yield (task ID, peer) for delivered results that are larger than `size` bytes.
+
+        Only results charged to the storage quota of the node `sponsor` are included.
 
         Each call scans at most SEARCHED_ROWS rows, resuming where the last call stopped and
         wrapping around.

@@ -145,7 +145,10 @@ class TaskViews:
         return task if is_kept and devices.is_other(task.peer) else None
 
     def continued_by(self, task_id: bytes) -> tuple[bytes, str, str] | None:
-        """Return (node, agent, context ID) for continuing one of the owner's tasks, or None."""
+        """Return the (node, agent, context ID) to which a follow-up to this task should be sent.
+
+        Return None unless the node's owner sent the task.
+        """
         if (sent := self._store.sent.get(task_id)) is not None:
             is_own = sent.client is None and sent.origin_task is None and sent.reason != ERASED
             context_id = sent.context_id or task_id.hex()
@@ -188,11 +191,14 @@ class TaskViews:
         return table.open(view.id)
 
     def has_asked(self, task_id: bytes, call: int) -> bool:
-        """Return whether a local task's host call asked a question that was not withdrawn."""
+        """Return whether a local task asked its sender a question in the host call numbered `call`.
+
+        A withdrawn question does not count.
+        """
         return self._store.asked.by_call(task_id, call) is not None
 
     def reply_to(self, task_id: bytes, call: int) -> str | None:
-        """Return the reply to the question asked by a local task's host call, or None."""
+        """Return the reply to the question that a task asked in its host call `call`, or None."""
         question = self._store.asked.by_call(task_id, call)
         return None if question is None or question.reply is None else without_bits(question.reply)
 
@@ -221,7 +227,7 @@ class TaskViews:
         return None if found is None else found[0]
 
     def missed(self, view: TaskView, *, after: int) -> list[ProgressUpdate]:
-        """Return the buffered progress updates between step `after` and `view.step`."""
+        """Return a task's buffered progress updates between versions `after` and `view.step`."""
         return self._store.recent_progress.between(view.id, after, view.step)
 
     def made_by(self, task_id: bytes, *, limit: int) -> list[TaskView]:

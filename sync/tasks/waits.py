@@ -19,7 +19,7 @@ TOLD_AT_ONCE: Final = 32  # notices per batch, since each needs a signature
 
 
 class WaitNotices:
-    """Track which wait reason each task's sender was last told, and send changes."""
+    """Tells each task's sender why the task is waiting, whenever the reason changes."""
 
     def __init__(self, store: TaskStore, outbox: Outbox) -> None:
         self._store = store
@@ -28,8 +28,9 @@ class WaitNotices:
         self._told: dict[bytes, tuple[bytes, WaitReason | None]] = {}
 
     def due(self, waits: Mapping[bytes, WaitReason]) -> list[bytes]:
-        """Return a batch of tasks whose connected senders have not been told the reason in
-        `waits`.
+        """Return a batch of tasks whose connected senders need an update on why the task waits.
+
+        `waits` maps each waiting task's ID to its current reason.
         """
         changed = (
             task_id
@@ -41,7 +42,11 @@ class WaitNotices:
     def tell(
         self, due: Iterable[bytes], waits: Mapping[bytes, WaitReason], now: Moment
     ) -> list[Effect]:
-        """Send each task's wait reason, or empty text to clear it. Call this in a transaction."""
+        """Tell the sender of each task in `due` why it is waiting. Call this in a transaction.
+
+        `waits` maps task IDs to reasons. For a task not in it, empty text clears the earlier
+        reason.
+        """
         effects: list[Effect] = []
         for task_id in due:
             task = self._store.received.get(task_id)
@@ -58,12 +63,13 @@ class WaitNotices:
         return effects
 
     def replaced(self, task_id: bytes) -> None:
-        """Record that the agent's own progress message superseded the wait reason."""
+        """Record that the agent's progress message replaced the notice of why its task waits."""
         self._told.pop(task_id, None)
 
     def link_up(self, peer: bytes) -> None:
-        """Mark all of `peer`'s notices for resending, since the previous link may have lost
-        them.
+        """Arrange to tell a reconnected `peer` again why its tasks are waiting.
+
+        The previous connection may have lost those notices.
         """
         for task_id, (sender, _) in self._told.items():
             if sender == peer:

@@ -65,7 +65,7 @@ def _agent_config(allowed_url: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Tour:
-    """The steps, in the order in which they must run."""
+    """The steps of the `testnet tour` demonstration, in the order in which they must run."""
 
     laptop: NodeProcess
     desktop: NodeProcess

@@ -23,7 +23,10 @@ _BACKUPS = (
 
 
 class MockStorage(ThreadingTCPServer):
-    """The HTTP server. A new backup is reported as running until `backup_done` is set."""
+    """A mock HTTP backup service for the tour.
+
+    It reports a new backup as running until `backup_done` is set.
+    """
 
     daemon_threads = True
 

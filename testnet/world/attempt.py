@@ -63,7 +63,10 @@ class NonblockingTaskAdapter(TaskAdapter):
 
 
 class SimulatedAttempt:
-    """One attempt at a task. Each `step` makes a host call, until `outcome` is set."""
+    """One simulated run of an agent on a task.
+
+    Each `step` makes one call from the agent to the node, until `outcome` is set.
+    """
 
     def __init__(self, process: "Process", started: StartAttempt) -> None:
         self._process = process
@@ -141,7 +144,11 @@ class SimulatedAttempt:
         self._answered(str(number))
 
     def _play_started(self, number: int, script: Script, reply: object) -> None:
-        """Advance a concurrent call until its request has been sent or the call has finished."""
+        """Run the concurrent host call `number` until it has sent its request or has finished.
+
+        `script` is the generator that implements the call, and `reply` is the value to resume it
+        with.
+        """
         try:
             while True:
                 step = script.send(reply)
@@ -169,7 +176,7 @@ class SimulatedAttempt:
             self._process.world.oracle.settled(self._process, self.run.id, self._answers)
 
     def poll(self, *, is_late: bool) -> bool:
-        """Resume the guest and return True if its wait has completed, timed out or was cancelled.
+        """Resume the simulated agent and return True if its wait ended, timed out or was cancelled.
 
         `is_late` says that the wait's timeout has passed.
         """
@@ -194,7 +201,7 @@ class SimulatedAttempt:
         return True
 
     def _ask(self, question: AskSender) -> None:
-        """Store the question and all earlier call results atomically, as `wait_until` does."""
+        """Store the agent's question and earlier call results atomically, as a real node does."""
         process = self._process
         if not self._is_marked:
             with self._memory.storing([(self._request, WaitMark(self._began_ms, ""))]):
@@ -316,7 +323,7 @@ class SimulatedAttempt:
         return _finished(request.call.perform(self._context(), target))
 
     def _context(self) -> CallContext:
-        """Return the parts of a `CallContext` that the simulated guests use."""
+        """Return the parts of a `CallContext` that the simulated agents use."""
         process = self._process
         ports = SimpleNamespace()
         ports.journals = process.journal_adapter

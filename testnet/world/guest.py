@@ -24,7 +24,7 @@ Guest = Generator[Call, str | Fault, Outcome]
 
 @dataclass(frozen=True, slots=True)
 class Job:
-    """The script for one task, with a label that is unique within the simulation."""
+    """The script that a simulated agent runs for one task, with a unique label."""
 
     label: str
     steps: tuple["GuestStep", ...]
@@ -62,7 +62,7 @@ class GuestStep:
 
 
 def guest(text: str) -> Guest:
-    """Run the script in `text`, and return its outcome."""
+    """Act as a simulated agent: run the script in `text`, and return the task's outcome."""
     order = json.loads(text)
     label = order["label"]
     drawn = ""

@@ -65,7 +65,7 @@ class Map:
         return self.island.get(one, 0) == self.island.get(other, 0)
 
     def split(self, nodes: int, dice: random.Random) -> None:
-        """Split the nodes into two islands."""
+        """Partition the network into two groups of nodes, using the random generator `dice`."""
         self.island = {node: dice.randrange(2) for node in range(nodes)}
 
     def heal(self) -> None:
@@ -97,7 +97,10 @@ class Wire:
 
 
 class Network:
-    """Delivers messages subject to `conditions`. The `on` callback runs an event in a process."""
+    """A simulated network that delays, drops and duplicates messages according to `conditions`.
+
+    It uses the callback `on` to run each event in a simulated node process.
+    """
 
     def __init__(
         self,

@@ -109,7 +109,7 @@ class Oracle:
                     )
 
     def fault(self, process: "Process", label: str, fault: Fault, *, may_be_late: bool) -> None:
-        """Check that a failed host call has a valid cause, since guests make only allowed calls.
+        """Check that a failed host call has a valid cause, since the agents make no bad calls.
 
         `may_be_late` marks a send that the engine can rightly refuse: a reply that the user may
         have given first, or a subtask of a task that has expired.

@@ -68,7 +68,7 @@ class Sent:
 
 
 def sent(site: Site, task_id: bytes | None = None) -> dict[bytes, Sent]:
-    """Return all tasks that this site sent, or only the one with this id."""
+    """Return all tasks that the simulated node `site` sent, or only the one with `task_id`."""
     rows = site.disk.rows(
         "SELECT id, peer, counted, ended_ms, answered FROM tasks_sent WHERE ?1 IS NULL OR id = ?1",
         (task_id,),
@@ -80,13 +80,13 @@ def sent(site: Site, task_id: bytes | None = None) -> dict[bytes, Sent]:
 
 
 def received(site: Site, task_id: bytes) -> bool | None:
-    """Return whether a received task has finished, or None if the site has no such task."""
+    """Return whether a task that the simulated node received has finished, or None if unknown."""
     row = site.disk.row("SELECT finished_ms FROM tasks_received WHERE id = ?", (task_id,))
     return None if row is None else row[0] is not None
 
 
 def made(site: Site) -> list[tuple[bytes, int, bytes]]:
-    """Return the host calls that created tasks, each as (task, call number, new task)."""
+    """Return (parent task, host call number, subtask) for each subtask of a simulated node."""
     rows = site.disk.rows(
         "SELECT origin_task, origin_call, id FROM tasks_sent WHERE origin_task IS NOT NULL"
     )
@@ -110,7 +110,7 @@ def leftovers(site: Site) -> dict[str, int]:
 
 
 def orphans(site: Site) -> dict[str, int]:
-    """Count, per table, the working rows left behind by finished or missing tasks."""
+    """Count, per table, a simulated node's temporary rows whose task is finished or missing."""
     queries = {
         "task_calls": "SELECT count(*) FROM task_calls WHERE task_id NOT IN"
         " (SELECT id FROM tasks_received WHERE finished_ms IS NULL)",

@@ -129,8 +129,9 @@ class World:
         self.submit_requests(site)
 
     def kill(self, site: Site, why: str) -> None:
-        """Kill a site's process, lose data according to `site.crash_kind`, and schedule a
-        reboot.
+        """Kill a simulated node's process, and schedule its restart.
+
+        `site.crash_kind` determines which data is lost.
         """
         process = site.process
         if process is None:
