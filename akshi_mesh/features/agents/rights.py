@@ -36,7 +36,7 @@ ResultT = TypeVar("ResultT")
 
 
 class NodeAccess(Protocol):
-    """The node interface that a command's `Session` and an `EditedNode` have in common."""
+    """The node interface used to edit agents, from either a CLI command or the node itself."""
 
     @property
     def home(self) -> Home: ...
@@ -177,7 +177,8 @@ def refuse_program_folder(home: Home, folder: Path) -> None:
 def refuse_journal_of_others(session: NodeAccess, name: str, allowed: Allowed) -> None:
     """Raise UsageError if a new agent's journal already has entries from other writers.
 
-    An agent gets the journal with its name, which may come from a file name that an attacker chose.
+    An agent can access the journal that shares its name. That name may come from a file name, so an
+    attacker could choose it to reach an existing journal.
     """
     if Capability.JOURNAL not in allowed:
         return
@@ -190,7 +191,7 @@ def refuse_journal_of_others(session: NodeAccess, name: str, allowed: Allowed) -
 def refuse_inheritance(session: NodeAccess, name: str, source: Path) -> None:
     """Raise UsageError if a new agent would inherit data from a different agent of that name.
 
-    The name may come from a file name that an attacker chose.
+    The name may come from a file name, which an attacker could choose in order to get that data.
     """
     if not session.call(agents_operations.was_another, name, str(source)):
         return

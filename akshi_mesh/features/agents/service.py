@@ -108,9 +108,9 @@ def _asked(rule: ApprovalRule) -> str:
 
 
 def module_problem(spec: AgentSpec, cid: str, *, approved: str | None) -> ModuleProblem | None:
-    """Return None if the component `cid` may run as this agent, else the problem.
+    """Return why an agent may not run the code with content ID `cid`, or None if it may.
 
-    `approved` is the CID of the approved component, if there is one.
+    `approved` is the content ID of the agent's approved code, if there is any.
     """
     if spec.wasm_cid is not None:
         if cid == spec.wasm_cid:
@@ -152,7 +152,7 @@ def problems_offline(path: Path, agents: Sequence[AgentSpec]) -> dict[str, Modul
 
 @dataclass(eq=False, repr=False)
 class ApprovedComponents:
-    """The node's `ModulePort`. Stores the approved CID of each agent."""
+    """Stores the content ID (CID) of the code that each agent is approved to run."""
 
     database: Database
     audit: AuditLog
@@ -191,7 +191,7 @@ class ApprovedComponents:
         return problem
 
     def settle(self, records: AgentRecords, specs: Iterable[AgentSpec]) -> None:
-        """For each agent with an interrupted version change, approve the version in `specs`."""
+        """Resolve interrupted agent updates by approving the code that `specs` now configures."""
 
         def approve(agent: str, cid: str) -> None:
             if self.approved(agent) != cid:
@@ -235,7 +235,7 @@ class ApprovedComponents:
         return None if found is None else str(found)
 
     def approve(self, agent: str, cid: str) -> None:
-        """Approve `cid` as the only component of `agent`.
+        """Approve the code with content ID `cid` for `agent`, replacing any earlier approval.
 
         Raises:
             AuditUnavailable: the approval could not be stored, and nothing has changed.

@@ -20,7 +20,7 @@ TASKS_MAX: Final = 256  # watched tasks; the oldest is evicted first
 
 @dataclass(eq=False, repr=False)
 class Attention:
-    """Tracks which tasks are open in a chat, and whose notifications are delayed as a result."""
+    """Tracks which tasks a user is watching in a chat, to delay their approval notifications."""
 
     local: LocalApprovals
     remote: RemoteApprovals

@@ -71,7 +71,8 @@ class PendingToolCall:
     """A tool call that awaits approval, from which allow rules are built.
 
     Attributes:
-        values: The objection's values, which include any undeclared argument names.
+        values: The strings in the call that may be destinations. They include the names of any
+            arguments that the tool does not declare.
         has_link: Whether a text argument contains a link that the user did not type.
 
     >>> PendingToolCall(scope="call-tool c/add", arguments={"minutes": 60}).choices()
@@ -104,7 +105,9 @@ class PendingToolCall:
         return [*found, (str(ToolLine(self.scope, place=ANY)),)]
 
     def narrowest(self) -> Lines:
-        """Return the default allow rules for this tool call, in which only text may vary.
+        """Return the default "always allow" rules for this tool call.
+
+        They match later calls that differ only in their free-text arguments.
 
         Raises:
             MalformedInput: The other arguments do not look like destinations.
@@ -153,10 +156,11 @@ class PendingToolCall:
         return str(line), str(ToolLine(self.scope, digest=bindings.digest_of(self.arguments)))
 
     def _edit_paths(self, leaves: Sequence[ArgumentLeaf]) -> tuple[KeyPath, ...]:
-        """Return the arguments that hold the text of an edit, on a server without network access.
+        """Return the paths of the tool arguments that hold an edit's old or new text.
 
-        Alone, `search` or `pattern` may select what a tool deletes, so such names only count next
-        to a replacement. Some other argument must remain to identify what is being edited.
+        An allow rule may leave these unrestricted, but only if the MCP server has no network access
+        and another argument identifies what is edited. Names such as `search` only count next to a
+        replacement argument, because alone they may select what the tool deletes.
         """
         tool_words = _WORD.findall(self.scope.partition("/")[2])
         if self.has_network or not _RELOCATING_VERBS.isdisjoint(map(str.lower, tool_words)):
@@ -196,7 +200,10 @@ def _bound_leaves(leaves: Sequence[ArgumentLeaf], free: Iterable[KeyPath]) -> li
 
 
 def _may_be_free(path: KeyPath, *, is_reading: bool) -> bool:
-    """Return whether an argument's name denotes content, a time or a count, not a destination."""
+    """Return whether an allow rule may leave the tool argument at `path` unrestricted.
+
+    Its name must denote content, a time or a count, rather than a destination.
+    """
     if not all(map(tool_lines.NAME.fullmatch, path)):
         return False
     *tables, name = map(plain_name, path)
@@ -223,7 +230,7 @@ def _folder_of(values: Sequence[ArgumentLeaf]) -> str:
 
 
 class ChoiceDescription(NamedTuple):
-    """Describes an "always" choice: what it covers, its unrestricted arguments, and its risk."""
+    """A description of an "always allow" option: its scope, unrestricted arguments and risk."""
 
     kind: Kind
     title: str
@@ -232,7 +239,10 @@ class ChoiceDescription(NamedTuple):
 
 
 def meaning_of(lines: Sequence[str], texts: Iterable[str] = ()) -> ChoiceDescription:
-    """Describe what a choice's rules allow. `texts` are the names of the call's text arguments."""
+    """Describe for the user what the "always allow" rules in `lines` would permit.
+
+    `texts` are the names of the tool call's free-text arguments.
+    """
     try:
         parsed = [ToolLine.parse(line) for line in lines]
     except MalformedInput:

@@ -63,7 +63,7 @@ class DeviceRules:
         return offer if self.may_choose(peer) else AlwaysOffer(offer.scope)
 
     def take(self, peer: bytes, row: Approval, answer: ApprovalAnswer) -> None:
-        """Queue an "always" answer to the pending request `row`.
+        """Queue an "always allow" answer from the device `peer` to the approval request `row`.
 
         Raises:
             Denied: The peer was not offered a rule.

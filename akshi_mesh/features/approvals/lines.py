@@ -26,7 +26,7 @@ from akshi_mesh.presentation.escape import cut, escape_text, readable
 
 
 def brief(info: ApprovalInfo, width: int) -> Iterator[str]:
-    """Yield a request's entry for a list: its state and a one-sentence summary."""
+    """Yield the lines that show an approval request in a list: its state and a short summary."""
     words = in_short(info)
     where = "" if info["name"] == "self" else f" on {info['name']}"
     risk = f"{info['tier']} risk"
@@ -38,7 +38,7 @@ def brief(info: ApprovalInfo, width: int) -> Iterator[str]:
 
 
 def request_lines(info: ApprovalInfo, width: int) -> Iterator[str]:
-    """Yield everything that a user needs to decide: the summary, all values, and the reason."""
+    """Yield the lines that show an approval request's summary, values and reason."""
     words = in_words(info)
     yield _trusted_line("id", f"{info['id']} on {info['name']}")
     if words.warning:
@@ -63,7 +63,7 @@ def request_lines(info: ApprovalInfo, width: int) -> Iterator[str]:
 
 
 def rule_lines(rules: Sequence[AlwaysRule], width: int) -> Iterator[str]:
-    """Yield a description of each "always" rule and its risk, numbered if there are several."""
+    """Yield lines describing each "always allow" rule and its risk, numbered if several."""
     for number, rule in enumerate(rules, 1):
         if not rule.lines:
             yield escape_text(f"new rule in {rule.file}: {rule.after}")
@@ -77,7 +77,7 @@ def rule_lines(rules: Sequence[AlwaysRule], width: int) -> Iterator[str]:
 
 
 def choice_prompt(rules: Sequence[AlwaysRule]) -> str:
-    """Return the prompt to show after `rule_lines`."""
+    """Return the prompt that asks the user to accept one of the "always allow" `rules`."""
     return "write it? [y/N] " if len(rules) == 1 else f"write which? [1 to {len(rules)}, or none] "
 
 
@@ -93,7 +93,10 @@ def chosen(rules: Sequence[AlwaysRule], typed: str) -> AlwaysRule | None:
 
 
 def _value_lines(name: str, value: str, width: int) -> Iterator[str]:
-    """Yield a value next to its name if it fits, or else below, where it cannot pose as a name."""
+    """Yield the display lines for one named value in an approval request.
+
+    A long or multiline value is quoted below its name, so that it cannot imitate another field.
+    """
     if "\n" not in value and len(beside := _prose("with", f"{name}: {value}", width)) == 1:
         yield from beside
         return
@@ -113,7 +116,7 @@ def _for_whom(info: ApprovalInfo) -> str:
 
 
 def page(info: ApprovalInfo, width: int) -> Iterator[str]:
-    """Yield the full view of a request, including its origin, hashes and votes."""
+    """Yield the lines of an approval request's full view, including origin, hashes and votes."""
     yield from request_lines(info, width)
     yield from _untrusted_lines("agent", f"{info['agent']}, {info['agent_did']}", width)
     yield from _untrusted_lines("does", f"{info['function']} ({info['capability']})", width)
@@ -162,7 +165,7 @@ def _texts(request: str) -> Iterator[str]:
 
 
 def _answered(info: ApprovalInfo, width: int) -> list[str]:
-    """Return the lines showing this node's answer to a remote request, if there is one."""
+    """Return the lines that show this node's vote on a peer's approval request, if it voted."""
     if not info["answer_state"] or info["name"] == "self":
         return []
     answer = info["answer"] or "did not count"

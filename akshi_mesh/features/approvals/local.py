@@ -97,7 +97,7 @@ _EVENTS: Final = {
 
 
 def no_approval(id: str) -> NotFound:
-    """Return the error for an unknown id, which may also be an old request that was pruned."""
+    """Return the error for an approval request ID that is unknown or has been pruned."""
     return NotFound(f"approval request {id!r} not found", hint="akshi-node approvals list")
 
 
@@ -143,7 +143,7 @@ class ApprovalStore:
         return None if found is None else Approval.decode(found)
 
     def readable(self, id: str) -> Approval | None:
-        """Like `get`, but return None if the row cannot be decoded."""
+        """Return the approval request `id`, or None if it is missing or cannot be decoded."""
         found = self._read("SELECT record FROM approvals WHERE id = ?", (id,))
         return found[0] if found else None
 
@@ -365,7 +365,10 @@ class LocalApprovals:
                 await changed.wait()
 
     async def _wait_asked(self, question: Question) -> str | TooMany:
-        """Submit the request, waiting in the queue if necessary. Return its id, or `TooMany`."""
+        """Create an approval request, waiting in a queue if the agent has too many open ones.
+
+        Return the request's ID, or `TooMany` if the agent is throttled.
+        """
         nonce = question.subject.nonce
         while True:
             with refuse_without_storage():
@@ -379,7 +382,7 @@ class LocalApprovals:
                 self._queued.pop(nonce, None)
 
     def has_asked(self, task_id: bytes, number: int) -> bool:
-        """Return whether a call has a pending request, or a decision that it has not consumed."""
+        """Return whether a task's host call `number` has a pending approval or unused decision."""
         try:
             last = self.table.last_of_call(task_id, number)
         except (MalformedApproval, StorageUnavailable):
@@ -387,7 +390,9 @@ class LocalApprovals:
         return last is not None and last.state not in {ApprovalState.USED, ApprovalState.WITHDRAWN}
 
     def consume(self, approval: str, subject: bytes, *, now_ms: int) -> None:
-        """Consume `approval` for `subject`, as part of the caller's transaction.
+        """Mark the approval with ID `approval` as used, as part of the caller's transaction.
+
+        `subject` is the hash of the action about to run, which must be the one that was approved.
 
         Raises:
             PortRefused: The approval is missing, expired, already used, or for another subject.
@@ -478,9 +483,9 @@ class LocalApprovals:
         return after
 
     def _refuse_duplicate_owner_vote(self, row: Approval, operator: str, *, approves: bool) -> None:
-        """Raise if the owner already approved on another device.
+        """Raise if the node's owner has already approved this request from another device.
 
-        A quorum counts people, not devices.
+        When several approvals are required, they must come from different people.
         """
         if not (approves and row.state is ApprovalState.PENDING and self.is_owner(operator)):
             return
@@ -506,7 +511,7 @@ class LocalApprovals:
             self.table.close_unreadable(now_ms)
 
     def asking(self) -> list[bytes]:
-        """Return the IDs of tasks awaiting approval, and of the first ones queued to request it."""
+        """Return the IDs of tasks that await approval, or are next in line to request it."""
         rows = self.database.rows(
             "SELECT task_id FROM approvals WHERE is_open AND standing = ?",
             (ApprovalState.PENDING.value,),
@@ -519,7 +524,10 @@ class LocalApprovals:
     # --- internals ---
 
     def _find_or_begin(self, question: Question) -> str | TooMany | None:
-        """Find or create the row for `question`, and return its id. Return None if it is queued."""
+        """Find or create the approval request for a host call, and return its ID.
+
+        Return None if the call must wait in the queue, or `TooMany` if its agent is throttled.
+        """
         agent = question.subject.agent
         capability = question.subject.capability.value
         asker = self._asker(question.subject)
@@ -567,7 +575,7 @@ class LocalApprovals:
         return id
 
     def _throttle_reason(self, asker: str, capability: str, now_ms: int) -> str | None:
-        """Return why `asker` is currently throttled, or None."""
+        """Return why the requester `asker` may not request approval now, or None if it may."""
         # Deployments have their own limit, and a corrected package should not have to wait.
         if asker.startswith(_DEPLOYER):
             return None
@@ -578,7 +586,10 @@ class LocalApprovals:
         return question_limit(denied_ms=denied_ms, now_ms=now_ms)
 
     def _report_used(self) -> None:
-        """Notify listeners of consumed approvals. `consume` cannot, as its caller may roll back."""
+        """Notify listeners of approvals that have been used.
+
+        This is separate from `consume`, which runs in a transaction that may still be rolled back.
+        """
         for id in list(self._used):
             row = self.table.readable(id)
             if row is not None and row.state is ApprovalState.USED:
@@ -605,11 +616,10 @@ class LocalApprovals:
 
     @contextlib.contextmanager
     def _changes(self, *, durable: bool = True) -> Iterator[list[Approval]]:
-        """Open a transaction and yield a list.
+        """Open a transaction, and yield a list for the approval requests that it changes.
 
-        Approvals added to it are announced after the commit.
-
-        New requests need not be `durable`: if one is lost in a power failure, the agent asks again.
+        Listeners are notified of them after the commit. New requests need not be `durable`: if one
+        is lost in a power failure, the agent asks again.
         """
         changed: list[Approval] = []
         with self.database.transaction(fsync=durable):
@@ -628,9 +638,10 @@ class LocalApprovals:
         return approval
 
     def _asker(self, subject: Subject) -> str:
-        """Return the key under which a request counts toward the limits.
+        """Return the name of the quota that an approval request counts against.
 
-        Work for others is counted separately, so that it cannot hold up the owner's own requests.
+        An agent has a separate quota for tasks from peers and API clients, so that those cannot
+        hold up tasks from the node's owner.
         """
         if subject.is_deployment:
             return _DEPLOYER + subject.originator

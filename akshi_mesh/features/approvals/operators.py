@@ -17,7 +17,7 @@ class Operators:
         self._devices_of: tuple[TrustStore | None, list[bytes]] = None, []
 
     def all(self) -> list[bytes]:
-        """Return the public keys of all current operators and own devices."""
+        """Return the public keys of the nodes that may approve requests, including own devices."""
         keys = dict.fromkeys((*self._configured(), *self._devices()))
         return [key for key in keys if self._trust.has_entry(key)]
 

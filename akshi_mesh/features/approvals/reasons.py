@@ -78,7 +78,7 @@ def objection_outline(*, is_private: bool) -> str:
 
 
 def source_in_words(source: str) -> str:
-    """Return the display name of a label source or store.
+    """Return a human-readable name for a data source listed in a data-flow label.
 
     >>> source_in_words("files:/notes"), source_in_words("https://a.example")
     ('the folder notes', 'a.example')

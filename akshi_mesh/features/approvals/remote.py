@@ -74,10 +74,10 @@ RIGHT_ENDED: Final = "this node is no longer allowed to answer that node's appro
 
 @dataclass(frozen=True, slots=True)
 class ApprovalAnswer(Record):
-    """An operator's vote on one request, bound to its subject and the requesting node.
+    """A remote operator's vote, valid only for one approval request on one node.
 
-    The envelope's audience is the requesting node, and its expiry limits the vote's lifetime.
-    `always` is the scope of an offered rule that the vote accepts, or empty. If `is_shown` is set,
+    The signed envelope around the vote names that node and sets the vote's expiry. `always` is the
+    scope of the offered "always allow" rule that the vote accepts, or empty. If `is_shown` is set,
     the message is not a vote; it only reports that the request is visible in a chat.
     """
 
@@ -140,7 +140,10 @@ class ApprovalNotice(Record):
 
 
 class Seal(Protocol):
-    """A function that signs an answer as this node. Only the operator's command calls it."""
+    """A function that signs a vote on an approval request with this node's key.
+
+    It is only called when the operator explicitly votes.
+    """
 
     def __call__(self, peer: bytes, answer: ApprovalAnswer, *, expires_ms: int) -> bytes: ...
 
@@ -221,7 +224,10 @@ class RemoteApprovals:
                 await self._answered.wait()
 
     def send_answers(self, peer: bytes) -> None:
-        """Send `peer` all unconfirmed answers, stopping if its link is down or full."""
+        """Send `peer` the approval votes that it has not acknowledged.
+
+        Sending stops if the connection is down or its send queue is full.
+        """
         for (answer,) in self.database.rows(
             "SELECT answer FROM approvals_seen WHERE peer = ? AND answer IS NOT NULL", (peer,)
         ):
@@ -265,7 +271,9 @@ class RemoteApprovals:
     def answer(
         self, peer: bytes, id: str, *, approves: bool, subject: bytes, note: str, always: str = ""
     ) -> RemoteApproval:
-        """Sign, store and send an answer. Only call this on an operator's command.
+        """Sign, store and send this node's vote on a peer's approval request.
+
+        Only call this when the operator has explicitly voted.
 
         Raises:
             NotFound: The peer has no such request.
@@ -290,7 +298,7 @@ class RemoteApprovals:
         return RemoteApproval(peer, approval, "", approves, waits=True)
 
     def tell_shown(self, seen: RemoteApproval) -> None:
-        """Notify the requesting node that a user can see its request. Delivery is best effort."""
+        """Tell a peer that a user here is viewing its approval request. Delivery is best effort."""
         row = seen.approval
         message = ApprovalAnswer(row.id, row.subject.hash, approves=False, is_shown=True)
         self.send(seen.peer, self.seal(seen.peer, message, expires_ms=row.expires_ms))
@@ -302,7 +310,7 @@ class RemoteApprovals:
         return self._cache.get((peer, id)) or self._read(peer, id)
 
     def called(self, prefix: str) -> list[tuple[bytes, str]]:
-        """Return at most two pairs (peer, id) whose id begins with `prefix`."""
+        """Return (peer, ID) for up to two approval requests whose ID starts with `prefix`."""
         rows = self.database.rows(
             "SELECT peer, id FROM approvals_seen WHERE id >= ? AND id < ? ORDER BY id",
             (prefix, prefix + "\x7f"),
@@ -450,7 +458,7 @@ class ApprovalOutbox(Protocol):
     """A function that signs a message for one peer and sends it."""
 
     def __call__(self, peer: bytes, kind: Kind, body: bytes, *, expires_ms: int) -> bool:
-        """Return False if there is no link or it is full."""
+        """Sign and send a message. Return False if `peer` is disconnected or its queue is full."""
 
 
 @dataclass(eq=False, repr=False)
@@ -468,8 +476,9 @@ class OperatorNotifier:
         lacks_long_tasks: Whether a peer's release rejects requests that last over a day.
             Such requests are not sent to it.
         reads_reasons: Whether a peer understands structured reasons. Otherwise it gets text.
-        offer, take_always: `DeviceRules.offer` and `DeviceRules.take`.
-        hold: `Attention.hold`.
+        offer, take_always: Return the "always allow" rules that a peer may accept, and queue its
+            acceptance of one.
+        hold: Delays the notification for a request that a user can see in a chat.
     """
 
     approvals: LocalApprovals
@@ -506,12 +515,12 @@ class OperatorNotifier:
             self.link_up(peer)
 
     def link_down(self, peer: bytes) -> None:
-        """Drop the backlog of a disconnected peer. `link_up` rebuilds it."""
+        """Drop the approval requests queued for a disconnected peer. `link_up` requeues them."""
         self._linked.discard(peer)
         self._backlog.pop(peer, None)
 
     def link_room(self, peer: bytes) -> None:
-        """Send a peer's backlog of requests until its link is full."""
+        """Send `peer` its unsent approval requests until the connection's send queue is full."""
         owed = self._backlog.get(peer, {})
         if owed and peer not in self.operators():
             owed.clear()
@@ -525,7 +534,7 @@ class OperatorNotifier:
             owed.pop(id, None)
 
     def send_owed(self) -> None:
-        """Send every operator's backlog of requests."""
+        """Send each remote operator the approval requests that are still queued for it."""
         for peer in list(self._backlog):
             self.link_room(peer)
 
@@ -535,7 +544,7 @@ class OperatorNotifier:
         self.link_room(peer)
 
     def take(self, peer: bytes, envelope: Envelope) -> str | None:
-        """Process an answer with a verified signature. Return why it was rejected, or None.
+        """Process a vote with a verified signature. Return why it was rejected, or None.
 
         The returned reasons are a small fixed set, because `status` counts them by text. The sender
         gets the detailed reason.
@@ -583,10 +592,11 @@ class OperatorNotifier:
         return None
 
     def _refuse_former(self, peer: bytes, row: Approval, answer: ApprovalAnswer) -> None:
-        """Tell a former operator to drop its answer, which would count if it were reinstated.
+        """Tell `peer`, which may no longer approve requests, that its vote was rejected.
 
-        Knowing the id and hash proves that it has already seen the request. Votes are not
-        disclosed.
+        Otherwise it would keep resending the vote, which would count if it were reinstated. The
+        reply contains the request without its votes, and is only sent if the peer proves that it
+        has seen the request by knowing its hash.
         """
         has_seen = answer.subject == row.subject.hash and self._can_take(peer, row)
         if has_seen and row.state is ApprovalState.PENDING:

@@ -50,7 +50,10 @@ def rule_of(info: ApprovalInfo, *, has_network: bool = True) -> tuple[str, str]:
 
 
 def _narrowest(info: ApprovalInfo, objection: ObjectionInfo, has_network: bool) -> Lines:
-    """Return the narrowest [agents.labels] rules for a request. Raises MalformedInput."""
+    """Return the narrowest [agents.labels] allow rules that cover a call awaiting approval.
+
+    Raises MalformedInput.
+    """
     function = info["function"]
     scope = scope_of(info)
     if function == SendTask.name and " " not in scope:
@@ -74,7 +77,7 @@ def _tool_call(info: ApprovalInfo, objection: ObjectionInfo, has_network: bool) 
 
 
 def choices_of(info: ApprovalInfo, *, has_network: bool = True) -> list[Lines]:
-    """Return the rules of each "always" choice for a request, narrowest first.
+    """Return the rules of each "always allow" option for an approval request, narrowest first.
 
     Raises:
         Denied: No rule can be created.
@@ -89,7 +92,7 @@ def choices_of(info: ApprovalInfo, *, has_network: bool = True) -> list[Lines]:
 
 
 def explained(rule: AlwaysRule, lines: Sequence[str], info: ApprovalInfo) -> AlwaysRule:
-    """Return `rule` as one that adds `lines` to [agents.labels], with a readable description."""
+    """Return a copy of `rule` that adds the allow rules `lines`, with a description for users."""
     texts = [name for name in _arguments(info) if name in destinations.TEXT_ARGUMENTS]
     meaning = meaning_of(lines, texts)
     return replace(rule, section=f"agents.{LABELS}", lines=tuple(lines), **meaning._asdict())
@@ -132,12 +135,12 @@ def scope_of(info: ApprovalInfo) -> str:
 
 @dataclass(frozen=True, slots=True)
 class RuleFile:
-    """Previews and writes "always" rules in the node's configuration file."""
+    """Previews and writes "always allow" rules in the node's configuration file."""
 
     path: Path
 
     def preview(self, agent: str, capability: str, scope: str) -> AlwaysRule:
-        """Return the change that `write` would make.
+        """Return how an "always allow" rule would change the configuration, without saving it.
 
         Raises:
             Denied: The file cannot be edited automatically.
@@ -146,7 +149,7 @@ class RuleFile:
             return _allow(ConfigEdit(self.path), agent, capability, scope)
 
     def choices(self, info: ApprovalInfo) -> list[AlwaysRule]:
-        """Return the rules to offer the user for a request, narrowest first.
+        """Return the "always allow" rules to offer for an approval request, narrowest first.
 
         Raises:
             Denied: No rule can be created.
@@ -161,9 +164,9 @@ class RuleFile:
             return [explained(_with_lines(edit, agent, lines), lines, info) for lines in choices]
 
     def default(self, info: ApprovalInfo) -> AlwaysRule:
-        """Return the rule to use when no choice is given.
+        """Return the "always allow" rule for an approval request if the user does not pick one.
 
-        It is never broader than "destination".
+        The broader options, `folder` and `tool`, are never the default.
 
         Raises:
             Denied: No such rule can be created.
@@ -181,7 +184,9 @@ class RuleFile:
         return explained(rule, scope.split("\n"), info) if capability == LABELS else rule
 
     def write(self, agent: str, capability: str, scope: str, *, shown: str) -> None:
-        """Write the rule, provided that the resulting line equals `shown`, which the user saw.
+        """Save an "always allow" rule in the configuration file.
+
+        The resulting line must equal `shown`, the preview that the user confirmed.
 
         Raises:
             Denied: The file cannot be edited automatically, or the line would differ.

@@ -123,7 +123,10 @@ class ApprovalViews:
         note: str,
         is_owner: bool = True,
     ) -> list[ApprovalAnswered]:
-        """Answer each request. A rejection is raised for a single id, and returned for several."""
+        """Approve or deny the approval requests `ids`, and return a result for each.
+
+        If there is only one ID, a failure is raised instead of being reported in the result.
+        """
         if any(len(hash) != HASH_BYTES for hash in hashes):
             raise BadRequest(f"each hash must be {HASH_BYTES} bytes long")
         answered: list[ApprovalAnswered] = []
@@ -453,7 +456,10 @@ class ApprovalService:
             self._notifier.operator_added(operator)
 
     def is_entitled(self, operator: str) -> bool:
-        """Return True if this DID may answer now: this node, an own device, or an operator."""
+        """Return whether the node with the DID `operator` may vote on approval requests.
+
+        This node, its owner's other devices and the configured operators may vote.
+        """
         return operator == self._me or any(
             operator == str(Did(key)) for key in self.operators.all()
         )
@@ -470,7 +476,7 @@ class ApprovalService:
         raise AssertionError("unreachable: the background tasks run until they are cancelled")
 
     async def rule_for(self, id: str) -> AlwaysRule:
-        """Return the default "always" rule for a request.
+        """Return the default "always allow" rule for the approval request `id`.
 
         Raises:
             Denied: The requesting node offers no rule, or the rule must be written by hand.
@@ -487,7 +493,7 @@ class ApprovalService:
         return _offered(info, lines if all(map(_is_tool_line, lines)) else [seen.offer])
 
     async def choices_for(self, id: str) -> list[AlwaysRule]:
-        """Return the "always" rules available for a request, narrowest first. Raises Denied."""
+        """Return an approval request's "always allow" options, narrowest first. Raises Denied."""
         info = self.views.find(id)
         if info["node"] == self._me:
             return await trio.to_thread.run_sync(self.rules.choices, info)
@@ -527,9 +533,11 @@ class ApprovalService:
     async def always(
         self, id: str, subject: bytes, *, after: str, note: str, by: str = ""
     ) -> AlwaysRule:
-        """Write the rule identified by `after`, then approve as the owner or as the device `by`.
+        """Save an "always allow" rule, then approve the request `id`.
 
-        For a remote request, ask the requesting node to do both.
+        `subject` is the request's hash, and `after` is the rule's configuration line, both as shown
+        to the user. `by` is the voting device, by default this node. If the request came from a
+        peer, that peer is asked to do both steps.
         """
         rule = next(
             (choice for choice in await self.choices_for(id) if choice.after == after), None
@@ -601,7 +609,7 @@ class ApprovalService:
     # --- for the router ----------------------------------------------------------------------
 
     def link_up(self, peer: bytes) -> None:
-        """Send a newly connected peer its outstanding requests and answers."""
+        """Send a newly connected peer the approval requests and votes that are waiting for it."""
         self._notifier.link_up(peer)
         self.remote.send_answers(peer)
 
@@ -614,7 +622,7 @@ class ApprovalService:
         self.remote.send_answers(peer)
 
     def take(self, peer: bytes, envelope: Envelope) -> str | None:
-        """Process a request or answer from `peer`. Return why it was rejected, or None.
+        """Process an approval request or vote from `peer`. Return why it was rejected, or None.
 
         Raises:
             Malformed: The message is malformed.
@@ -659,7 +667,7 @@ class ApprovalService:
 
 
 def _offered(info: ApprovalInfo, lines: Sequence[str]) -> AlwaysRule:
-    """Build an `AlwaysRule` from the `lines` that the requesting node offered to write."""
+    """Describe the "always allow" rules `lines` that a peer offered for its approval request."""
     file = f"runtime.toml on {info['name']}"
     scope = "; ".join(lines)
     rule = AlwaysRule(file, info["agent"], "", f"allow {scope}", "", scope)

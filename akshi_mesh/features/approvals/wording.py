@@ -86,7 +86,9 @@ _OUTLINES: Final = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Wording:
-    """A human-readable request. It has no control characters, except newlines within values.
+    """An approval request, worded for display.
+
+    It has no control characters, except newlines within values.
 
     Attributes:
         sentence: For example, "clerk on server wants to use the tool write_file of files".
@@ -161,7 +163,7 @@ def _only_arguments(parts: tuple[tuple[str, str], ...]) -> tuple[tuple[str, str]
 
 
 def _with_amount(parts: tuple[tuple[str, str], ...], charge: Any) -> tuple[tuple[str, str], ...]:
-    """Return a charge's parts, with micro-units and currency merged into one exact amount."""
+    """Merge the amount and currency in a payment's (name, value) pairs into one exact amount."""
     try:
         amount = Money(charge["amount_micros"], charge["currency"])
     except (MalformedInput, LookupError, TypeError):  # a peer's request can be malformed
@@ -212,7 +214,11 @@ def _wording(
 
 
 def _warning(info: ApprovalInfo) -> tuple[str, str]:
-    """Return the warning for a pending request, and the command that may clear it."""
+    """Return an approval request's warning about untrusted or private data, and a remedy.
+
+    The remedy is the command that clears the data-flow labels on the agent's stored data, or "" if
+    stored data is not involved.
+    """
     if not (fields := info.get("objection")):
         return info["why"], ""
     objection = Objection(
@@ -228,7 +234,7 @@ def _warning(info: ApprovalInfo) -> tuple[str, str]:
 
 
 def _reason(info: ApprovalInfo) -> str:
-    """Explain the request's highest-tier risk fields, without duplicates."""
+    """Explain why a call needs approval, based on the fields with the highest risk rating."""
     if info["capability"] == "deploy":
         return "it changes what runs on this node"
     rated = (field.rpartition(": ") for field in info["fields"])
@@ -291,7 +297,10 @@ def _fetch(info: ApprovalInfo, parts: Parts) -> str:
 
 
 def _use_tool(info: ApprovalInfo, parts: Parts) -> str:
-    """Describe a tool call. For requests caused by labels, name the action and its destination."""
+    """Describe a tool call that awaits approval.
+
+    If data-flow labels caused the approval request, name the action and its destination.
+    """
     server = parts["server"]
     tool = parts["tool"]
     verb, *things = name_in_words(tool).split(" ")

@@ -31,7 +31,10 @@ _Word = Annotated[str, Utf8Length(1, 48)]
 
 @dataclass(frozen=True, slots=True)
 class CallRecord(Record):
-    """The audit record fields that a chat displays. `place` is the call number plus 1."""
+    """The audit record of an agent's host call, reduced to the fields that a chat displays.
+
+    `place` is the call's number within its task, plus 1.
+    """
 
     BYTES_MAX: ClassVar = 336
     FORMAT: ClassVar = "calls"
@@ -46,7 +49,7 @@ class CallRecord(Record):
 
 @dataclass(frozen=True, slots=True)
 class CallsMessage(Record):
-    """A request for a task's calls in a time range, or the response if `is_answer` is set."""
+    """A request for a task's audited host calls, or the response if `is_answer` is set."""
 
     BYTES_MAX: ClassVar = 61_000
     VALUES_MAX: ClassVar = 7 * TOLD_MAX + 16

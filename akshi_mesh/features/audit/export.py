@@ -68,7 +68,7 @@ class Tile(NamedTuple):
 
 
 def tiles_of(size: int) -> Iterator[Tile]:
-    """Yield every tile of a tree with `size` leaves, the lowest level first."""
+    """Yield each tile (block of hashes) of a Merkle tree with `size` leaves, lowest level first."""
     level = 0
     while hashes := size >> (level * TILE_BITS):
         for number in range(-(-hashes // TILE_WIDTH)):
@@ -82,7 +82,10 @@ def entry_bundle(entries: Sequence[bytes]) -> bytes:
 
 
 def log_files(reader: AuditReader, note: bytes) -> Iterator[File]:
-    """Yield every file of the tiled log that the checkpoint `note` covers; the note comes last."""
+    """Yield the files of an audit log export, up to the signed checkpoint `note`.
+
+    The checkpoint's own file comes last.
+    """
     size = checkpoint_of(note).size
     for tile in tiles_of(size):
         start = tile.number * TILE_WIDTH
@@ -102,7 +105,7 @@ def log_files(reader: AuditReader, note: bytes) -> Iterator[File]:
 
 
 def export_directory(reader: AuditReader, note: bytes, directory: Path) -> int:
-    """Write the tiled log into `directory`, and return the number of written files.
+    """Export the audit log as Merkle tree tiles in `directory`. Return how many files were written.
 
     If the directory has an older export of the same log, update it.
 
@@ -219,9 +222,11 @@ def task_files(reader: AuditReader, note: bytes, task: str, *, network: str) -> 
 
 
 def write_bundle(path: Path, files: Iterable[File], *, public_key: bytes, at_s: int) -> int:
-    """Pack `files`, the DID and the verifier, and return the size of the archive in bytes.
+    """Archive the audit log `files` with the node's DID and a verifier script, at `path`.
 
-    Raises: as `pack`.
+    Return the size of the archive in bytes.
+
+    Raises the same errors as `pack`.
     """
     more = [
         *companions(origin_of(public_key), public_key).items(),

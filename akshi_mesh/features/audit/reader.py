@@ -52,18 +52,18 @@ class LogChanged(CommandFailed):
 
 
 def origin_of(public_key: bytes) -> str:
-    """Return the origin string of a node's log, which is also the key name in signed notes."""
+    """Return the name that identifies a node's audit log, and its key, in signed checkpoints."""
     return SignedFormat.NOTE.value.decode() + str(Did(public_key)).removeprefix(_DID)
 
 
 def key_id(name: str, public_key: bytes) -> bytes:
-    """Return the 4 bytes that identify a key in a signature line."""
+    """Return the 4-byte key ID used in the signature line of a C2SP signed note."""
     named = name.encode() + b"\n" + ED25519 + public_key
     return hashlib.sha256(named).digest()[:KEY_ID_BYTES]
 
 
 def open_note(data: bytes, *, name: str, public_key: bytes) -> str:
-    """Verify that `public_key` signed a note, and return the note's text.
+    """Verify that `public_key` signed `data`, a C2SP signed note, and return the note's text.
 
     Raises:
         CommandFailed: `data` is not a signed note, or this key did not sign it.
@@ -90,7 +90,7 @@ def open_note(data: bytes, *, name: str, public_key: bytes) -> str:
 
 @dataclass(frozen=True, slots=True)
 class AuditCheckpoint:
-    """A statement that the first `size` records of the log `origin` have this root."""
+    """The Merkle root hash of the first `size` records of the audit log named `origin`."""
 
     origin: str
     size: int
@@ -102,7 +102,7 @@ class AuditCheckpoint:
         return f"{self.origin}\n{self.size}\n{base64.b64encode(self.root).decode()}\n"
 
     def signed(self, key: SigningKey) -> bytes:
-        """Return the note signed with `key`, the key of the log."""
+        """Sign this checkpoint with the audit log's `key`, and return it as a C2SP signed note."""
         assert self.origin == origin_of(key.public_key), "a log has one key"
         text = self.text.encode()
         signature = key.sign_as(SignedFormat.NOTE, text)
@@ -111,7 +111,7 @@ class AuditCheckpoint:
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Parse the text of a note.
+        """Parse an audit log checkpoint from the text that its signature covers.
 
         Raises:
             CommandFailed: the text is not in the canonical form.
@@ -205,7 +205,7 @@ def range_root(stored: Hashes, low: int, high: int) -> bytes:
 
 @dataclass(frozen=True, slots=True)
 class StoredRecord:
-    """One row of the log. `entry` is the salt and the record; it is empty if they were pruned."""
+    """One row of the audit log. `entry` is its salt plus the encoded record, or empty if pruned."""
 
     seq: int
     leaf: bytes
@@ -400,7 +400,7 @@ class AuditReader:
         return low
 
     def checkpoints(self) -> list[tuple[int, bytes]]:
-        """Return the size and the note of each checkpoint, smallest first."""
+        """Return (record count, signed text) for each audit log checkpoint, smallest first."""
         rows = self.database.rows("SELECT size, note FROM audit_checkpoints ORDER BY size")
         return [(size, note) for size, note in rows]
 
@@ -490,7 +490,10 @@ class _Check:
         return self._wrong
 
     def _begin(self, dropped: int) -> Frontier:
-        """Rebuild the Merkle frontier of the removed records from their tile hashes."""
+        """Return the Merkle tree state after the first `dropped` records, where checking starts.
+
+        Those records have been deleted, so the state is rebuilt from the stored subtree hashes.
+        """
         ranges = peak_ranges(dropped)
         peaks = (range_root(self._reader, start, start + count) for start, count in ranges)
         frontier = Frontier(dropped, tuple(peaks))

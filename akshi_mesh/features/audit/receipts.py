@@ -71,10 +71,11 @@ _OLDEST = "number IN (SELECT number FROM audit_receipts ORDER BY number LIMIT ?)
 
 
 class HeldReceipts(NamedTuple):
-    """The signed envelopes stored for one task. `asked` means that this node sent the task.
+    """The signed result of a task between two nodes, and the signed receipt acknowledging it.
 
-    `request` and `answer` are SHA-256 hashes of the bodies. IDs and envelopes are empty until they
-    arrive. `other` is an envelope that contradicts `result`.
+    `asked` means that this node sent the task. `request` and `answer` are SHA-256 hashes of the
+    task and result bodies. Messages and their IDs are empty until they arrive. `other` is a signed
+    message that contradicts `result`.
     """
 
     peer: bytes
@@ -182,7 +183,7 @@ class ReceiptStore(TaskObserver):
     # --- upkeep ---------------------------------------------------------------------------------
 
     def turn(self) -> bool:
-        """Audit a batch of task results whose receipt is overdue. Return True if it was full."""
+        """Audit a batch of task results with overdue receipts. Return True if more may remain."""
         before_ms = self.wall_ms() - COUNTERSIGN_MS
         with self.database.transaction():
             rows = self.database.rows(
@@ -216,7 +217,10 @@ class ReceiptStore(TaskObserver):
         )
 
     async def erase(self, peer: bytes, task_id: bytes) -> None:
-        """Erase a task's result but keep its hashes. Evidence of a contradiction is not erased."""
+        """Erase a task's stored result but keep its hashes.
+
+        Evidence that the peer signed contradictory messages is not erased.
+        """
         with self.database.transaction():
             self.database.execute(
                 "UPDATE audit_receipts SET result = x''"
@@ -228,7 +232,10 @@ class ReceiptStore(TaskObserver):
         return one(self.database, peer, task_id, asked=False) is not None
 
     def contradicted(self, held: HeldReceipts, other: bytes, why: str) -> None:
-        """Record, once per task, that the peer signed the contradicting envelope `other`."""
+        """Record that a peer's signed message `other` contradicts a task's receipts, `held`.
+
+        Only the first contradiction is recorded for each task.
+        """
         if held.status == CONTRADICTED:
             return
         with self.database.transaction():
@@ -253,10 +260,11 @@ class ReceiptStore(TaskObserver):
         *,
         asked: bool,
     ) -> None:
-        """Store a receipt, and log that both nodes signed each task that is not contradicted.
+        """Store a signed receipt for a batch of task results, and audit that both nodes agree.
 
-        `results` contains (task ID, result ID) pairs. The whole batch takes one SQL statement here
-        and one in the audit log.
+        `results` contains (task ID, result ID) pairs. `asked` means that this node sent the tasks;
+        in that case, any for which the peer contradicted itself are skipped. The whole batch takes
+        one SQL statement here and one in the audit log.
         """
         pairs = json.dumps([(task_id.hex(), result_id.hex()) for task_id, result_id in results])
         rows = self.database.rows(
@@ -362,13 +370,13 @@ def one(database: Database, peer: bytes, task_id: bytes, *, asked: bool) -> Held
 
 
 def of_task(database: Database, task_id: bytes) -> list[HeldReceipts]:
-    """Return the envelopes of a task with any peer. This reads the whole table."""
+    """Return a task's signed results and receipts, from any peer. This scans the whole table."""
     rows = database.rows(f"SELECT {_COLUMNS} FROM audit_receipts WHERE task_id = ?", (task_id,))  # noqa: S608
     return [_held(row) for row in rows]
 
 
 def page(database: Database, peer: bytes, after: bytes, limit: int) -> list[HeldReceipts]:
-    """Return the rows of tasks with `peer` after the task id `after`, ordered by id."""
+    """Return a page of the receipts for tasks exchanged with `peer`, after the task ID `after`."""
     rows = database.rows(
         f"SELECT {_COLUMNS} FROM audit_receipts"  # noqa: S608
         " WHERE peer = ? AND task_id > ? ORDER BY task_id LIMIT ?",

@@ -241,7 +241,7 @@ def _worst_first(finding: ReceiptFinding) -> tuple[bool, int, bytes]:
 def pairs(
     ours: Iterable[HeldReceipts], theirs: Iterable[ReceiptRow]
 ) -> list[tuple[HeldReceipts | None, ReceiptRow | None]]:
-    """Pair the rows of both sides by task, in order."""
+    """Pair this node's and a peer's receipts by task ID, sorted. A missing side is None."""
     mine = {held.task_id: held for held in ours}
     others = {row.task_id: row for row in theirs}
     return [(mine.get(key), others.get(key)) for key in sorted(mine.keys() | others.keys())]

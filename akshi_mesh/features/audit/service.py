@@ -215,7 +215,7 @@ class AuditService(AuditLog, StoredAudit):
             log.warning("audit.unavailable", why=str(unavailable), hint=unavailable.hint)
 
     def note_fork(self, fork: ForkFound) -> None:
-        """Record that an author has forked a journal."""
+        """Audit that a journal's author signed two conflicting histories."""
         facts = (("journal", fork.journal), ("index", str(fork.index)))
         self.note_past(AuditEvent.TRUST, subject=str(Did(fork.author)), code="forked", facts=facts)
 
@@ -350,7 +350,10 @@ class Retention:
 
 @dataclass(eq=False, repr=False)
 class AuditMaintenance:
-    """Logs node start and stop, signs and prunes the audit log, and refills the disk reserve."""
+    """Logs node start and stop, and signs and prunes the audit log.
+
+    It also restores the space that is reserved for writes when the disk is full.
+    """
 
     audit: AuditLog
     checkpoint_signer: CheckpointSigner

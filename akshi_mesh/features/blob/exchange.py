@@ -57,7 +57,7 @@ class BlobPiece(Record):
 
 @dataclass(eq=False, repr=False)
 class _Fetches:
-    """One peer's deferred envelopes, keyed by task ID, and the chunk requests in flight."""
+    """A peer's task messages that wait for their blobs, and the chunk requests in flight."""
 
     waiting: dict[bytes, tuple[Envelope, str]] = field(default_factory=dict)
     asked: dict[BlobPiece, bytes | None] = field(default_factory=dict)  # request -> response
@@ -104,7 +104,10 @@ class BlobExchange:
         await self._background.run(task_status=task_status)
 
     def holds_back(self, peer: bytes, opened: Envelope) -> bool:
-        """Return whether this verified envelope must wait until its blobs are fetched."""
+        """Defer a peer's task message if the blobs that it refers to must be fetched first.
+
+        Return True if the caller must not deliver the message, `opened`, yet.
+        """
         if opened.kind is Kind.CANCEL and peer in self._fetches:
             self._fetches[peer].waiting.pop(opened.in_reply_to or b"", None)
         if _SCHEME not in opened.body or peer == self.me:
@@ -122,7 +125,10 @@ class BlobExchange:
         return True
 
     def _account(self, peer: bytes, opened: Envelope, task_id: bytes) -> str | None:
-        """Return the quota account for an envelope's blobs, or None to skip fetching them."""
+        """Return the name of the storage quota that a task message's blobs count against.
+
+        Return None if the message is unexpected or not permitted, so its blobs are not fetched.
+        """
         sponsor = Did(self.trust.sponsor_of(peer))
         if opened.kind in {Kind.RESULT, Kind.QUESTION}:
             sent = self.tasks.sent.get(task_id)
@@ -287,7 +293,7 @@ def _queue(queue: dict[BlobPiece, None], requests: Iterable[BlobPiece]) -> None:
 
 
 def check_size(blobs: list[BlobRef]) -> None:
-    """Raise PortRefused if the blobs' total size exceeds the limit for one envelope."""
+    """Raise PortRefused if the blobs' total size exceeds the limit for one task message."""
     if sum(blob.size for blob in blobs) > NAMED_BYTES_MAX:
         raise PortRefused(
             FaultCode.INVALID, f"the large parts exceed {NAMED_BYTES_MAX} bytes in total"

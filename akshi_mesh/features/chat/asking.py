@@ -17,7 +17,7 @@ from akshi_mesh.features.task.operations import TaskInfo
 
 @dataclass(frozen=True, slots=True)
 class ShownRequest:
-    """An approval request as shown to the user. Answers are bound to the hash of what was shown."""
+    """An approval request as shown to the user, whose decision applies only to that content."""
 
     session: Session
     info: ApprovalInfo

@@ -52,7 +52,10 @@ _COMMAND: Final = re.compile(r"(/[a-z]+)(?:[ \t](.*))?")  # does not match "/etc
 
 
 class TerminalChat:
-    """A chat with the agent at `target`. Without a `keyboard`, the first error ends it."""
+    """A terminal chat with the agent at `target`.
+
+    Without a `keyboard`, input is not interactive, so the first error ends the chat.
+    """
 
     def __init__(
         self, session: Session, target: str, keyboard: "Keyboard | None", *, save: Path | None
@@ -162,7 +165,7 @@ class TerminalChat:
     # --- messages ---------------------------------------------------------------------------------
 
     def _send(self, text: str) -> None:
-        """Send `text` and the attached files as a task, or as the reply to the open question."""
+        """Send `text` and the attached files as a new task, or to answer the agent's question."""
         session = self._session
         turn = self._turn
         parts = [session.node().upload(text)]

@@ -40,7 +40,7 @@ _NO_SERVERS: Final = (
 
 @dataclass(slots=True)
 class _EditorSession:
-    """An ACP session. `busy` is held while following a task, so that prompts run in order."""
+    """An editor's Agent Client Protocol session. The `busy` lock makes its prompts run in order."""
 
     view: EditorView
     note: str  # shown to the user at the first prompt
@@ -61,7 +61,10 @@ class EditorAgent:
 
     @cached_property
     def _target(self) -> str:
-        """The agent's address, resolved lazily: editors show request errors, not startup errors."""
+        """The agent's address.
+
+        It is resolved on first use, because editors display request errors but not startup errors.
+        """
         return self._find_target()
 
     def run(self) -> None:

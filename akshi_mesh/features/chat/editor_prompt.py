@@ -30,7 +30,7 @@ class AttachedFile:
 
 @dataclass(frozen=True, slots=True)
 class Mention:
-    """A mentioned file, directory or other resource.
+    """A file, directory or other resource that the user referenced in an editor prompt.
 
     `words` is how it appears in the prompt, and `name` is the file name of its attachment.
 

@@ -77,7 +77,7 @@ class EditorTurn:
             self._view.pause()
 
     def _show(self, event: TaskEvent, cancelled: threading.Event) -> TaskQuestion | None:
-        """Show an event. Return its question if the user has to type a reply."""
+        """Show a task event in the editor. Return any question that needs a typed reply."""
         question = event["question"]
         if event["piece"]:
             self._written += event["piece"]

@@ -13,7 +13,7 @@ _TICKS: Final = re.compile(r"`+")
 
 
 class EditorView:
-    """One editor session. Agent text is sanitized so that its Markdown cannot load images."""
+    """Displays an agent's output in an editor, sanitizing Markdown so it cannot load images."""
 
     def __init__(self, wire: EditorWire, name: str) -> None:
         self.name = name
@@ -33,7 +33,11 @@ class EditorView:
         self._end_step()
 
     def write_code(self, text: str, language: str) -> None:
-        """Append a code block. It is still sanitized, as the agent may have left a fence open."""
+        """Append a Markdown code block to the agent's message.
+
+        The code is sanitized like other text, because an unclosed fence earlier in the message
+        could make the editor render it as Markdown.
+        """
         self.write(f"\n\n{_fenced(text, language)}\n")
 
     def repeat_own(self, text: str) -> None:

@@ -63,7 +63,7 @@ class Push:
 
 
 class PushStore:
-    """All clients' webhooks, encrypted with a 32-byte `key`.
+    """Stores API clients' webhooks, encrypted with a 32-byte `key`.
 
     `has_task` checks that a task exists.
     """

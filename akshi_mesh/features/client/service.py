@@ -206,7 +206,7 @@ class ClientService:
         self._reindex()
 
     def release_removed(self, senders: Iterable[str]) -> None:
-        """Cancel the tasks of any `senders` that were removed while the node was stopped."""
+        """Cancel tasks from any API clients in `senders` removed while the node was down."""
         for name in set(senders) - self._clients.keys():
             with contained("client.not_ended", client=name):
                 self._cancel_tasks(name)
@@ -264,7 +264,10 @@ class ClientService:
         return SpendPolicy(Money(spend.micro, spend.currency))
 
     def token_of(self, hop: str) -> bytes:
-        """Return the token hash of the API client that a delegation chain entry names, or b""."""
+        """Return the token hash of the API client `hop`, or b"" if there is no such client.
+
+        `hop` is an entry in a task's chain of senders, of the form `DID/client.NAME`.
+        """
         return self._token_hash(hop.removeprefix(f"{self._me}/{CLIENT}")) or b""
 
     def is_exposed(self, target: str) -> bool:
@@ -272,7 +275,7 @@ class ClientService:
         return any(caller.may_send_to(target) for caller in self._valid())
 
     def agents(self, caller: Caller) -> list[str]:
-        """Return the agents that `caller` may use. Remote wildcards are not expanded."""
+        """Return the agents that `caller` may use, without expanding wildcards for other nodes."""
         here = [f"self/{name}" for name in self._agents if caller.may_send_to(f"{self._me}/{name}")]
         rights = sorted(right.scope or "" for right in caller.agents or ())
         remote = [
@@ -477,7 +480,7 @@ class ClientService:
         )
 
     def _named(self, right: str) -> str:
-        """Replace the DID in `right` with that node's petname, if it has one."""
+        """Replace the DID in the permission `right` with that node's local name, if it has one."""
         for trusted in self._trust.store:
             if trusted.petname and str(trusted.did) in right:
                 return right.replace(str(trusted.did), trusted.petname)

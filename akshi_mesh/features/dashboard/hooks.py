@@ -10,7 +10,7 @@ if TYPE_CHECKING:
 
 
 def fill(hooks: HomeHooks) -> None:
-    """Register the dashboard's restore hook."""
+    """Register the hook that unpairs all browsers after a backup is restored."""
     hooks.on_restore.append(_remove_browsers)
 
 

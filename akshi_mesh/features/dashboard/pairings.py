@@ -36,7 +36,7 @@ USED_STEP_MS: Final = 600_000  # minimum interval between updates of the last-us
 
 
 class Pairings:
-    """The paired browsers of a node.
+    """Stores the paired browsers, which stay logged in to the node's dashboard.
 
     Every change is recorded in `audit`. `urgent` is a context manager that lets writes use the
     reserved space when the disk is full.

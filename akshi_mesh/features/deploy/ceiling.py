@@ -28,7 +28,8 @@ class DeployCeiling(Record):
     """A permission to deploy agents to this node without approval, up to certain limits.
 
     Attributes:
-        key, tag: the holder: a peer, a fleet and a member tag, or just a peer label.
+        key, tag: who has the permission. This is a peer (`key` only), a fleet's members with a
+            tag (both), or the peers that were given a tag locally (`tag` only).
         agents: allowed agent names, with `*` as a wildcard.
         caps: capabilities in `agents allow` syntax. `filesystem` and `mcp` grant nothing: they only
             let an agent keep the directories and servers that the owner gave it.
@@ -55,7 +56,7 @@ class DeployCeiling(Record):
         return any(matches(pattern, agent) for pattern in self.agents)
 
     def covers(self, right: str) -> bool:
-        """Return whether a deployed agent may have the capability `right`, in package syntax."""
+        """Return whether a deployed agent may have `right`, a `CAPABILITY[:TARGET]` string."""
         name, _, target = right.partition(":")
         ours = [cap.partition(":")[2] for cap in self.caps if cap.partition(":")[0] == name]
         if not target:

@@ -29,7 +29,11 @@ def _end_right(database: Database, peer: bytes, reserve: DiskReserve) -> None:
 
 
 def _end_all_rights(database: Database, tables: frozenset[str]) -> str:
-    """Revoke all deploy permissions if a database repair may have lost the owner's denials."""
+    """Revoke all deploy permissions if a database repair affected the `agent_records` table.
+
+    That table lists the permissions that the owner revoked from agents, which a deployment could
+    otherwise grant again. Return a message for the owner, or "" if nothing changed.
+    """
     if "agent_records" not in tables or not database.value("SELECT 1 FROM deploy_rights"):
         return ""
     database.execute("DELETE FROM deploy_rights")

@@ -59,12 +59,12 @@ ONLY_THERE: Final = (
 
 
 class _Declined(Refused):
-    """A refused deploy order, with a reason that is safe to reveal to the sender."""
+    """A deployment request was refused, for a reason that is safe to reveal to its sender."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Plan:
-    """A reviewed deploy order. `text` is the approval request, and `act` applies the change."""
+    """A reviewed deployment. `text` is its approval request, and `act` applies the change."""
 
     found: Review
     summary: str
@@ -74,7 +74,10 @@ class _Plan:
 
 @dataclass(eq=False, repr=False)
 class OrderInstaller:
-    """Executes deploy orders, and calls `on_change` whenever it stores an order's state."""
+    """Installs and removes agents at other nodes' request.
+
+    `on_change` is called whenever the state of such a request is stored.
+    """
 
     node: NodeContext
     orders: HeldOrders
@@ -86,7 +89,11 @@ class OrderInstaller:
     _questions: dict[bytes, TokenBucket] = field(default_factory=dict)
 
     async def carry_out(self, row: HeldOrder, interruption: Interruption) -> None:
-        """Run a deploy order until its state is final or `busy`. Database errors propagate."""
+        """Execute a peer's request to install or remove an agent, asking for approval if needed.
+
+        The request ends in a final state, or in `busy` after a temporary failure. Database errors
+        propagate.
+        """
         try:
             if row.order.kind == OrderKind.INSTALL:
                 await self._fetch(row)
@@ -117,7 +124,7 @@ class OrderInstaller:
         self._set(row, state, why=why, cause=cause)
 
     def report_on(self, rows: list[HeldOrder]) -> list[DeployReport]:
-        """Build a status report for each order, including its agent's current state."""
+        """Build a status report for each deployment request, including its agent's state."""
         is_needed = any(row.state == OrderState.RUNNING for row in rows)
         infos = self.node.hooks.agent_infos() if is_needed else ()
         states = {info["name"]: readiness(info) for info in infos}
@@ -161,7 +168,7 @@ class OrderInstaller:
             raise _Declined(str(refusal)) from refusal
 
     async def _try(self, row: HeldOrder, interruption: Interruption) -> _Plan | None:
-        """Apply a deploy order and return None, or return its plan if it still needs approval."""
+        """Apply a deployment request and return None, or return its plan if it needs approval."""
         async with self._install_lock, self._upload(row) as upload:
             if row.order.kind == OrderKind.INSTALL:
                 plan = await self._plan_install(row, upload)
@@ -181,7 +188,7 @@ class OrderInstaller:
             return None
 
     async def _ask(self, row: HeldOrder, plan: _Plan) -> None:
-        """Request approval for `plan` and store it. Raises _Declined if it is not granted."""
+        """Ask the owner to approve a deployment, and store the approval. Raises _Declined."""
         now_s = trio.current_time()
         account = self.node.trust.sponsor_of(row.peer)
         account = row.peer if self.rights.of(row.peer) else account
@@ -331,7 +338,7 @@ class OrderInstaller:
         await self._end(row, OrderState.REMOVED, "")
 
     async def _end(self, row: HeldOrder, state: OrderState, source: str) -> None:
-        """Record what an order installed or removed, even if a newer order has since arrived."""
+        """Record what a deployment installed or removed, even if a newer request has arrived."""
         current = self.orders.rows[row.place]
         digest = row.order.digest
         if state == OrderState.REMOVED:
@@ -345,7 +352,7 @@ class OrderInstaller:
         self._set(row, state, cause=spec.version if spec else "")
 
     def _set(self, row: HeldOrder, state: OrderState, *, why: str = "", cause: str = "") -> None:
-        """Audit a state change, and store the state unless a newer order replaced this one."""
+        """Audit a deployment request's new state, and store it unless a newer request exists."""
         current = self.orders.rows[row.place]
         cause = one_line(self.node.cleaned(cause))
         if current.order == row.order:
@@ -366,7 +373,7 @@ class OrderInstaller:
 
     @asynccontextmanager
     async def _upload(self, row: HeldOrder) -> AsyncIterator[str]:
-        """Stage the order's package as an upload and yield its ID, or "" if there is no package."""
+        """Register a deployment's package as an upload. Yield its ID, or "" without a package."""
         uploads = Uploads(self.node.home)
         upload = ""
         try:

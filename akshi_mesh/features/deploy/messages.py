@@ -24,7 +24,7 @@ Serial = Annotated[int, Between(1, SERIAL_MAX)]
 
 
 class OrderKind(StrEnum):
-    """The action that a deploy order requests. `withdraw` only cancels the previous order."""
+    """The action in a deployment request. `withdraw` only cancels the previous request."""
 
     INSTALL = "install"
     REMOVE = "remove"
@@ -76,12 +76,12 @@ class DeployOrder(Record):
 
 @dataclass(frozen=True, slots=True)
 class DeployReport(Record):
-    """The receiver's status report for a deploy order.
+    """A node's status report to the peer that asked it to install or remove an agent.
 
     Attributes:
         why: the reason for the state; for `running`, what is missing, such as ``no-model``.
         version: the installed version of the sender's agent, or empty.
-        latest: the serial that superseded this order, if that is why it was refused.
+        latest: the serial number of a newer request, if that is why this one was refused.
         is_closed, caps, spend: what the sender still needs to use the agent: permission to send it
             tasks, the capabilities for those tasks, and a budget.
     """

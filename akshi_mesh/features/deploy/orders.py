@@ -27,7 +27,7 @@ Place = tuple[bytes, str]  # (sender, agent name)
 
 @dataclass(frozen=True, slots=True)
 class HeldOrder(Record):
-    """A sender's latest deploy order for an agent, and what its orders have installed.
+    """A peer's latest request to deploy an agent here, and what its requests have installed.
 
     Attributes:
         why: the reason shown to the sender; `cause` is the detailed one for the owner.
@@ -61,7 +61,7 @@ class HeldOrder(Record):
         return not self.state.is_final and self.state != OrderState.BUSY
 
     def counted(self, now_ms: int) -> Money | None:
-        """Return the daily budget that currently counts against the deploy permission."""
+        """Return how much of the sender's daily budget limit this deployed agent takes up."""
         both = (self.daily, self.earlier if now_ms < self.earlier_until_ms else None)
         return max(filter(None, both), key=lambda budget: budget.micro, default=None)
 
@@ -109,7 +109,10 @@ class HeldOrders:
         account_of: Callable[[bytes], tuple[bool, bytes]],
         now_ms: int,
     ) -> bool:
-        """Return whether `order` fits within the quotas, evicting an unused row if necessary."""
+        """Return whether a deployment request fits within the count and size quotas.
+
+        If the table of requests is full, the oldest unused row is deleted to make space.
+        """
         place = (peer, order.agent)
         account = account_of(peer)
         others = [row for row in self.rows.values() if row.is_at_work and row.place != place]
@@ -135,11 +138,17 @@ class HeldOrders:
         return bool(unused)
 
     def path(self, place: Place, digest: bytes) -> Path:
-        """Return a package's path. It includes the sender, so senders never share a file."""
+        """Return the path of a received package. `place` is (sender's key, agent name).
+
+        The path depends on the sender, so that senders never share a file.
+        """
         return self._folder / f"{_prefix(place)}-{digest.hex()}"
 
     def delete_packages(self, place: Place, *, but: Collection[bytes]) -> None:
-        """Delete an order's complete and partial packages, except those in `but`. Blocking."""
+        """Delete the package files for `place`, a (sender's key, agent name) pair. Blocking.
+
+        Partial downloads are deleted too. Packages listed in `but` are kept.
+        """
         kept = {self.path(place, digest).name for digest in but}
         with suppress(OSError):
             for path in self._folder.glob(f"{_prefix(place)}-*"):

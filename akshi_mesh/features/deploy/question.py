@@ -24,7 +24,7 @@ ANSWER_S: Final = 7 * 24 * 3_600
 
 
 def question_id(peer: bytes, order: DeployOrder) -> bytes:
-    """Return the synthetic task ID of a deploy order's approval request."""
+    """Return a synthetic task ID for a deployment's approval request, which has no real task."""
     return hashlib.sha256(b"akshi deployment\0" + peer + order.encode()).digest()
 
 

@@ -103,7 +103,10 @@ class DeployReceiver:
         raise AssertionError("unreachable: the receiver runs until it is cancelled")
 
     def take(self, peer: bytes, order: DeployOrder) -> None:
-        """Handle a deploy order. If it cannot be stored, send nothing, so the sender retries."""
+        """Handle a peer's request to install or remove an agent.
+
+        If the request cannot be stored, no reply is sent, so that the peer retries.
+        """
         row = self.orders.rows.get((peer, order.agent))
         with contained("deploy.delayed", agent=order.agent):
             if not self.rights.may_ask(peer):
@@ -118,18 +121,18 @@ class DeployReceiver:
                 self.send(peer, DeployReport(order.agent, order.serial, OrderState.BUSY, NO_ROOM))
 
     def tell(self, place: Place) -> None:
-        """Schedule a status report for a deploy order."""
+        """Schedule a deployment status report for `place`, a (sender's key, agent name) pair."""
         self._untold.add(place)
         self._changed.notify()
 
     def poll_again(self) -> None:
-        """Review the orders awaiting approval again, because permissions have changed."""
+        """Recheck the deployments that await approval, because permissions have changed."""
         for place, interruption in self._working.items():
             if self.orders.rows[place].state == OrderState.WAITING:
                 interruption.request()
 
     def account_of(self, peer: bytes) -> tuple[bool, bytes]:
-        """Return whether `peer` has a deploy permission, and the key whose quota it uses."""
+        """Return (whether `peer` has a deploy permission, key of the node whose quota it uses)."""
         return (True, peer) if self.rights.of(peer) else (False, self.sponsor_of(peer))
 
     def _begin(self, peer: bytes, order: DeployOrder, row: HeldOrder | None) -> None:

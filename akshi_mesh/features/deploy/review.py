@@ -52,7 +52,7 @@ class ReviewContext:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Review:
-    """What a deploy order would change, and why it needs approval, if it does.
+    """What a deployment would change on this node, and any reasons why it needs approval.
 
     Attributes:
         budget: the new daily budget; empty to remove it, None to keep it.
@@ -60,7 +60,7 @@ class Review:
         after: everything that the agent requests or would have.
         ceiling: the deploy permission that comes closest to covering `after`.
         beyond: what exceeds that permission.
-        told: the same for the package alone, which is safe to report to the sender.
+        told: which of the package's own requests exceed it. This is safe to tell the sender.
         private: other reasons to require approval, which only the owner sees.
     """
 
@@ -145,7 +145,7 @@ def _beyond(ceiling: DeployCeiling, after: AgentWishes, others: Sequence[Money])
 
 
 def _private(seen: PackagePreview, around: ReviewContext, *, new: Sequence[str]) -> Iterator[str]:
-    """Yield the reasons for approval that no deploy permission can waive.
+    """Yield the reasons why a deployment needs approval whatever its sender is permitted to do.
 
     `new` lists the capabilities that the sender's code did not have before.
     """

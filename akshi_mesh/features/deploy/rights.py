@@ -88,7 +88,7 @@ class DeployRights:
         return self._shown(right)
 
     def _find(self, who: str, tag: str | None) -> DeployCeiling:
-        """Return the permission of a peer, `@TAG` or fleet tag, or an empty one if it has none."""
+        """Return the deploy permission of a peer or tag, or an empty one if it has none."""
         if who.startswith("@") and tag is None:
             own = self.trust.members.own
             key = own.fleet if own else b""
@@ -149,7 +149,10 @@ class DeployRights:
 
 
 def _raised(right: DeployCeiling, words: CeilingWords) -> DeployCeiling:
-    """Return `right` extended by the options in `words`. Raises BadRequest, MalformedInput."""
+    """Return the deploy permission `right`, extended by the `deploy allow` options in `words`.
+
+    Raises BadRequest or MalformedInput.
+    """
     numbers = dict(map(read_limit, (*right.limits, *words.limits)))
     budget = words.budget
     right = replace(

@@ -55,12 +55,14 @@ class AgentRelease(Record):
 
 @dataclass(frozen=True, slots=True)
 class RolloutTarget(Record):
-    """The rollout state of one target node.
+    """The state of an agent's rollout on one target node.
+
+    An order is a request to that node to install or remove the agent.
 
     Attributes:
-        history: its release numbers, newest last.
+        history: the numbers of the agent releases assigned to the node, newest last.
         ordered: the release number in its latest order, NO_ORDER or WITHDRAWAL.
-        serial: the serial of its latest order.
+        serial: the sequence number of its latest order.
         floor: a lower bound for the next serial. Only a user command raises it, so a sender that
             was restored from a backup never downgrades a target automatically.
         report: its latest report, which may be for an earlier order.
@@ -77,7 +79,7 @@ class RolloutTarget(Record):
 
     @property
     def state(self) -> OrderState | None:
-        """The state of the target's latest order, or None if it has not reported on it."""
+        """The state that the node reported for its latest deployment request, or None."""
         return self.report.state if self.report and self.report.serial == self.serial else None
 
     @property
@@ -87,7 +89,9 @@ class RolloutTarget(Record):
 
 @dataclass(frozen=True, slots=True)
 class RolloutTag(Record):
-    """A tag that a deployment targets. A node that gets the tag later starts with `history`.
+    """A node tag that an agent is deployed to.
+
+    `history` lists the agent releases deployed to the tag. Nodes that get the tag later inherit it.
 
     Attributes:
         forgotten: the latest nodes dropped by `deploy forget`, which are not added again.
@@ -104,7 +108,10 @@ Changed = list[AgentRelease | RolloutTarget | RolloutTag]
 
 @dataclass(eq=False)
 class Rollout:
-    """The deployment of one agent. Methods return changed records to store and pass to `apply`."""
+    """The state of one agent's deployment to other nodes.
+
+    Methods return changed records, which the caller stores and then passes to `apply`.
+    """
 
     agent: str
     releases: dict[int, AgentRelease] = field(default_factory=dict)
@@ -136,17 +143,17 @@ class Rollout:
         return None
 
     def due(self, target: RolloutTarget) -> int:
-        """Return the release number that the latest deploy order to `target` should carry.
+        """Return the number of the agent release that the node `target` should be told to run.
 
-        WITHDRAWAL means that its unfinished order should be cancelled. A new order is due whenever
-        the result differs from `target.ordered`.
+        WITHDRAWAL means that its unfinished deployment should be cancelled instead. A new request
+        must be sent whenever the result differs from `target.ordered`.
         """
         if (release := self.wanted(target)) is not None:
             return release.number
         return target.ordered if target.is_finished else WITHDRAWAL
 
     def order_of(self, target: RolloutTarget) -> DeployOrder | None:
-        """Return the deploy order to send to `target`, or None if it has no up-to-date order."""
+        """Return the deployment request to send to `target`, or None if none is up to date."""
         if target.ordered == NO_ORDER or target.ordered != self.due(target):
             return None
         if target.ordered == WITHDRAWAL:
@@ -156,7 +163,7 @@ class Rollout:
         return DeployOrder(self.agent, target.serial, kind, release.digest, release.size)
 
     def unused(self) -> list[AgentRelease]:
-        """Return the releases that no target and no tag refers to."""
+        """Return the agent releases that no target node or node tag refers to."""
         used = {
             number
             for target in self.targets.values()
@@ -171,7 +178,10 @@ class Rollout:
         return max(self.releases, default=WITHDRAWAL) + 1
 
     def deploy(self, release: AgentRelease, names: dict[bytes, str], *, now_ms: int) -> Changed:
-        """Make `release` the desired release of these nodes. A removal clears their history."""
+        """Return the records that assign `release` to the nodes in `names`, a {key: name} dict.
+
+        If `release` removes the agent, the nodes' release history is cleared.
+        """
         changed: Changed = [release]
         for peer, name in names.items():
             target = self.targets.get(peer) or RolloutTarget(self.agent, peer, name)
@@ -180,7 +190,10 @@ class Rollout:
         return changed
 
     def deploy_to_tags(self, release: AgentRelease, tags: Iterable[str]) -> Changed:
-        """Make future members of these tags get `release`. A removal stops tracking the tags."""
+        """Return the records that assign `release` to nodes that get one of `tags` later.
+
+        If `release` removes the agent, such nodes get nothing.
+        """
         known = (self.tags.get(tag) or RolloutTag(self.agent, tag) for tag in tags)
         return [
             RolloutTag(
@@ -190,7 +203,10 @@ class Rollout:
         ]
 
     def include(self, tag: str, names: dict[bytes, str], *, now_ms: int) -> Changed:
-        """Add a tag's new members as targets, starting with the tag's release history."""
+        """Return records that add the nodes in `names`, which have `tag`, to this deployment.
+
+        Each new node inherits the tag's release history.
+        """
         if (known := self.tags.get(tag)) is None:
             return []
         new = names.keys() - self.targets.keys() - set(known.forgotten)
@@ -200,7 +216,7 @@ class Rollout:
         ]
 
     def forget(self, peers: Sequence[bytes], tags: Collection[str]) -> Changed:
-        """Stop tracking `tags`, and prevent the remaining tags from adding `peers` again."""
+        """Return records that stop deploying to `tags`, and exclude `peers` from all other tags."""
         return [
             RolloutTag(self.agent, tag)
             if tag in tags
@@ -244,7 +260,7 @@ class Rollout:
     # --- events -----------------------------------------------------------------------------------
 
     def reported(self, peer: bytes, report: DeployReport) -> Changed:
-        """Process a node's report, ignoring it unless it is for the node's latest order."""
+        """Process a node's status report, unless it is for an outdated deployment request."""
         target = self.targets.get(peer)
         if target is None or report.serial != target.serial or report == target.report:
             return []
@@ -263,9 +279,10 @@ class Rollout:
     def step(
         self, *, is_there: Callable[[bytes], bool], is_slow: Callable[[bytes], bool]
     ) -> Changed:
-        """Issue the deploy orders that are due. Apply the result and repeat until it is empty.
+        """Advance the rollout, and return the changed records. Apply them and repeat until empty.
 
-        A canary that `is_slow` no longer blocks the other nodes.
+        Only nodes that are online (`is_there`) get deployment requests. A new release goes to a few
+        canary nodes first, but a canary that `is_slow` does not hold up the others.
         """
         changed: Changed = []
         trying: dict[int, list[RolloutTarget]] = {}

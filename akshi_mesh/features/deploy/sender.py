@@ -224,7 +224,10 @@ class DeploySender:
     # --- events -----------------------------------------------------------------------------------
 
     def take(self, peer: bytes, report: DeployReport) -> None:
-        """Handle a status report. If storing it fails, resending the order triggers another."""
+        """Handle a peer's deployment status report.
+
+        If it cannot be stored, the deployment request is resent later and the peer reports again.
+        """
         rollout = self.rollouts.get(report.agent)
         place = (report.agent, peer)
         target = rollout.targets.get(peer) if rollout else None
@@ -265,7 +268,7 @@ class DeploySender:
     # --- steps ------------------------------------------------------------------------------------
 
     def _step(self) -> bool:
-        """Advance all rollouts and send due orders. Return True while a target is unfinished."""
+        """Advance all rollouts and send due requests. Return True while a node is unfinished."""
         now_s = trio.current_time()
         awaited = list[bytes]()
         is_open = False
@@ -315,7 +318,7 @@ class DeploySender:
         return order is not None and self.is_there(peer) and self.send(peer, order)
 
     def _path_of(self, peer: bytes, request: PackagePiece) -> Path | None:
-        """Return the requested package's path, but only if `peer` has an open order for it."""
+        """Return the path of the package that `peer` requests, if it is being deployed there."""
         rollout = self.rollouts.get(request.agent)
         target = rollout.targets.get(peer) if rollout else None
         if rollout is None or target is None or target.is_finished:

@@ -86,7 +86,7 @@ class DeploymentViews:
         return self.state_there(target.peer, target.agent) or told
 
     def _state(self, rollout: Rollout, target: RolloutTarget) -> tuple[str, str, str]:
-        """Return the state of a target, its reason, and a hint."""
+        """Return a deployment's state on the node `target`, the reason for it, and a hint."""
         last = rollout.releases[target.history[-1]]
         due = rollout.due(target)
         if last.failed_on == target.peer:
@@ -114,7 +114,10 @@ class DeploymentViews:
         return "sent" if due == target.ordered else "next", "", ""
 
     def _line_to_use(self, peer: bytes, report: DeployReport) -> str:
-        """Return the command that lets this node use the agent, or "" if it already can."""
+        """Return the command that `peer` must run to let this node use the deployed agent.
+
+        Return "" if this node can already use it.
+        """
         words = [f"--cap {cap}" for cap in sorted(report.caps)]
         if report.spend and report.spend.micro:
             words.append(f"--spend {report.spend}/day")

@@ -34,7 +34,7 @@ CUT: Final = "the node has too many agents to list them all"
 
 @dataclass(slots=True)
 class _Asked:
-    """The query state for one peer's current link."""
+    """The state of this node's query for a peer's agent list, on the current connection."""
 
     answered: trio.Event = field(default_factory=trio.Event)
     asked_s: float = -math.inf
@@ -121,7 +121,7 @@ class DirectoryExchange:
         self._new_link.notify()
 
     def link_room(self, peer: bytes) -> None:
-        """Do nothing: the requester retries if a response was dropped."""
+        """Do nothing when a send queue has space again, as peers retry unanswered queries."""
 
     def link_down(self, peer: bytes) -> None:
         if asked := self._asked.pop(peer, None):
@@ -144,7 +144,10 @@ class DirectoryExchange:
         return asked
 
     async def _answer(self, peer: bytes) -> None:
-        """Serve `peer`'s queries at a limited rate. Those arriving in a pause share a response."""
+        """Send `peer` the list of agents that it may use, at most once every PAUSE_S seconds.
+
+        Queries that arrive in between share one response.
+        """
         while peer in self._asking:
             self._asking.discard(peer)
             with contained("directory.not_answered"):

@@ -90,7 +90,7 @@ def _health(facts: object) -> AgentHealth | None:
 
 
 def _weight(profile: Profile) -> int:
-    """Estimate a profile's size. Short profiles are packed first, leaving space for long ones."""
+    """Estimate the size of an agent's profile, so that short profiles can be encoded first."""
     return len(profile.description) + sum(64 + len(skill.description) for skill in profile.skills)
 
 

@@ -140,7 +140,7 @@ class DirectoryService:
         return member
 
     async def _machine(self, member: Member) -> Machine:
-        """Ask a node for its agents; dial it if it has no link."""
+        """Ask a node for its agents, connecting to it first if necessary."""
         key = member.key
         machine = unasked(member)
         if key != self.me and key not in self.linked and (failure := await self._dial(key)):

@@ -145,7 +145,10 @@ class MachineSurvey:
 
 
 def _rank(machine: Machine) -> int:
-    """Return a sort rank: unhealthy agents, offline, not queried, this node, then the rest."""
+    """Return a machine's sort key, so that machines with problems are listed first.
+
+    The order is: with unhealthy agents, offline, not yet queried, this node, and the rest.
+    """
     if any(agent.health and agent.health.is_wrong for agent in machine.agents):
         return 0
     return {"absent": 1, "unasked": _UNASKED, "here": 3, "linked": 4}[machine.state]

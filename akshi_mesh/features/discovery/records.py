@@ -66,10 +66,10 @@ _TAG: Final = b"akshi address"
 
 @dataclass(frozen=True, slots=True)
 class AddressRecord(Record):
-    """The body of an envelope of kind `address`: where its author can be reached.
+    """The body of a signed message that lists the addresses at which its author can be reached.
 
     Attributes:
-        readers: the tags of the nodes that may get the record from others.
+        readers: opaque IDs of the nodes to which other peers may forward this record.
     """
 
     BYTES_MAX: ClassVar = 8_192
@@ -86,11 +86,11 @@ class AddressRecord(Record):
 
 @dataclass(frozen=True, slots=True)
 class AddressMessage(Record):
-    """A message between two peers that have `[discovery] peers`.
+    """A message in which peers exchange node addresses, if `[discovery] peers` is enabled.
 
     Attributes:
         record: a signed address record.
-        wanted: the tags of the peers whose records the sender wants, now and when they change.
+        wanted: opaque IDs of the peers whose records the sender wants, now and when they change.
         seen_at: the IP address from which the receiver has connected to the sender.
     """
 
@@ -124,16 +124,16 @@ class AddressRecords:
     Args:
         is_on: `[discovery] peers`; without it, nothing is sent, stored or answered.
         key: the signing key of this node.
-        author: seals envelopes with this key.
+        author: signs messages with this key.
         network: the name of its network.
         trust: the trusted nodes.
         links: the links of this node.
-        linked: the peers that have a link; changes with the links.
+        linked: a live view of the connected peers.
         send: queues a message for a peer; returns False if its link is full.
-        addresses: gets the addresses in the records.
+        addresses: the address book, to which received addresses are added.
         reached_at: returns the addresses at which others reach this node.
         wall_ms: returns the wall clock time.
-        clock_s: returns the monotonic time of `addresses`.
+        clock_s: returns the monotonic time that the address book uses.
     """
 
     def __init__(
@@ -197,7 +197,7 @@ class AddressRecords:
             await wait_tick(POLL_S)
 
     def poll(self) -> None:
-        """Publish this node's record if it changed, and request records for unconnected peers."""
+        """Publish this node's addresses if they changed, and ask for those of unconnected peers."""
         self._renew()
         wanted = tuple(sorted(self._tag(peer, author=peer) for peer in self._missed()))
         if wanted != self._asked:
@@ -216,7 +216,11 @@ class AddressRecords:
     # --- links ------------------------------------------------------------------------------------
 
     def link_up(self, peer: bytes) -> None:
-        """Send a newly connected peer our record, our query, and the IP address we see it at."""
+        """Start exchanging addresses with a newly connected peer.
+
+        Send it this node's address record, the list of records that this node wants, and the peer's
+        IP address as seen from here.
+        """
         if not self._is_on or not self._trusts(peer):
             return
         own = self._kept.get(self._me)
@@ -292,7 +296,7 @@ class AddressRecords:
         return not (ip.is_link_local or ip.is_multicast or ip.is_unspecified or ip.is_reserved)
 
     def _pass_on(self, author: bytes, peer: bytes) -> None:
-        """Forward `author`'s record to `peer` if the peer requested it and is a listed reader."""
+        """Forward the addresses of node `author` to `peer`, if it asked and `author` allows it."""
         kept = self._kept[author]
         if author in (peer, self._me) or self._wanted[peer].isdisjoint(kept.record.readers):
             return
@@ -377,7 +381,7 @@ class AddressRecords:
     # --- peers ------------------------------------------------------------------------------------
 
     def _trusts(self, peer: bytes) -> bool:
-        """Return whether `peer` is in the trust file; a grant alone is not enough."""
+        """Return whether `peer` is listed in the trust file, rather than just holding a grant."""
         return self._trust.store.get(peer) is not None and self._trust.lookup(peer) is not None
 
     def _peers(self) -> Iterator[bytes]:
@@ -408,7 +412,10 @@ class AddressRecords:
         self._waiting.setdefault(peer, deque(maxlen=WAITING_MAX)).append(body)
 
     def _tag(self, peer: bytes, *, author: bytes) -> bytes:
-        """Return the opaque tag that this node and `peer` use for `author`'s address record."""
+        """Return an opaque ID for the address record of the node `author`.
+
+        The ID is a keyed hash that only this node and `peer` can compute.
+        """
         secret = self._secret_with(peer)
         return hashlib.blake2b(author, key=secret, digest_size=TAG_BYTES, person=_TAG).digest()
 

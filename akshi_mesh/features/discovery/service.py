@@ -145,9 +145,9 @@ class DiscoveryService:
             log.info("discovery.found", did=str(Did(peer)), address=str(address))
 
     def _address(self, answer: "FoundPlace") -> Address | None:
-        """Pick a usable address from a response, preferring local subnets.
+        """Pick a peer's address from a multicast DNS response, preferring local subnets.
 
-        None if there is none.
+        Return None if no address is usable.
         """
         if answer["network"] != self._network:
             return None

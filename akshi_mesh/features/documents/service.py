@@ -133,7 +133,7 @@ class ReadingService:
             del self._readers[name]
 
     async def _read_all(self, name: str, reader: _Reader) -> bool:
-        """Send tasks until everything is indexed. Return False on failure."""
+        """Send a `documents` agent indexing tasks until it is done. Return False on failure."""
         seconds = FIRST_S
         while spec := self._specs().get(name):
             try:

@@ -94,7 +94,7 @@ _IMPORTS: Final = {
 
 
 def login_key(secret: bytes, fleet: bytes) -> SigningKey:
-    """Derive a broker login key from a node's seed or an invitation's secret.
+    """Derive a NATS login key from `secret`, a node's private seed or an invitation's secret.
 
     The broker chooses the challenge that this key signs, so the key must have no other use.
     """
@@ -120,7 +120,10 @@ def nkey(public_key: bytes, kind: int) -> str:
 def line_jwt(
     account: bytes, login: bytes, registrar: bytes, *, until_s: int, signature: bytes
 ) -> str:
-    """Rebuild an invitation's broker JWT. To stay short, the invitation only has the signature."""
+    """Rebuild the NATS user JWT with which a fleet invitation logs in to the broker.
+
+    To stay short, an invitation carries the JWT's signature instead of the whole token.
+    """
     return f"{_line_claims(account, login, registrar, until_s)}.{_base64url(signature)}"
 
 
@@ -146,14 +149,17 @@ class BrokerAccounts:
         return _signed(self._operator, OPERATOR, name, now_s, {"type": "operator"})
 
     def system_jwt(self, now_s: int, *, revoked: Mapping[bytes, int] | None = None) -> str:
-        """Return the system account JWT, which revokes the site logins among `revoked`."""
+        """Return the signed JWT of the NATS system account.
+
+        Of the login keys in `revoked`, it revokes only those of sites (NATS leaf nodes).
+        """
         nats: dict[str, Any] = {"type": "account", "limits": _UNLIMITED | {"conn": -1, "leaf": -1}}
         sites = {nkey(key, USER): end for key, end in (revoked or {}).items() if end == SITE_END_S}
         nats["revocations"] = sites
         return _signed(self._operator, OPERATOR, self.system_name, now_s, nats)
 
     def mail_jwt(self, now_s: int) -> str:
-        """Return the JWT of the account that owns the mail stream. It allows no connections."""
+        """Return the JWT of the NATS account that stores nodes' mail. It allows no connections."""
         limits = dict.fromkeys(("exports", "disk_storage", "streams", "consumer"), -1)
         exports = [
             {"type": "service", "subject": subject}
@@ -236,14 +242,20 @@ class BrokerAccounts:
         return _derived(self._own.seed, self._fleet, f"site {name} {number}")
 
     def site_login(self, key: SigningKey, *, of_system: bool = False) -> str:
-        """Return a site's credentials, which are only valid for leaf node connections."""
+        """Return NATS credentials that only allow a site's server to connect as a leaf node.
+
+        `of_system` selects the NATS system account instead of the fleet's account.
+        """
         issuer, subjects = (self._system, _SITE_IN_SYSTEM) if of_system else (self._account, _SITE)
         kinds = {"type": "user", "allowed_connection_types": ["LEAFNODE"]}
         jwt = _signed(issuer, ACCOUNT, nkey(key.public_key, USER), 1, _UNLIMITED | subjects | kinds)
         return credentials(jwt, key)
 
     def registrar_login(self, *, of_system: bool = False) -> str:
-        """Return the registrar's credentials, which are unrestricted within their account."""
+        """Return the fleet registrar's NATS credentials, which are unrestricted in their account.
+
+        `of_system` selects the NATS system account instead of the fleet's account.
+        """
         issuer = self._system if of_system else self._account
         nats = _UNLIMITED | {"type": "user"}
         jwt = _signed(issuer, ACCOUNT, nkey(self.own_login, USER), 1, nats, {"name": "registrar"})

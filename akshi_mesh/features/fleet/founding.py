@@ -132,7 +132,11 @@ def _urls(host: FleetHost, plan: FleetPlan) -> tuple[BrokerUrl, ...]:
 
 
 def _appointment(host: FleetHost, plan: FleetPlan) -> tuple[Appointment, str | None]:
-    """Return this node's registrar certificate, and the fleet key's path if it is in the home."""
+    """Return the certificate that makes this node the fleet's registrar, creating it if needed.
+
+    Also return the path of the fleet's private key, or None if the certificate already existed or
+    the user supplied the key.
+    """
     path = host.home.security / KEY_FILE
     if (own := host.members.own) is not None:
         return own.appointment, None

@@ -94,7 +94,7 @@ class FleetHost:
         return self.enrolment is not None and self.enrolment.contact.registrar == self.me
 
     def keep(self, enrolment: Enrolment | None) -> None:
-        """Store or clear the enrollment. Call this before storing the membership."""
+        """Store or clear this node's fleet settings. Call this before storing its membership."""
         with self.database.transaction(fsync=True):
             self.database.execute("DELETE FROM fleet_enrolment")
             if enrolment is not None:

@@ -63,7 +63,8 @@ class Proposal(Record):
     """The permissions that an invitation asks a joining node's owner to grant.
 
     Attributes:
-        askers, deployers: the member tags that would get `rights`, or may deploy `agents`.
+        askers, deployers: tags of fleet members. Members with a tag in `askers` would get the
+            permissions in `rights`, and those with a tag in `deployers` could deploy `agents`.
         caps, daily: the capabilities and daily budget for their tasks and deployed agents.
     """
 

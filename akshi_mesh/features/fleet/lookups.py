@@ -108,10 +108,10 @@ class MemberLookups:
             )
 
     def is_no_member(self, key: bytes) -> bool:
-        """Return whether `key` is known not to belong to any trusted fleet.
+        """Return whether the node `key` is known not to belong to any trusted fleet.
 
-        This requires a cached lookup in which this fleet's registrar did not know the key, and that
-        no other fleet is trusted.
+        This is only known if this node trusts no fleet but its own, and a cached lookup shows that
+        its fleet has no such member.
         """
         enrolment = self._host.enrolment
         question = self._questions.get(("", str(Did(key))))

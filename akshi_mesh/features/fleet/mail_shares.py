@@ -24,15 +24,16 @@ _INFO: Final = f"{FLEET_API}.STREAM.INFO.{STREAM}"
 
 
 async def is_half_full(session: BrokerSession) -> bool:
-    """Return whether the mail stream is more than half full. Raises MailRefused."""
+    """Return whether the broker's mail storage is more than half full. Raises MailRefused."""
     info = await jetstream.ask(session, _INFO)
     return 2 * _number(info.get("state"), "bytes") > _room_bytes(info)
 
 
 async def find_filler(session: BrokerSession, *, but: bytes) -> bytes | None:
-    """Return the sender with the most mail if it is over quota. Raises MailRefused.
+    """Return the key of the node with the most mail on the broker if it is over quota, or None.
 
-    The session must accept large messages.
+    The sender `but` is ignored. `session` must accept large messages, because the broker's listing
+    can be long. Raises MailRefused.
     """
     asking = {"subjects_filter": f"{LETTERS}.*.*"}
     info = await jetstream.ask(session, _INFO, asking, bytes_max=LISTING_BYTES_MAX)

@@ -46,7 +46,10 @@ def check_name(name: str | None) -> None:
 
 
 class FleetMember:
-    """Makes this node's requests to the registrar. The registrar itself handles them locally."""
+    """Sends this node's requests to the registrar, the node that manages fleet membership.
+
+    If this node is the registrar, the requests are handled locally.
+    """
 
     def __init__(self, host: FleetHost, registrar: Callable[[], Registrar | None]) -> None:
         self._host = host

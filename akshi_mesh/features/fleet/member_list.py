@@ -104,7 +104,10 @@ class MemberList:
         return next(iter(self._members("key = ?", key)), None)
 
     def named(self, name: str, now_ms: int) -> MemberRow | None:
-        """Return the member with `name`. A node that left keeps it until its membership expires."""
+        """Return the fleet member called `name`.
+
+        A node that has left the fleet keeps its name until its membership expires.
+        """
         where = "name = ? AND (+state = 'member' OR (+state = 'left' AND renewed_ms > ?))"
         return next(iter(self._members(where, name, now_ms - LISTED_MS)), None)
 
@@ -131,9 +134,10 @@ class MemberList:
         return self._members("state = ? AND ended_ms > ?", state, since_ms)
 
     def listed_keys(self, since_ms: int) -> list[bytes]:
-        """Return the member keys revoked since `since_ms` that the revocation list must name.
+        """Return the keys of members revoked since `since_ms`, for the fleet's revocation list.
 
-        A member that only used revoked invitations is left out, since listing those covers it.
+        A member that only joined through revoked invitations is left out, because the list already
+        revokes everyone who used those invitations.
         """
         sql = """
             SELECT key FROM fleet_roll WHERE state = 'revoked' AND ended_ms > ? AND (
@@ -203,6 +207,6 @@ def end_open_lines(database: Database, now_ms: int) -> None:
 
 
 def clear(database: Database) -> None:
-    """Delete all members and invitations for a new fleet, but keep the revoked ones."""
+    """Delete all members and invitations except revoked ones, before creating a new fleet."""
     database.execute("DELETE FROM fleet_roll WHERE state != 'revoked'")
     database.execute("DELETE FROM fleet_lines WHERE state != 'revoked'")

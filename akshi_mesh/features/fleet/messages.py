@@ -84,7 +84,8 @@ class RegistrarAnswer(Record):
     """The registrar's response or refusal, carried in the second Noise handshake message.
 
     Attributes:
-        remedy: an index into REMEDIES, so that users never copy a command written by another node.
+        remedy: the index of a suggested fix in REMEDIES. It is not sent as text, so that users
+            never copy a command written by another node.
         addresses: where the registrar currently listens.
         revocations: the sequence number of the latest revocation list.
     """

@@ -27,7 +27,9 @@ _OF_THE_HOST: Final = ("filesystem", "mcp")  # `deploy allow` takes these withou
 
 
 async def checked(host: FleetHost, typed: Proposal) -> Proposal | None:
-    """Validate a proposal and fill in its defaults. Return None if it is empty.
+    """Validate the permissions that a fleet invitation proposes, and fill in defaults.
+
+    Return None if it proposes none.
 
     Raises BadRequest or Malformed.
     """
@@ -126,7 +128,7 @@ def _spend(proposal: Proposal) -> str | None:
 
 
 def _ceiling(proposal: Proposal) -> dict[str, Any]:
-    """Convert a proposal to the arguments of `deploy allow`."""
+    """Convert the permissions that a fleet invitation proposes to `deploy allow` arguments."""
     names = {cap: cap.partition(":")[0] for cap in proposal.caps}
     return {
         "agents": sorted(proposal.agents),

@@ -93,7 +93,9 @@ class Registrar:
         proposal: Proposal | None = None,
         brokers: tuple[BrokerUrl, ...] = (),
     ) -> FleetInvitation:
-        """Create an invitation, storing only its public key. `brokers` overrides the fleet's.
+        """Create a fleet invitation, storing only its public key.
+
+        If `brokers` is given, the invitation lists those instead of the fleet's brokers.
 
         Raises:
             BadRequest, Malformed: a tag, the number of uses or the expiry is invalid.
@@ -274,7 +276,10 @@ class Registrar:
         return row
 
     def _check_login(self, request: RegistrarRequest, row: MemberRow | None) -> None:
-        """Reject a login key that belongs to another party, which a revocation would lock out."""
+        """Raise Denied if the broker login key in `request` is not the requesting node's own.
+
+        Otherwise, revoking that node would lock the key's real owner out of the broker.
+        """
         login = request.login
         holder = row or self.member_list.with_login(login)
         is_own = holder is None or (holder.key, holder.login) == (request.key, login)
@@ -447,7 +452,10 @@ class Registrar:
         return set(self.member_list.listed_keys(since_ms)), recent
 
     def publish_list(self, *, always: bool = False) -> None:
-        """Sign and distribute a new revocation list if the latest is incomplete, or if `always`."""
+        """Sign and distribute a new list of the fleet's revoked members and invitations.
+
+        Unless `always` is set, do nothing if the latest list already contains them all.
+        """
         newest = self._host.members.revocations(self._fleet)
         now_ms = self._host.now_ms()
         keys, line_ids = self._listed()
@@ -468,7 +476,10 @@ class Registrar:
         self._host.members.apply(made.raw)
 
     def follow_list(self) -> None:
-        """Reapply revocations that are in the signed list but were lost in a restore."""
+        """Copy missing revocations from the fleet's signed revocation list into the database.
+
+        They can be missing after the registrar is restored from a backup.
+        """
         newest = self._host.members.revocations(self._fleet)
         if newest is None or newest.number == self._number_seen:
             return
@@ -482,7 +493,10 @@ class Registrar:
             self.revoke(rows, lines)
 
     def follow_broker(self, revoked: dict[bytes, int]) -> None:
-        """Reapply login revocations that the broker has but that were lost in a restore."""
+        """Copy missing login revocations from the broker's list, `revoked`, into the database.
+
+        They can be missing after the registrar is restored from a backup.
+        """
         news = {
             key: end for key, end in revoked.items() if not self.member_list.is_login_revoked(key)
         }

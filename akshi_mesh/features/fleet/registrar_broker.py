@@ -96,7 +96,9 @@ class BrokerChore:
 
 
 class RegistrarBroker:
-    """Maintains the fleet's state on its broker. With `--stock`, only stores the revocations.
+    """Keeps a fleet's accounts, mailboxes and revocation list up to date on its NATS broker.
+
+    For a fleet created with `--stock`, only the revocation list is stored.
 
     Attributes:
         muted: maps each member that exceeded its mail quota to when it may send again.

@@ -41,13 +41,16 @@ class NoAnswer(Exception):
 
 
 def subject_of(registrar: bytes, sender: str) -> str:
-    """Return the NATS subject for registrar requests from `sender`, a subject token or ``*``."""
+    """Return the NATS subject on which `sender` sends requests to the fleet's registrar.
+
+    `sender` is the node's name within NATS subjects, or ``*`` to match all nodes.
+    """
     return f"akshi.registrar.{subject_name(registrar)}.{sender}"
 
 
 @asynccontextmanager
 async def own_session(access: BrokerAccess, holder: bytes) -> AsyncIterator[BrokerSession]:
-    """Open a short-lived broker session as `holder`. Raises BrokerLost."""
+    """Open a short-lived NATS session, identified by the public key `holder`. Raises BrokerLost."""
     name = subject_name(holder)
     connect = await load_client()
     async with connect(access, f"akshi.inbox.{name}.none") as connection:
@@ -75,7 +78,10 @@ async def own_session(access: BrokerAccess, holder: bytes) -> AsyncIterator[Brok
 async def exchange_in(
     session: BrokerSession, registrar: bytes, holder: bytes, message: bytes
 ) -> bytes:
-    """Send `message` to the registrar through a broker as `holder`, and return the response."""
+    """Send `message` to the fleet's registrar over NATS, and return the response.
+
+    `holder` is the public key that `session` is logged in as.
+    """
     subject = subject_of(registrar, subject_name(holder))
     answer = await session.request(subject, message, within_s=ANSWER_S)
     if answer.status:
@@ -107,7 +113,7 @@ def _takes_no_connection(failure: BaseException) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class BrokerLogin:
-    """Credentials for the fleet's brokers, and the key that they identify."""
+    """NATS credentials (`text`) for the fleet's brokers, and the public key of their `holder`."""
 
     holder: bytes
     text: str
@@ -163,7 +169,10 @@ class RegistrarClient:
             await trio.sleep(min(left_s, backoff.pause_s(tries)))
 
     async def ask_by(self, exchange: Exchange, request: RegistrarRequest) -> RegistrarAnswer:
-        """Send a request over one path. Raises Denied, NoAnswer, or whatever `exchange` raises."""
+        """Send `request` to the fleet's registrar, using the transport function `exchange`.
+
+        Raises Denied, NoAnswer, or whatever `exchange` raises.
+        """
         message, open_answer = seal_request(
             replace(request, at_ms=self.now_ms()),
             self.key,

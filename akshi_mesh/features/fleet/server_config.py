@@ -44,7 +44,9 @@ class BrokerServer:
 def plan_servers(
     urls: Sequence[BrokerUrl], route_ports: Sequence[int], certificates: Certificates
 ) -> list[BrokerServer]:
-    """Plan one server per URL. A WebSocket URL shares the server that has the same host.
+    """Return the addresses of the NATS servers needed to serve the broker `urls`.
+
+    Each URL gets its own server, except that a WebSocket URL shares the server on the same host.
 
     Raises:
         BadRequest: there are not one or three servers, or certificates are missing or unused.
@@ -86,7 +88,7 @@ def pair_urls(urls: Sequence[BrokerUrl]) -> list[tuple[BrokerUrl | None, BrokerU
 
 
 def plan_leaf(urls: Sequence[BrokerUrl], certificates: Certificates) -> BrokerServer:
-    """Validate a site's URLs and return its server. Raises BadRequest."""
+    """Validate the URLs of a site's NATS leaf node, and return its addresses. Raises BadRequest."""
     if len(pair_urls(urls)) != 1:
         hint = "pass the URL that the site's members connect to: --broker nats://HOST:4222"
         raise BadRequest("a site must have exactly one server", hint=hint)
@@ -94,7 +96,7 @@ def plan_leaf(urls: Sequence[BrokerUrl], certificates: Certificates) -> BrokerSe
 
 
 def leaf_ports(urls: Sequence[BrokerUrl], ports: Sequence[int]) -> list[BrokerUrl]:
-    """Return the leaf node URL of each hub server in `urls`. Raises BadRequest."""
+    """Return the URL at which each NATS server in `urls` accepts leaf nodes. Raises BadRequest."""
     pairs = pair_urls(urls)
     found = list[BrokerUrl]()
     if ports and len(ports) not in (1, len(pairs)):
@@ -128,7 +130,10 @@ def server_config(
     data: PurePath,
     now_s: int,
 ) -> str:
-    """Return the whole configuration of `server`, one of `servers`, with files in `data`."""
+    """Return the nats-server configuration for `server`, one of the fleet's `servers`.
+
+    `data` is the directory in which it stores its files.
+    """
     lines = [
         "# The broker of an Akshi fleet. Start it with: nats-server -c THIS_FILE",
         f"server_name: akshi-{servers.index(server) + 1}",
@@ -244,7 +249,10 @@ def _tls(certificates: Certificates, *, authority: str = "") -> str:
 
 
 def _listen(address: Address) -> str:
-    """Return the bind address: all interfaces unless on loopback, as the host may be behind NAT."""
+    """Return the address that a NATS server binds to in order to be reachable at `address`.
+
+    Unless `address` is loopback, this is all interfaces, because the host may be behind NAT.
+    """
     return _quoted(address if address.is_local else f"0.0.0.0:{address.port}")
 
 

@@ -37,7 +37,7 @@ _NEW_SITE: Final = "akshi-node fleet site NAME --broker URL"
 
 @dataclass(frozen=True, slots=True)
 class SitePlan:
-    """The arguments of `fleet site`; `data` is the site's folder on its own machine."""
+    """The arguments of `fleet site`. `data` is the data directory on the site's NATS server."""
 
     name: str
     brokers: Sequence[str]
@@ -94,7 +94,7 @@ def add_site(host: FleetHost, registrar: Registrar, plan: SitePlan) -> SiteInfo:
 
 
 def remove_site(host: FleetHost, registrar: Registrar, name: str) -> None:
-    """Delete a site and revoke its credentials. Raises NotFound."""
+    """Delete a site (a NATS leaf node) and revoke its credentials. Raises NotFound."""
     site_urls(host, name)
     with host.database.transaction(fsync=True):
         host.note("fleet-site-removed", registrar.enrolment.contact.fleet, name=name)
@@ -131,7 +131,7 @@ def _stored_ports(host: FleetHost, *, but: str = "") -> tuple[int, ...] | None:
 
 
 def _open_hub(host: FleetHost, hubs: Sequence[BrokerUrl]) -> tuple[str, ...]:
-    """Add the leaf node port to each hub configuration file, and return the changed paths."""
+    """Configure the fleet's main NATS servers to accept leaf nodes. Return the changed files."""
     changed = {}
     for number, hub in enumerate(hubs, 1):
         path = host.home.path / FOLDER / f"{config_name(number, len(hubs))}.conf"

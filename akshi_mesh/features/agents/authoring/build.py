@@ -299,7 +299,7 @@ def run(command: Sequence[str], directory: Path, **more: str) -> None:
 
 
 def build(project: Project) -> bytes:
-    """Build `project`, and return the component. The project directory is not changed.
+    """Compile an agent project to a WebAssembly component, leaving its directory unchanged.
 
     Raises:
         ToolMissing: a build tool is not installed.

@@ -40,7 +40,7 @@ _REMEDY: Final = f"configure it to use the model at http://{tasks.HOST}/v1"
 
 
 def refuse_without_jail() -> None:
-    """Raise UsageError if the workspace jail is unavailable on this machine."""
+    """Raise UsageError if this machine cannot provide the sandbox that coding agents run in."""
     if (obstacle := workspace_jail.probe()) is not None:
         why = f"the jail for coding agents is unavailable on this machine: {obstacle.why}"
         raise UsageError(why, hint=obstacle.remedy)

@@ -193,7 +193,7 @@ class DevLoop:
             self._watch.wait_changed()
 
     def run_plain(self, *, once: bool) -> None:
-        """Run the agent in this process; see `plain.py`."""
+        """Run the agent inside this CLI process instead of a sandbox (`agents dev --plain`)."""
         from akshi_mesh.features.agents.authoring.plain import run_plain
 
         if self._is_configured:
@@ -220,7 +220,7 @@ class DevLoop:
                 output.note(str(gone))
 
     def _run_task(self, began_s: float) -> None:
-        """Run one task and print its log and result. Restart it if the files change."""
+        """Run one task and print its log and result. Start over if the agent's files change."""
         task = self._node.call(task_operations.send, f"self/{self._name}", self._text)
         last_reason = ""
         while not task["final"]:

@@ -56,9 +56,9 @@ class Import:
 
 @dataclass(frozen=True, slots=True)
 class Component:
-    """The imports and exports of a component.
+    """The imports and exports of a WebAssembly component.
 
-    `fault` is the engine's error for declarations that no node supports.
+    `fault` is the WebAssembly engine's error if the component declares something unsupported.
     """
 
     imports: tuple[Import, ...]
@@ -105,7 +105,9 @@ _INTERFACES: Final = frozenset(name.partition(".")[0] for name in FUNCTIONS)
 
 
 def read_component(wasm: bytes) -> Component:
-    """Return the imports and exports of a component, or of a module after a node adapts it.
+    """Return the imports and exports of the WebAssembly component `wasm`.
+
+    A core module is described as it would be after a node adapts it into a component.
 
     Raises:
         MalformedInput: not a component, truncated, or too large.
@@ -145,7 +147,7 @@ def read_component(wasm: bytes) -> Component:
 
 @dataclass(frozen=True, slots=True)
 class Inspected:
-    """A component file with its imports."""
+    """A WebAssembly component file and the imports that were read from it."""
 
     path: Path
     size: int
@@ -244,7 +246,9 @@ def judge(
     quick: bool,
     minimum: Level = "jail",
 ) -> Verdict:
-    """Check whether a node with `config` would run the component, and with which permissions.
+    """Check whether a node would run the WebAssembly component `made`, and with what permissions.
+
+    `name` selects the agent in `config` whose settings apply.
 
     Raises:
         UsageError: the configuration has no such agent, or has several and `name` is missing.

@@ -48,7 +48,10 @@ class LockFile:
     groups: frozenset[str] = frozenset()
 
     def choose(self, holds: Callable[[Marker | None], bool]) -> Self:
-        """Keep one pin per library, preferring the newest version whose marker applies."""
+        """Return a copy of this lock file with a single pinned version per library.
+
+        The newest version whose environment marker satisfies `holds` is preferred.
+        """
         ranked = sorted(self.pins, key=lambda pin: (holds(pin.marker), pin.version or Version("0")))
         return replace(self, pins=tuple({pin.name: pin for pin in ranked}.values()))
 

@@ -63,9 +63,10 @@ def run_plain(
 
 
 def caller_of(owner: str) -> str:
-    """Return the source of the proxy agent that makes host calls for an agent run outside the node.
+    """Return the source code of a proxy agent for `agents dev --plain`.
 
-    The proxy only serves the DID `owner`.
+    The agent under development runs outside the node, so the proxy calls the node's host functions
+    on its behalf. The proxy only accepts tasks from the DID `owner`.
     """
     return f"{_CALLER}\n\nOWNER = {owner!r}\n"
 

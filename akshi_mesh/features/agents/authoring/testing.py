@@ -147,9 +147,9 @@ class JailedAgents:
             worker.close()
 
     async def _frames(self, call: Call, ended: list[Answer]) -> list[Answer]:
-        """Return the response frames for `call`.
+        """Handle a host function call from the agent under test, and return the responses to send.
 
-        Results of asynchronous calls queue in `ended`, in order, until `task.next` collects them.
+        The result of an asynchronous call is queued in `ended` until the agent calls `task.next`.
         """
         if call.function == "task.next":
             first = [ended.pop(0)] if ended else []

@@ -182,7 +182,10 @@ class ProgramTrial:
         self._has_ended.set()
 
     async def _watch(self, program: Program, sockets: JailSockets) -> int | str | None:
-        """Watch a native agent start. Return its port (see `TriedProgram`), or an error message."""
+        """Watch a native agent start, and detect how it receives tasks.
+
+        Return its A2A port, 0 if it is not a server, None if that is unknown, or an error message.
+        """
         was_sent = False
         with suppress(trio.BrokenResourceError):
             await program.stdin.send_all(b" ")  # if this byte is consumed, the program reads stdin

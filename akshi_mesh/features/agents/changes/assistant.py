@@ -38,7 +38,10 @@ def configure(node: EditedNode, name: str, change: AssistantChange) -> Assistant
 
 
 def write_change(node: EditedNode, edit: ConfigEdit, name: str, change: AssistantChange) -> None:
-    """Apply `change` to `edit`, adding the built-in Python agent if the tool needs it."""
+    """Write new settings for the built-in assistant `name` to the configuration `edit`.
+
+    Enabling its Python tool also adds the built-in `python` agent, if that is missing.
+    """
     set_assistant(edit, name, instructions=change.instructions, model=change.model)
     specs = edit.check().agents
     right = f"{Capability.A2A}:{PYTHON_ADDRESS}"

@@ -205,7 +205,10 @@ def _install(
 
 
 def _drop_settings(edit: ConfigEdit, name: str, before: Manifest) -> None:
-    """Remove the limits and schedule that the previous package set, unless edited since."""
+    """Remove the limits and schedule that an agent got from its previous package, `before`.
+
+    Values that have been edited since then are kept.
+    """
     agent = edit.agent(name)
     for key, value in table_of(before.limits).items():
         if edit.get((*agent, "limits", key)) != value:
@@ -325,7 +328,10 @@ def _run_or_undo(
 
 
 def _put_back(node: EditedNode, edit: ConfigEdit, name: str, section: dict[str, Any]) -> None:
-    """Undo `edit`. If the file has changed since, restore only the agent's `section`."""
+    """Revert a saved configuration `edit` of the agent `name`.
+
+    If the file has changed again since, only reset that agent's table to its old value, `section`.
+    """
     now = node.edit()
     if now.text == edit.text:
         undo(edit)

@@ -33,8 +33,8 @@ class EditedNode:
         path: returns the path of the configuration file.
         me: returns the node's public key.
         records: the stored agent records; access them through `on_loop`.
-        settle: completes or discards interrupted changes to match the given agents.
-        approve: approves a CID for an agent, whose files must match it.
+        settle: completes or discards interrupted agent updates, given the configured agents.
+        approve: approves an agent's code by content ID (CID). Its files must match that CID.
         trial: returns why an agent cannot start, or "" if it can. Raises JailMissing.
         forget: deletes a removed agent's state outside the configuration file.
     """

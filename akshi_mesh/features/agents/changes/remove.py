@@ -22,7 +22,7 @@ from sandbox.rules.names import NAME_PATTERN
 
 
 def references(node: EditedNode, name: str, *, purges: bool) -> list[AgentReference]:
-    """List the references to an agent without removing it. Raises UsageError."""
+    """List the settings and permissions that refer to the agent `name`. Raises UsageError."""
     return _without(node, node.edit(), name, purges=purges)
 
 
@@ -53,7 +53,7 @@ def remove(node: EditedNode, name: str, *, purges: bool, deployer: str) -> Remov
 def _without(
     node: EditedNode, edit: ConfigEdit, name: str, *, purges: bool
 ) -> list[AgentReference]:
-    """Remove the agent from `edit`, and return the references to it."""
+    """Remove an agent from the configuration `edit`, and list the settings that refer to it."""
     may_be_gone = purges and not node.find(name) and bool(NAME_PATTERN.fullmatch(name))
     found = []
     if not (may_be_gone and node.call(operations.approved, name)):

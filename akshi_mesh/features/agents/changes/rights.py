@@ -105,7 +105,9 @@ def drop_rights(edit: ConfigEdit, name: str, texts: Collection[str]) -> None:
 def deny(
     node: EditedNode, name: str, texts: Sequence[str], *, budget: bool, cwd: str
 ) -> RightsTaken:
-    """Revoke permissions and reload the node. Removing the last target disables a capability.
+    """Revoke the permissions in `texts` from the agent `name`, and reload the node.
+
+    Removing a capability's last allowed target, such as a host, disables the capability.
 
     Raises:
         UsageError: there is no such agent, or it has no such target; nothing was written.

@@ -144,7 +144,7 @@ def asked_rights(session: Session, wanted: Uses, choices: Choices) -> tuple[list
 def write_program(session: Session, project: NativeProject, choices: Choices) -> InstalledAgent:
     """Install a native agent's libraries, test-run it and add it to the configuration.
 
-    Unless a tier is given, the user must confirm tier 2.
+    Without --tier, the user must confirm that the agent runs as a native process (tier 2).
 
     Raises:
         UsageError, InvalidAgent, MalformedInput: not a valid agent; nothing was written.
@@ -240,11 +240,9 @@ def _refuse_shared_libraries(session: Session, source: Path) -> None:
 
 
 def warn_of_outside_files(folder: Path, command: Sequence[str]) -> bool:
-    """Warn about files outside `folder` that a native agent can read.
+    """Warn if a native agent can read files outside `folder`, and return whether it can.
 
-    Return True if there are any.
-
-    The agent's author controls these paths, through a symlink or a script's shebang line.
+    The agent's author can expose such files through a symlink or a script's shebang line.
     """
     outside = files_outside(ProgramFolder(folder).program(command[0]), folder)
     for path in outside:

@@ -131,7 +131,7 @@ def uploaded(session: Session, file: str) -> Iterator[str]:
 
 @contextmanager
 def _suggesting_update(seen: PackagePreview, file: str) -> Iterator[None]:
-    """If the block fails and the agent already exists, suggest updating it from `file`."""
+    """Add an `agents update` hint to errors in the block, if the packaged agent already exists."""
     try:
         yield
     except OperatorError as error:

@@ -12,11 +12,11 @@ _PEER: Final = re.compile(r"(?:peer:|client:|send )(?!@|did:)([^/]+)")
 
 @dataclass(frozen=True, slots=True)
 class KnownNames:
-    """The names that an agent's label rules can refer to.
+    """The names, such as those of MCP tools and peers, that data-flow label rules can refer to.
 
     Attributes:
         tools: tool names by server; empty for a server whose tools are not known yet.
-        peers: None in a fleet, because its members are not listed locally.
+        peers: the peers' names, or None in a fleet, whose members are not listed locally.
     """
 
     agent: str

@@ -68,7 +68,7 @@ class LabelAdapter:
         return self.bits_of(task_id)
 
     def leave(self, task_id: bytes) -> None:
-        """Stop tracking a task whose attempt has finished."""
+        """Drop a task's in-memory data-flow label once the task has stopped running."""
         self._running.pop(task_id, None)
 
     @refuse_without_storage()

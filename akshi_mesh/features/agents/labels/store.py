@@ -68,7 +68,7 @@ class LabelStore:
     # --- tasks ------------------------------------------------------------------------------------
 
     def of_task(self, task_id: bytes) -> TaskLabel | None:
-        """Return the label of a task; None if its agent has no labels, or none is stored yet."""
+        """Return a task's data-flow label, or None if it has no stored label."""
         row = self._db.row("SELECT label, way FROM task_labels WHERE task_id = ?", (task_id,))
         if row is None:
             return None
@@ -76,7 +76,10 @@ class LabelStore:
         return TaskLabel(_read(row[0]), tuple(provenance))
 
     def keep(self, task_id: bytes, state: TaskLabel, *, conversation: bytes | None = None) -> None:
-        """Merge `state` into a task's stored label. Pass `conversation` when the task finishes."""
+        """Merge `state` into a task's stored data-flow label.
+
+        When the task finishes, pass `conversation`, the key of the conversation that it belongs to.
+        """
         old = self.of_task(task_id) or TaskLabel(CLEAN)
         provenance = json.dumps([astuple(step) for step in state.provenance or old.provenance])
         with self._db.joined():
@@ -87,7 +90,7 @@ class LabelStore:
             )
 
     async def erase(self, _peer: bytes, task_id: bytes) -> None:
-        """Delete a task's label along with its conversation, as it reveals what the task read."""
+        """Delete the data-flow label of an erased task, because it reveals what the task read."""
         with self._db.joined():
             self._db.execute("DELETE FROM task_labels WHERE task_id = ?", (task_id,))
 
@@ -109,7 +112,10 @@ class LabelStore:
     # --- stores -----------------------------------------------------------------------------------
 
     def of_stores(self, agent: str) -> dict[str, Label]:
-        """Return the labels of an agent's stores: `journal`, `database` and `mcp:SERVER`."""
+        """Return the data-flow labels of an agent's journal, database and MCP servers.
+
+        The keys are `journal`, `database` and `mcp:SERVER`.
+        """
         sql = "SELECT store, label FROM store_labels WHERE agent = ? ORDER BY store"
         return {store: _read(text) for store, text in self._db.rows(sql, (agent,))}
 
@@ -129,18 +135,24 @@ class LabelStore:
             self._put(agent, store, new)
 
     def clear(self, agent: str, stores: Iterable[str] = (JOURNAL, DATABASE)) -> None:
-        """Reset the labels of `stores`, and of all the agent's other labeled stores, to clean."""
+        """Mark an agent's stored data as containing nothing untrusted or private.
+
+        This applies to `stores`, such as its journal, and to every other store that has a label.
+        """
         with self._db.transaction():
             for store in {*stores, *self.of_stores(agent)}:
                 self._put(agent, store, CLEAN)
 
     def purge(self, agent: str) -> None:
-        """Delete an agent's store labels. Any remaining data then counts as unknown."""
+        """Delete the data-flow labels of an agent's stored data, leaving its origin unknown."""
         with self._db.joined():
             self._db.execute("DELETE FROM store_labels WHERE agent = ?", (agent,))
 
     def forget(self, agents: Collection[str]) -> None:
-        """Delete the journal and database labels of `agents`, whose writes are not tracked."""
+        """Delete the data-flow labels on the journals and databases of `agents`.
+
+        Use this for agents whose writes are not tracked, as their labels would become stale.
+        """
         own = "FROM store_labels WHERE store IN (?1, ?2)"
         for (agent,) in self._db.rows(f"SELECT DISTINCT agent {own}", (JOURNAL, DATABASE)):
             if agent in agents:
@@ -163,7 +175,7 @@ class LabelStore:
 
 
 def copy_store_labels(database: Database, copy: Database) -> None:
-    """Merge the current store labels in `database` into the backup `copy`."""
+    """Merge the data-flow labels of agents' stored data from `database` into its backup `copy`."""
     if database.has_table("store_labels"):
         for agent, store, text in database.rows("SELECT agent, store, label FROM store_labels"):
             LabelStore(copy).mark(agent, store, _read(text))

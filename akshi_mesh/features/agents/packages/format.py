@@ -159,7 +159,10 @@ class Manifest(Record):
 
 @dataclass(frozen=True, slots=True)
 class AgentPackage:
-    """A package whose signature and file hashes have been verified. `head` is the signed part."""
+    """An agent package whose signature and file hashes have been verified.
+
+    `head` is the signed header, which contains the manifest.
+    """
 
     manifest: Manifest
     head: bytes
@@ -167,7 +170,7 @@ class AgentPackage:
 
     @property
     def digest(self) -> str:
-        """The SHA-256 of the signed head, which covers every file through its hash."""
+        """The SHA-256 of the package's signed header, which lists the hash of every file."""
         return hashlib.sha256(self.head).hexdigest()
 
 
@@ -213,7 +216,7 @@ def read_package(data: bytes) -> AgentPackage:
 
 
 def read_head(data: bytes) -> tuple[Manifest, int]:
-    """Return the verified manifest at the start of `data`, and the length of the head.
+    """Verify the header of the agent package `data`. Return its manifest and the header length.
 
     Raises:
         Malformed: the head is invalid. No input causes any other exception.

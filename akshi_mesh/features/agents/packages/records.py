@@ -65,7 +65,10 @@ class AgentVersion:
 
 @dataclass(frozen=True, slots=True)
 class VersionChange:
-    """A switch from `old` (None for a new agent) to `new`. `deployer` is empty for the owner."""
+    """A change of an agent's code from version `old` (None for a new agent) to `new`.
+
+    `deployer` is the node that sent the new version, or empty if this node's owner installed it.
+    """
 
     new: AgentVersion
     old: AgentVersion | None
@@ -73,7 +76,10 @@ class VersionChange:
 
 
 class AgentRecords:
-    """The records of all agents. Reads raise RecordUnreadable, and writes raise StoreError."""
+    """Stores each agent's code versions, the node that deployed it, and its revoked permissions.
+
+    Reads raise RecordUnreadable, and writes raise StoreError.
+    """
 
     def __init__(self, database: Database, home: Home) -> None:
         self._database = database
@@ -218,7 +224,10 @@ class AgentRecords:
         return found
 
     def _write(self, agent: str, kind: Kind, value: object) -> None:
-        """Store a value. None is also stored as a row, so that it overrides a release 0.2 file."""
+        """Store an agent's record of type `kind`.
+
+        None also gets a database row, which overrides any record file left by release 0.2.
+        """
         row = (agent, kind, json.dumps(value))
         with self._database.transaction(fsync=True):
             self._database.execute("INSERT OR REPLACE INTO agent_records VALUES (?, ?, ?)", row)

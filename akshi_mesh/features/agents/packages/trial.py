@@ -79,7 +79,7 @@ async def try_alone(
     features: Collection[str] = (),
     minimum: Level = "jail",
 ) -> str:
-    """Like `why_not_starting`, but with a temporary runtime, for use without a running node."""
+    """Test-start an agent without a running node. Return why it failed, or "" on success."""
     zygote = Zygote(jail_required=trial_needs_jail(minimum))
     async with _own_runtime(zygote, on_progress) as runtime:
         try:
@@ -108,7 +108,10 @@ async def _own_runtime(
 
 
 def _write_trial(source: Path, trial: Path) -> str:
-    """Write a wrapper agent that has `source` as a library. Return the main module's name."""
+    """Write a wrapper agent at `trial` for testing that the agent at `source` can be imported.
+
+    Return the name of the module to import.
+    """
     order = json.loads(read_source(source).order)
     folder = trial.with_name(LIBRARIES)
     for name, (_, file, text) in order["modules"].items():
@@ -122,7 +125,7 @@ def _write_trial(source: Path, trial: Path) -> str:
 
 @dataclass(eq=False)
 class _Trial:
-    """A single test run of a tier 1 agent."""
+    """A single test run of a WebAssembly agent, to check that it starts."""
 
     runtime: WasmRuntime
     memory_mb: int
@@ -188,7 +191,7 @@ class _Trial:
 
 
 def _text_of(result: str) -> str:
-    """Extract the text from a guest's result, which the code under test may have forged."""
+    """Extract the text from a test run's result, which the agent under test may have forged."""
     try:
         answer = json.loads(result[:RANDOM_BYTES_MAX])
         parts = answer["parts"] if isinstance(answer, dict) else answer

@@ -40,7 +40,8 @@ class CodingRecipe:
         program: the path of the executable within the package.
         executables: glob patterns of files that the package would otherwise chmod itself.
         tools: required system programs, mapped to the system package that provides each.
-        home: settings templates. `$models_url` is replaced here, and the rest in the jail.
+        home: templates for the agent's settings files. `$models_url` is filled in on installation,
+            and the other placeholders inside the sandbox.
     """
 
     title: str
@@ -108,11 +109,14 @@ class CodingRecipe:
 
 
 def names() -> list[str]:
-    """Return the names of all recipes."""
+    """Return the names of the coding agents that can be installed automatically."""
     return sorted(path.stem for path in _FOLDER.glob("*.toml"))
 
 
 def folder_of(home: Home, agent: str) -> Path:
-    """Return a recipe's install directory. It is outside the home, which agents must not see."""
+    """Return the directory in which a coding agent is installed.
+
+    It is outside the node's home directory, which agents must not see.
+    """
     home_hash = hashlib.sha256(os.fsencode(home.path.resolve())).hexdigest()[:8]
     return data_folder("akshi-agents") / f"{agent}-{home_hash}"

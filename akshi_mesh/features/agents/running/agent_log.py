@@ -48,7 +48,7 @@ class KeptLine:
 
 @dataclass(eq=False, repr=False)
 class AgentLog:
-    """The node's `GuestLog`. Writes to the node's log and buffers each agent's recent lines."""
+    """Writes agents' log lines to the node's log, and buffers each agent's recent lines."""
 
     wall_ms: Callable[[], int] = wall_ms
     _lines: dict[str, deque[KeptLine]] = field(default_factory=dict, init=False)

@@ -273,7 +273,10 @@ class Attempts:
                 log.error("task.end_unknown", agent=agent, why=error.why)
 
     def _recover_result(self, agent: str, task_id: bytes, result: bytes) -> None:
-        """Complete a task whose result is in the agent's database, even if cancelled later."""
+        """Complete a task with a result that was found in the agent's database after a crash.
+
+        The result stands even if the task was cancelled after it was saved.
+        """
         now = self.clock()
         # The agent can write to this file, so a malformed result fails the task.
         found = messages.Completed(result.decode(errors="replace"))
@@ -382,7 +385,10 @@ class Attempts:
                 _log_unsaved(attempt, error)
 
     def _end(self, attempt: StartAttempt, outcome: messages.Outcome) -> None:
-        """Store the effects and the result of the task together, in the caller's transaction."""
+        """Store a task's outcome, in the caller's transaction.
+
+        The task's pending journal entries are committed if it succeeded, and dropped otherwise.
+        """
         now = self.clock()
         if isinstance(outcome, messages.Completed):
             if self.mesh.journals.commit_staged(attempt.task_id):
@@ -397,7 +403,10 @@ class Attempts:
             self.traces.keep(attempt.task_id, trace)
 
     def _note_trace(self, attempt: StartAttempt, trace: bytes | None) -> None:
-        """Keep an attempt's replay recording until its task ends. A later attempt replaces it."""
+        """Hold the recording of a task's run, used for replay, until the task ends.
+
+        If the task runs again, the new recording replaces this one.
+        """
         if trace is None:
             self._traced.pop(attempt.task_id, None)
         else:
@@ -435,11 +444,11 @@ class Attempts:
 def without_secrets(
     outcome: messages.Outcome, secrets: SecretCleaner, *, is_owners: bool
 ) -> messages.Outcome:
-    """Redact secrets from `outcome`, so that it can be signed and stored.
+    """Redact secrets from a task's `outcome`, so that it can be signed and stored.
 
-    The agent can tell from its journal or database whether its task completed. Completion must
-    therefore never depend on the owner-only redaction, or it would confirm a guessed secret. Only
-    the owner sees the agent's source lines in a traceback.
+    `is_owners` means that the node's owner sent the task. The owner sees source lines in
+    tracebacks, and has separate redaction rules. Those rules never change whether the task counts
+    as completed, because the agent can observe that and could use it to confirm a guessed secret.
     """
     if not is_owners and isinstance(outcome, messages.Failed):
         outcome = replace(outcome, why=_without_source(outcome.why))
@@ -519,10 +528,11 @@ def task_run(
 
 
 def originator_of(sender: str, me: str, chain: tuple[str, ...]) -> str:
-    """Return the verified originator of a task.
+    """Return the earliest sender of a task whose identity this node can verify.
 
-    Only the last hop in a chain is verified, because that node signed the task. If this node has
-    extended the chain, its own trailing hops are skipped. Earlier hops are unverified claims.
+    `chain` lists the senders that delegated the task, oldest first. Any trailing entries of this
+    node (`me`) are skipped. The last remaining entry is verified, because its node signed the task.
+    Earlier entries are unverified claims.
     """
     if sender != me:
         return chain[-1] if chain else sender
@@ -586,7 +596,7 @@ class DeadlockCheck:
 
 @dataclass(eq=False, repr=False)
 class CallLog:
-    """The node's `CallMemory`. Records the host call results of unfinished tasks for replay."""
+    """Records the results of unfinished tasks' host calls, to replay them if a task is rerun."""
 
     mesh: SyncEngine
     running: RunningTasks
@@ -714,7 +724,7 @@ class TaskAdapter:
         return made.hex()
 
     def _scope_of(self, task_id: bytes) -> Scope | None:
-        """Return the sending task's current scope, which limits its subtask's permissions."""
+        """Return the current permission limits of a task, which also apply to its subtasks."""
         task = self.tables.received.get(task_id)
         assert task is not None, "only a task that runs here sends"
         sender = str(Did(task.peer))
@@ -749,9 +759,9 @@ class TaskAdapter:
         return is_reachable or task.ended_ms is not None
 
     def _who_waits(self, task_id: bytes, ids: Sequence[bytes]) -> tuple[str, frozenset[str]]:
-        """Return the waiting agent and the local agents that it waits for.
+        """Return the agent that runs `task_id`, and the local agents that run its subtasks `ids`.
 
-        The set is empty if a remote or finished task can end the wait.
+        The set is empty if any subtask is remote or finished, because it can end the wait.
         """
         waiter = self.tables.received.get(task_id)
         assert waiter is not None, "only a task that runs here waits"
@@ -861,9 +871,9 @@ async def _answered(answer: Awaitable[AnswerT]) -> AnswerT:
 def read_page(
     view: JournalView, agent: str, task_id: bytes, *, after: str, limit: int, now_ms: int
 ) -> str:
-    """Return up to `limit` entries after the cursor `after`, as many as fit in a response.
+    """Return up to `limit` journal entries after the cursor `after`, as many as fit a response.
 
-    The task's own staged entries come last.
+    Entries that the task has written but not yet committed come last.
     """
     entries: list[str] = []
     left = PAGE_BYTES_MAX
@@ -883,10 +893,10 @@ def read_page(
 def _entries(
     view: JournalView, agent: str, task_id: bytes, after: str, *, batch_size: int, now_ms: int
 ) -> Iterator[tuple[str, str | None]]:
-    """Yield each entry after `after` as JSON, together with the cursor to resume from.
+    """Yield each journal entry after the cursor `after` as JSON, with the cursor to resume from.
 
-    The number of staged entries is fixed on reaching them, so that a task that writes while reading
-    still terminates.
+    The task's own uncommitted entries come last. They are counted only once, so that a task that
+    keeps writing while it reads still reaches the end.
     """
     if place := _STAGED_CURSOR.fullmatch(after):
         done, end = map(int, place.groups())
@@ -922,7 +932,7 @@ def _staged_as_json(staged: Staged) -> str:
 
 
 def as_json(seen: ViewedEntry) -> dict[str, str | int]:
-    """Return an entry in the format of docs/spec/agent-abi.md."""
+    """Convert a journal entry to the JSON that agents receive (see docs/spec/agent-abi.md)."""
     return {
         "id": seen.entry.nonce.hex(),
         "at_ms": wall_of(seen.entry.time),

@@ -83,7 +83,10 @@ class TaskCodes:
         return task_id in self._pinned
 
     async def image(self, agent: AgentSpec, task_id: bytes) -> Image | None:
-        """Return a task's pinned code, or None if it is not pinned or the code is lost."""
+        """Return the earlier version of its agent's code that a task must keep running on.
+
+        Return None if the task is not tied to an earlier version, or that code is lost.
+        """
         code = self._pinned.get(task_id)
         if code is None:
             return None
