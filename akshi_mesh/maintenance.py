@@ -33,7 +33,10 @@ RENEW_AFTER_MS = 30 * DAY_MS  # so that attestations never expire on a node that
 
 
 class Maintenance:
-    """Checkpoints the database and attests agents. The constructor registers it with the node."""
+    """A background service that checkpoints the database and certifies the agents' keys.
+
+    The constructor registers it with the node.
+    """
 
     def __init__(self, node: NodeContext, journal_search: JournalSearch) -> None:
         self._node = node
@@ -64,9 +67,9 @@ class Maintenance:
                 await trio.sleep(10 * TICK_S)
 
     def renew_attestations(self) -> None:
-        """Schedule new attestations of all agents' keys for the next maintenance run.
+        """Have the next maintenance run re-sign the certificates (attestations) of agents' keys.
 
-        Call this if the current attestations were signed while the clock was wrong.
+        Call this if the current ones were signed while the clock was wrong.
         """
         self._is_attested = False
 
@@ -97,7 +100,7 @@ class Maintenance:
             await self._attest(spec)
 
     async def _attest(self, spec: AgentSpec) -> None:
-        """Sign an attestation of the agent's key, so that peers accept the agent's entries."""
+        """Certify that an agent's key belongs to this node, so peers accept its journal entries."""
         node = self._node
         try:
             cid = await trio.to_thread.run_sync(partial(file_cid, spec))

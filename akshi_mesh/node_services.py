@@ -161,7 +161,7 @@ class NodeServices(NodeContext):
         return reached_at(self.node.bound) if self.node.bound else ()
 
     def _build_mesh(self, known: KnownSecrets) -> None:
-        """Construct the audit log, secrets and trust, then the engine and the links."""
+        """Construct the audit log, secret store, trust store, sync engine and peer connections."""
         self.cleaned = known.cleaned
         self.cleaned_for_others = known.cleaned_for_others
         self._audit, receipts = audit.build(self)

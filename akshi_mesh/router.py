@@ -68,7 +68,7 @@ ResultT = TypeVar("ResultT")
 
 
 class TaskRunner(Protocol):
-    """Runs the tasks that the engine starts."""
+    """The interface through which the sync engine has agents run their tasks."""
 
     @property
     def ongoing(self) -> int:
@@ -80,7 +80,7 @@ class TaskRunner(Protocol):
 
 
 class LinkObserver(Protocol):
-    """A service that sends messages to peers when links change."""
+    """A service that is notified when a peer connects, disconnects or can accept more data."""
 
     def link_up(self, peer: bytes) -> None:
         """Handle a new link to `peer`."""
@@ -144,15 +144,18 @@ class MessageRouter:
         return len(self._waiting) > 1 or self._attempts.ongoing > 1
 
     async def commit(self, change: Callable[[], ResultT]) -> ResultT:
-        """Apply `change` to the engine in a group commit. See `CommitWindow.commit`."""
+        """Run the database update `change`, possibly sharing a transaction with other updates.
+
+        Return its result once it is committed. See `CommitWindow.commit`.
+        """
         return await self.window.commit(change)
 
     def handle(self, *kinds: Kind, by: EnvelopeHandler) -> None:
-        """Register `by` as the handler for envelopes of these kinds."""
+        """Register `by` to handle incoming envelopes (signed peer messages) of the given kinds."""
         self._handlers.update(dict.fromkeys(kinds, by))
 
     def observe_links(self, *observers: LinkObserver) -> None:
-        """Notify `observers` of every link, in this order."""
+        """Register `observers` to be notified, in this order, of peers' connection events."""
         self._observers += observers
 
     async def run(
@@ -286,7 +289,10 @@ class MessageRouter:
         return messages[handled:]
 
     async def _take(self, peer: bytes, messages: Messages) -> int:
-        """Pass messages to the engine; return how many it has handled, at least one."""
+        """Pass a peer's messages to the sync engine, and return how many it handled.
+
+        The engine stops early to avoid blocking the event loop, but handles at least one.
+        """
         until_s = time.perf_counter() + TURN_S
 
         def is_late() -> bool:
@@ -316,8 +322,9 @@ class MessageRouter:
             self.refused(peer, str(refusal))
 
     def link_bug(self, peer: bytes | None, bug: Exception) -> None:
-        """Count and log `bug`, and re-raise it if the node's state may be inconsistent (ADR
-        0032).
+        """Count and log an unexpected exception from the connection to `peer`.
+
+        If the node's state may be inconsistent, re-raise it instead, to stop the node (ADR 0032).
         """
 
         def is_fatal(one: Exception) -> bool:
@@ -391,7 +398,7 @@ class MessageRouter:
         self._links.ban(peer, for_s=ban_s, why=why)
 
     def refused(self, peer: bytes, why: str) -> None:
-        """Count a rejected envelope, and log it subject to a per-peer rate limit."""
+        """Count a rejected message from `peer`, and log `why`, subject to a per-peer rate limit."""
         self._count(why)
         if self._may_log(peer):
             log.warning("envelope.refused", did=str(Did(peer)), why=why)

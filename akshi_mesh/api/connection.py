@@ -244,7 +244,10 @@ class RemoteNode:
 
 
 class Waits(Protocol):
-    """A client's strategy for waiting on I/O. `connecting` serializes connection attempts."""
+    """How an API client waits for I/O: by blocking its thread, or by suspending its task.
+
+    `connecting` is a lock that allows one connection attempt at a time.
+    """
 
     connecting: AbstractAsyncContextManager[Any]
 

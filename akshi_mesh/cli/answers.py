@@ -158,7 +158,10 @@ def save_files(
 
 
 def _save(wanted: Path, data: bytes, task: Mapping[str, Any], if_exists: IfExists) -> Path:
-    """Write `data` to `wanted`, or to a numbered name next to it, and return the path used."""
+    """Save a file from a task's result at the path `wanted`, and return the path used.
+
+    If that path exists, `if_exists` decides whether to fail, replace it or use a numbered name.
+    """
     from identity.files import replace_file
 
     path = wanted

@@ -28,9 +28,10 @@ class _LazySecrets:
 
 @contextmanager
 def proxy_of_node(session: Session, *, without: str) -> Iterator[None]:
-    """Apply the `[proxy]` settings to this process's connections.
+    """Make this CLI command connect through the HTTP proxy in the node's configuration.
 
-    `without` describes an offline alternative, for use in error hints.
+    `without` tells the user how to do the job offline. It is shown if the proxy's password is
+    unavailable because the node is running.
     """
     structlog.configure(logger_factory=structlog.ReturnLoggerFactory())  # a command has no log
     config = session.last_config()

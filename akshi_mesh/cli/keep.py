@@ -50,7 +50,10 @@ class StartOptions:
         return self.session.config().with_command_line(listen=self.listen, peers=self.peers)
 
     def keep(self, *, is_watched: bool) -> None:
-        """Save the options that should persist. Call this after the node has started with them."""
+        """Save `--listen` and `--peer` to runtime.toml, if the user asked for that.
+
+        Call this after the node has started with them.
+        """
         if not (self.keeps_listen or self.keeps_peers):
             if is_watched and self.listen is not None:
                 self._note_forgotten()
@@ -76,7 +79,10 @@ class StartOptions:
 
 
 def note_other_config(session: Session) -> None:
-    """Warn if the previous start used `-c` and this one does not, as agents would be missing."""
+    """Warn if the node last ran with another configuration file (`-c`) and none is given now.
+
+    The agents in that file would otherwise disappear without explanation.
+    """
     last = session.home.last_config()
     own = session.home.config_path.resolve()
     if session.config_path is None and last and last.resolve() != own:

@@ -69,7 +69,10 @@ class Needs:
         return missing, options
 
     def note_missing(self, name: str | None, caps: Sequence[str], spend: str | None) -> None:
-        """Print what an invitation does not allow, and the command that grants it later."""
+        """Print what the agents need that an invited node is not granted, and how to grant it.
+
+        The node `name` is granted the capabilities `caps` and the daily budget `spend`.
+        """
         missing, options = self.missing(caps, spend)
         for repository in sorted({*self.repositories} - {*self._unreadable(caps)}):
             output.note(f"the other node may read the repository {repository}, with its history")
@@ -112,7 +115,10 @@ def caps_of_own_device(*, pays: bool) -> list[str]:
 
 
 def needs_of(session: Session, allow: Sequence[str]) -> Needs:
-    """Return the needs of the configured agents that match the permissions in `allow`."""
+    """Return the capabilities and budget needed by the agents that a peer may send tasks to.
+
+    `allow` lists the peer's permissions, such as ``a2a:clerk``.
+    """
     targets = [right.removeprefix("a2a:") for right in allow if right.startswith("a2a:")]
     patterns = [target.removeprefix("self/") for target in targets]
     try:

@@ -11,7 +11,7 @@ _FOUND_BY = {"lan": "found on the local network", "peers": "reported by peers"}
 
 
 def peer_row(peer: "PeerInfo") -> tuple[str, ...]:
-    """Return the columns for one peer."""
+    """Return a peer's table cells: name, address, queued tasks, state and offered journals."""
     state = f"{peer['state']}: {peer['why']}" if peer["why"] else peer["state"]
     if peer["round_trip_ms"] is not None:
         state = f"{state}, {peer['round_trip_ms']:g} ms"
@@ -34,7 +34,7 @@ def older_release(peer: "PeerInfo") -> str:
 
 
 def _next_step(peer: "PeerInfo") -> str:
-    """Return a hint for restoring the link, or state which side has to reconnect."""
+    """Return a hint for reconnecting to `peer`, or state which side has to reconnect."""
     if peer["hint"]:
         return peer["hint"]
     is_ours = peer["next_try_s"] is not None or peer["state"] == "dialling"

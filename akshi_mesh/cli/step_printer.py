@@ -19,12 +19,12 @@ LINES_MAX: Final = 3  # lines of live output for a command or a failed step
 
 
 def steps_of(session: Session, task: TaskInfo) -> list[AgentStep]:
-    """Fetch the stored steps of a task."""
+    """Fetch the progress steps that the agent reported while it worked on `task`."""
     return session.call(operations.steps, task["id"]) if task.get("step_count") else []
 
 
 def print_steps(steps: list[AgentStep]) -> None:
-    """Print steps to stdout, each with the tail of its output."""
+    """Print a task's progress steps to stdout, each with the end of its output."""
     if steps and steps[0].number > 1:
         output.print_lines(f"steps 1 to {steps[0].number - 1} are not kept")
     for step in steps:

@@ -7,7 +7,7 @@ from akshi_mesh.cli import output
 
 
 def note_under_way(ask: Callable[[], str]) -> None:
-    """Print the in-progress actions that the node will wait for, if there are any.
+    """Print the unfinished actions that must end before a node or agent stops, if any.
 
     `ask` fetches their description from the node.
     """

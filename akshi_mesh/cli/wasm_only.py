@@ -44,8 +44,9 @@ def write_choice(path: Path) -> None:
 
 
 def offer_choice(new: Home) -> None:
-    """On macOS, copy the wasm-only setting from the default home to a new node, or prompt for
-    it.
+    """On macOS, ask whether the new node may run agents with only WebAssembly isolation.
+
+    If the user's default node already allows that, its setting is copied without asking.
     """
     if not _MACOS:
         return

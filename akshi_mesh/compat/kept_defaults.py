@@ -42,11 +42,12 @@ _MEANT_IN_0_3: Final[Mapping[Defaults | None, Defaults]] = {"0.1": _UNNAMED, "0.
 
 
 class KeptDefaults:
-    """The `kept_defaults` table, which records the release whose defaults each item uses.
+    """Records which agents, model routes and tokens keep an older release's default settings.
 
-    A typical row is ("agent 0.2", "clerk"). The row ("agent=0.2 0.3", "clerk") applies the defaults
-    of 0.3 for as long as the agent's key is "0.2". Only changed rows are written, so separate
-    instances can manage separate kinds.
+    In the `kept_defaults` table, the row ("agent 0.2", "clerk") gives the agent clerk the defaults
+    of release 0.2. The row ("agent=0.2 0.3", "clerk") gives it those of 0.3 for as long as its
+    configuration says `defaults = "0.2"`. Only changed rows are written, so separate instances can
+    manage separate kinds of item.
     """
 
     def __init__(self, database: Database) -> None:
@@ -74,7 +75,10 @@ class KeptDefaults:
         )
 
     def _of_names(self, written: _Written, approved: set[_Key], *, may_lack: bool) -> _Releases:
-        """Return the defaults of items that have no explicit `defaults` key."""
+        """Map agents, model routes and tokens to the older release whose defaults they keep.
+
+        This applies to those without an explicit `defaults` setting. `_of_keys` handles the others.
+        """
         rows = {key: defaults for key, defaults in self._releases.items() if key == _item_of(key)}
         rows.pop(_UNREAD, None)
         if (release := rows.pop(_UNSTARTED, None)) is None:
@@ -84,7 +88,11 @@ class KeptDefaults:
         return dict.fromkeys(found, release)
 
     def _of_keys(self, written: _Written, approved: set[_Key], *, may_lack: bool) -> _Releases:
-        """Return the effective defaults of items whose `defaults` key is unchanged since 0.3."""
+        """Map each `defaults` setting written under release 0.3 to the defaults it meant then.
+
+        Release 0.3 interpreted the values "0.1" and "0.2" differently. A setting keeps that meaning
+        until it is edited.
+        """
         rows = {key: defaults for key, defaults in self._releases.items() if key != _item_of(key)}
         is_first = _UNREAD in self._releases
         found = {
@@ -111,11 +119,14 @@ class KeptDefaults:
         return _agent(spec, self.release_of)
 
     def release_of(self, kind: str, name: str, key: Defaults | None = None) -> Defaults | None:
-        """Return the release whose defaults an item uses, or None for the current defaults."""
+        """Return the release whose default settings an agent, model route or token uses.
+
+        None means the current release. `key` is the item's explicit `defaults` setting, if any.
+        """
         return self._releases.get(_key_of(kind, name, key), key)
 
     def keep(self, kind: str, name: str, release: Defaults) -> None:
-        """Record that an item uses the defaults of `release` from now on."""
+        """Record that the agent, model route or token `name` uses the defaults of `release`."""
         others = {
             key: defaults
             for key, defaults in self._releases.items()

@@ -113,10 +113,10 @@ def _list_after(kind: str, read: str) -> tuple[str, ...]:
 
 
 def _values_of(approval: Approval) -> tuple[str, ...]:
-    """Return the destinations named in the arguments of the MCP tool call under approval.
+    """Return the destinations, such as recipients, in an MCP tool call that awaits approval.
 
-    Other calls have none. An unparsable call yields `destinations.ANY`, so that it gets no allow
-    rule.
+    Other kinds of call have none. Unparsable arguments yield `destinations.ANY`, so that no "always
+    allow" rule is derived from them.
     """
     if approval.subject.function != "mcp.call-tool":
         return ()
@@ -147,7 +147,7 @@ def _objection_text(objection: Objection, agent: str) -> str:
 
 
 def is_missing_model(why: str) -> bool:
-    """Return whether a prompt was refused because the node has no model."""
+    """Return whether the error text `why` says that the node has no language model."""
     return why.startswith(_NO_MODEL)
 
 
@@ -188,10 +188,13 @@ def fleet_line_in(why: str) -> str:
 
 
 def pool_end_in(why: str) -> PoolEnd | None:
-    """Classify why a stored pool task ended without being assigned, or return None."""
+    """Parse the error text `why` into the reason that no node in a pool took a task.
+
+    Return None if the text is not recognized.
+    """
     return next((end for text, end in _POOL_ENDS.items() if text in why), None)
 
 
 def is_subtask_wait(why: str) -> bool:
-    """Return whether a wait reason from a 0.3 node means that a subtask needs approval."""
+    """Return whether `why`, a status text from release 0.3, says that a subtask needs approval."""
     return why.startswith(WaitReason.SUBTASK)

@@ -38,12 +38,19 @@ def avoid_shadows() -> None:
 
 
 def own_name(module: str) -> str:
-    """Return the name under which our `module` can be imported."""
+    """Return the import name of one of this project's modules.
+
+    That is `module` itself, or an alias such as `_akshi_sync` if another package has taken the
+    name.
+    """
     return _PREFIX + module if module.partition(".")[0] in _hidden else module
 
 
 def follow_redirect(name: str, *, as_main: bool) -> None:
-    """Replace the module `name` from `redirects/` with our package, and run it if `as_main`."""
+    """Load this project's package `name`, replacing its stub from `redirects/` in `sys.modules`.
+
+    With `as_main`, also run it as `python -m` would.
+    """
     spec = PathFinder.find_spec(name, [_ROOT])
     assert spec is not None, f"the package {name} is missing from the installation"
     if _hidden:
@@ -74,7 +81,10 @@ def _is_hidden(name: str) -> bool:
 
 
 class _OwnPackageFinder:
-    """Finds our modules, and gives them an `__import__` that avoids the shadowed names."""
+    """An import finder that keeps this project's imports away from same-named foreign packages.
+
+    It loads the project's modules with a custom `__import__`.
+    """
 
     def __init__(self) -> None:
         self._builtins = {**vars(builtins), "__import__": self._import}

@@ -40,7 +40,7 @@ class _OthersFirstFinder:
 
 
 def is_redirect(spec: "ModuleSpec | None") -> bool:
-    """Return whether `spec` is one of our top-level modules from `compat/redirects`."""
+    """Return whether `spec` is a stub from `compat/redirects` that forwards to our real package."""
     if spec is None or spec.submodule_search_locations is not None:
         return False
     try:
@@ -51,7 +51,7 @@ def is_redirect(spec: "ModuleSpec | None") -> bool:
 
 
 def _find_other(name: str) -> "ModuleSpec | None":
-    """Search `sys.path` as if our package and its redirect module were not installed."""
+    """Find the module that `import name` would load if this project were not installed."""
     from importlib.machinery import ModuleSpec, PathFinder
 
     others = [entry for entry in sys.path if entry != _PRIVATE]

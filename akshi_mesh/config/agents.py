@@ -167,7 +167,7 @@ def why_reserved(name: str) -> str | None:
 
 
 def _refuse_replaceable(root: Section, agents: Collection[AgentSpec]) -> None:
-    """Report each allowed path that an MCP server could replace with a symlink."""
+    """Report an error for each granted path that an MCP server could swap for a symlink."""
     if not any(server.write for spec in agents for server in spec.mcp_servers):
         return
     for agent in root.tables("agents", limit=AGENTS_MAX):
@@ -474,7 +474,7 @@ def _read_endpoints(
 
 
 def _note_unreachable(endpoints: Section, rules: Sequence[EndpointRule]) -> None:
-    """Warn about each rule that allows nothing because its host has no public address."""
+    """Warn about allowed HTTP endpoints that stay blocked because their host is not public."""
     for rule in rules:
         if any(other.is_private and other.covers_host(rule.host) for other in (rule, *rules)):
             continue
@@ -566,7 +566,10 @@ def _read_spend(section: Section, granted: frozenset[Capability]) -> SpendPolicy
 
 
 def _written(section: Section, names: Sequence[str]) -> str:
-    """Return which of a key's alternative names the file uses, and report duplicates."""
+    """Return which of a setting's alternative `names` appears in `section`, by default the first.
+
+    An error is reported if more than one appears.
+    """
     written = [name for name in names if name in section]
     for second in written[1:]:
         section.wrong(second, why=f"{second!r} and {written[0]!r} are the same; write one of them")

@@ -262,7 +262,10 @@ def _item(value: Any, *, inline: bool) -> Any:
 
 
 def _spaced(before: str, after: str) -> str:
-    """Insert a blank line before each section header that directly follows new content."""
+    """Return the edited TOML text `after`, with blank lines added above its section headers.
+
+    Lines that were already adjacent in the original text `before` stay together.
+    """
     lines = after.split("\n")
     old_pairs = set(pairwise(before.split("\n")))
     # Excludes lines inside multiline strings.

@@ -259,7 +259,10 @@ class _Scan:
         return path
 
     def _enter(self, path: KeyPath, at: int) -> KeyPath:
-        """Return `path`, or the path of its last element if it is an array of tables."""
+        """Record that the TOML table `path` appears at offset `at`, and return its full key path.
+
+        For an array of tables, the index of the latest element is appended.
+        """
         self._note(path, at)
         number = self._tables_in.get(path)
         return path if number is None else (*path, number - 1)

@@ -65,7 +65,10 @@ TOKENIZER_FILE = "tokenizer.json"
 
 
 class Encoder(Protocol):
-    """The [embeddings] model. `name` ends in a `#` suffix that changes when its files do."""
+    """The text embedding model that is configured in [embeddings].
+
+    `name` has a suffix after `#` that changes whenever the model's files change.
+    """
 
     name: str
 
@@ -74,7 +77,7 @@ class Encoder(Protocol):
 
 
 async def _ask_nobody(_peer: bytes) -> None:
-    """Do nothing. This is the default when the agent directory feature is absent."""
+    """Do nothing. This is the default hook if the feature that lists peers' agents is absent."""
 
 
 async def _has_no_workspace(_key: bytes) -> bool:
@@ -83,9 +86,10 @@ async def _has_no_workspace(_key: bytes) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class Waiting:
-    """A request that needs the user's attention, or was resolved if `is_open` is false.
+    """The content of a notification about a request that awaits the user, such as an approval.
 
-    Only `detailed` and `parts` can contain private data, and only if `is_private` is true.
+    `is_open` is false once the request is resolved. Only `detailed` and `parts` can contain private
+    data, and only if `is_private` is true.
     """
 
     id: str  # for commands, such as apr-3f0c9a1e5b7d2468
@@ -103,7 +107,7 @@ class Waiting:
 
 
 class Member(NamedTuple):
-    """A node with tags: a member of this node's fleet, or a peer with labels."""
+    """A node that can be selected by tag: a fleet member, or a peer that the owner has labeled."""
 
     key: bytes
     name: str
@@ -120,13 +124,16 @@ class MemberFinder(Protocol):
         """Look up a member by name or DID, and cache its addresses."""
 
     def member_named(self, who: str, /) -> bytes | None:
-        """Return the key from an earlier `find_member` lookup of this name."""
+        """Return the public key of a fleet member that `find_member` already looked up by name."""
 
     def require_registrar(self, who: str, /) -> None:
-        """Raise ControlError if the registrar did not respond to the lookup of `who`."""
+        """Raise ControlError if looking up the member `who` got no response.
+
+        Lookups go to the registrar, the node that keeps the fleet's member list.
+        """
 
     def is_no_member(self, key: bytes, /) -> bool:
-        """Return whether the registrar reported that `key` is not a member.
+        """Return whether the fleet's registrar (its membership server) said `key` is no member.
 
         True also implies that the key cannot be trusted through another fleet.
         """
@@ -148,7 +155,7 @@ class _NoFleet:
         return None
 
     def require_registrar(self, _who: str) -> None:
-        """Do nothing, because there is no registrar."""
+        """Do nothing: a node outside any fleet makes no member lookups that could fail."""
 
     def is_no_member(self, _key: bytes) -> bool:
         return False

@@ -111,7 +111,10 @@ class NodeContext(ABC):
         self.late_followers: list[UseConfig] = []
 
     def follow(self, use: UseConfig, *, after_agents: bool = False) -> None:
-        """Call `use` on every configuration reload, after the agents start if `after_agents`."""
+        """Register the callback `use` to receive the new configuration on every reload.
+
+        It runs before the reloaded agents start, or afterwards if `after_agents` is true.
+        """
         (self.late_followers if after_agents else self.followers).append(use)
 
     def use_config(self, config: Config) -> None:

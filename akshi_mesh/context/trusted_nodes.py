@@ -11,7 +11,10 @@ from sandbox.formats.hints import RunOn
 
 
 class KnownMember(NamedTuple):
-    """A verified fleet membership. `share` selects the member's part of its fleet's limits."""
+    """A node's verified membership in a fleet (a centrally managed group of nodes).
+
+    Members of a fleet that have the same `share` number count against the same resource quota.
+    """
 
     key: bytes
     fleet: bytes
@@ -30,7 +33,7 @@ class Members(Protocol):
 
     @property
     def own(self) -> Membership | None:
-        """This node's membership, even if it has expired or was revoked."""
+        """This node's own fleet membership, even if it has expired or was revoked."""
 
     def join(self, chain: bytes, *, name: str | None = None) -> Membership:
         """Store the certificate `chain` as this node's membership.
@@ -50,14 +53,17 @@ class Members(Protocol):
         """Return the last certificate chain that `key` presented, or empty bytes."""
 
     def take(self, key: bytes, chain: bytes) -> str | None:
-        """Verify and store the certificate chain of `key`. Return None, or why it is invalid."""
+        """Verify and store the fleet membership certificates that the node `key` presented.
+
+        Return None on success, or the reason why `chain` is invalid.
+        """
 
     def revocations(self, fleet: bytes) -> RevocationList | None: ...
 
     def apply(self, data: bytes) -> bool:
-        """Apply and forward a revocation list.
+        """Apply a fleet's encoded list of revoked memberships, and forward it to peers.
 
-        Return False if it is not newer than the stored one.
+        Return False if it is not newer than the stored list.
         """
 
     def is_revoked(self, key: bytes) -> bool: ...
@@ -78,7 +84,7 @@ class TrustedNodes(Protocol):
     def now_ms(self) -> int: ...
 
     def find(self, who: str) -> bytes:
-        """Return the key of a DID or of a name, or raise `NotFound`."""
+        """Return the public key of the node whose DID or name is `who`, or raise `NotFound`."""
 
     def lookup(self, public_key: bytes) -> Trusted | None:
         """Return a node's current permissions, or None if it is not trusted."""
@@ -89,7 +95,7 @@ class TrustedNodes(Protocol):
         """Return whether a node is trusted, or could be a fleet member that is not yet verified."""
 
     def name_of(self, public_key: bytes) -> str:
-        """Return the petname of a node, else `NAME@FLEET` for a member, else its DID."""
+        """Return a node's display name: its local name, else `NAME@FLEET`, else its DID."""
 
     def tags_of(self, public_key: bytes) -> frozenset[str]:
         """Return the tags of a node's valid membership, and the labels that the owner gave it."""
@@ -109,7 +115,10 @@ class TrustedNodes(Protocol):
         """Return whether a valid trust file entry marks the node as one of the owner's devices."""
 
     def command_for(self, public_key: bytes, agent: str | None = None) -> str:
-        """Return the `trust add` command for a node, to which a hint appends permission options."""
+        """Return the start of the `trust add` command that grants a node more permissions.
+
+        Callers append the permission options, and show the command in an error hint.
+        """
 
     def covers(self, public_key: bytes, act: str, target: str) -> bool: ...
 
@@ -132,7 +141,10 @@ class TrustedNodes(Protocol):
         as_member: bool = False,
         approves: bool = False,
     ) -> object:
-        """Trust a node, or the fleet members with `tags`, or extend their permissions."""
+        """Trust the node `did` with the given permissions, adding to any that it already has.
+
+        With `tags`, `did` names a fleet, and its members with those tags are trusted instead.
+        """
 
     def remove(self, who: str) -> str: ...
 
@@ -150,14 +162,14 @@ def own_membership(trust: TrustedNodes) -> Membership | None:
 
 
 def hint_for_name(trust: TrustedNodes, name: str) -> str:
-    """Return the hint for an unknown node name."""
+    """Return the advice to show with the error that no known node is called `name`."""
     if trust.tagged(name) or name in trust.own_tags():
         return f"{name} is a tag: write @{name} for its nodes"
     return "akshi-node fleet members" if own_membership(trust) else "akshi-node trust list"
 
 
 def hint_for_tag(trust: TrustedNodes, tag: str) -> str:
-    """Return the hint for a tag that no node has."""
+    """Return the advice to show with the error that no known node has the tag `tag`."""
     if not trust.store.fleets:
         return f"akshi-node trust add PEER --tag {tag}"
     invite = f"{RunOn.REGISTRAR} akshi-node fleet invite --tag {tag}"
@@ -176,7 +188,10 @@ def as_grantee(trust: TrustedNodes, me: Did) -> str:
 
 
 def own_grantees(trust: TrustedNodes) -> list[str]:
-    """Return the `FLEET --tag TAG` arguments that match this node, with the tag `*` last."""
+    """Return each `FLEET --tag TAG` with which `trust add` on another node can select this one.
+
+    The wildcard tag `*` comes last.
+    """
     if (own := own_membership(trust)) is None:
         return []
     return [f"{own.appointment.name} --tag {shlex.quote(tag)}" for tag in (*sorted(own.tags), "*")]

@@ -171,10 +171,10 @@ class AgentChat:
         return {"url": str(replace(blob, kind=kind))} if blob else {kind: ""}
 
     async def _reply(self, task: TaskInfo, shown: str, before: str) -> ModelReply:
-        """Build the final reply: the streamed text `shown`, followed by the agent's question or
-        result.
+        """Convert a task's result, question or failure into the final reply for a chat client.
 
-        If the result starts with `before`, the previous turn's text, that text is not repeated.
+        `shown` is the text already streamed in this turn, and `before` the text streamed in earlier
+        turns. If the result starts with that text, it is not repeated.
         """
         if task["question"] is not None:
             parts = task["question"]["message"]["parts"]

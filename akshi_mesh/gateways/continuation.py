@@ -60,7 +60,11 @@ async def continued(
 async def _repeated(
     api: Api, caller: Caller, target: str, earlier: Sequence[ChatMessage], prefix: str
 ) -> tuple[str, Turn] | None:
-    """Find the stored conversation whose history equals `earlier`."""
+    """Find the stored conversation that matches the chat history `earlier` sent by a client.
+
+    Return its context ID and last message, or None. Only IDs that start with `prefix` are
+    considered.
+    """
     asked = digest_of(earlier[:-1])
     for conversation in await api.call(
         caller, operations.conversations, target, limit=CONVERSATIONS_MAX
@@ -117,9 +121,11 @@ async def _waiting(api: Api, caller: Caller, target: str) -> AsyncGenerator[Task
 def _likeness(
     ours: Turn, before: Sequence[ChatMessage], digest: str, marks: list[str]
 ) -> tuple[int, int, int]:
-    """Score how well `before` matches the messages that led to a question.
+    """Score how well a client's chat history `before` matches a stored conversation.
 
-    All zeros means no match.
+    `ours` is the stored user message, whose ID embeds hashes of the history at that time. `digest`
+    hashes all of `before`, and `marks` each message. Higher is better, and all zeros means no
+    match.
 
     The client may have dropped the oldest messages and edited the latest user message. It may also
     have changed either the earlier user messages or the responses. If both differ, this is a
@@ -149,7 +155,7 @@ def _repeats(role: str, marks: list[str], sent: list[str]) -> bool:
 
 
 def _marks(messages: Sequence[ChatMessage]) -> list[str]:
-    """Return the first letter of the role and a short hash, for each of the latest messages."""
+    """Return a fingerprint of each recent chat message: its role's initial and a short hash."""
     return [str(message.role)[0] + digest_of([message])[:3] for message in messages[-MARKS_MAX:]]
 
 

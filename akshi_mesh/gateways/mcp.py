@@ -125,11 +125,11 @@ class McpServer:
         self._cleaned = cleaned
 
     def public(self, path: str, request: Request) -> Response | None:  # noqa: ARG002 - interface
-        """Return None, because every request needs a token."""
+        """Return None, because the MCP server has no paths that work without authentication."""
         return None
 
     async def answer(self, caller: Caller, path: str, request: Request) -> Response:
-        """Answer one message over HTTP."""
+        """Handle one MCP JSON-RPC message from an authenticated client, and return the response."""
         if path:
             return Response(status_code=404)
         if request.method != "POST":  # there are no standalone streams or sessions
@@ -153,7 +153,10 @@ class McpServer:
     async def _with_progress(
         self, caller: Caller, message: object, request: Request, token: str | int, write: Write
     ) -> StreamEnd[Response]:
-        """Write the progress of a call as events, and end with its result."""
+        """Run an MCP request, streaming its progress and then its result as server-sent events.
+
+        `token` is the client's MCP progress token.
+        """
         steps = itertools.count(1)
 
         async def report(text: str) -> None:
@@ -232,9 +235,10 @@ class McpServer:
     async def _follow(
         self, caller: Caller, task_id: str, given: Json, *, shown: int | None = None
     ) -> object:
-        """Wait for a task's result or question.
+        """Wait for a task, and return its result, question or current state to the MCP client.
 
-        Progress reports skip the first `shown` characters.
+        `given` holds the tool's arguments, including the timeout. Progress notifications omit the
+        first `shown` characters of the task's output.
         """
         wait_s = min(float(given.get("seconds", WAIT_S)), WAIT_S_MAX)
         if self._report is not None and wait_s > 0:

@@ -92,7 +92,7 @@ class ModelServer:
         self._long = defaultdict[str, trio.Semaphore](partial(trio.Semaphore, LONG_REQUESTS_MAX))
 
     def public(self, path: str, request: Request) -> Response | None:  # noqa: ARG002 - interface
-        """Return None, because every request needs a token."""
+        """Return None, because the model API has no paths that work without authentication."""
         return None
 
     async def answer(self, caller: Caller, path: str, request: Request) -> Response:
@@ -134,7 +134,7 @@ class ModelServer:
             raise _no_model(model)
 
     async def _routes(self, caller: Caller) -> list[str]:
-        """Return the client's model routes.
+        """Return the names of the configured models that `caller` may use.
 
         Raises Denied if it may use neither models nor agents.
         """
@@ -161,7 +161,7 @@ class ModelServer:
 
     @asynccontextmanager
     async def _body(self, caller: Caller, request: Request) -> AsyncIterator[bytearray]:
-        """Read the request body, first waiting for a free slot if it is large."""
+        """Yield the request body, limiting how many large bodies a client has in memory at once."""
         length = request.headers.get("content-length", "")
         if length.isdecimal() and int(length) <= BODY_BYTES_MAX:
             yield await read_bytes(request, bytes_max=BODY_BYTES_MAX)
@@ -184,9 +184,10 @@ class ModelServer:
     async def _read(
         self, caller: Caller, data: bytearray, read: Callable[[object], ProgramRequest]
     ) -> tuple[ProgramRequest, AgentChat | None]:
-        """Parse a request body.
+        """Parse the body `data` of a model API request with the parser `read`.
 
-        Also return an AgentChat if the request is addressed to an agent.
+        Return the request, and an `AgentChat` if an agent rather than a model should answer it,
+        else None.
         """
         if not caller.agents:
             return await request_in(data, read), None
@@ -282,8 +283,10 @@ class ModelServer:
         turn: AsyncExitStack,
         write: Write,
     ) -> StreamEnd[Response] | None:
-        """Stream the response events, releasing the large-request slot `turn` at the first
-        event.
+        """Stream the model output `parts` to the client, in the API format of the request `asked`.
+
+        `turn` holds the client's slot for large requests, and is released when the first part
+        arrives.
         """
         try:
             async with turn, aclosing(parts):

@@ -17,7 +17,10 @@ _tls: Final = cache(node_tls)
 
 
 def broker_access(secrets: SecretsPort, url: BrokerUrl) -> BrokerAccess:
-    """Return the connection settings for `url`, using only credentials bound to its origin."""
+    """Return the TLS, proxy and login settings for connecting to the message broker at `url`.
+
+    A stored secret is used as the login only if it is configured for that broker's origin.
+    """
     try:
         place = Url.parse(url.origin)
         proxy = proxy_for(place)

@@ -50,13 +50,14 @@ _BASE_UNITS = {"usd": 10_000, "eur": 10_000, "gbp": 10_000, "chf": 10_000, "jpy"
 
 @dataclass(frozen=True, slots=True)
 class Challenge:
-    """One way to pay for one resource.
+    """One payment option from a server's HTTP 402 (Payment Required) response.
 
     Attributes:
-        scheme: the scheme of the proof: l402, x402, x402-2 or payment.
-        rail: the rail that pays: l402, x402, or the method of a Payment challenge.
-        opaque: data that the proof must repeat; only the node and the rail see it. For x402, it is
-            one line with the offer, and perhaps one with the resource and the extensions.
+        scheme: The format of the proof of payment: l402, x402, x402-2 or payment.
+        rail: The payment method: l402, x402, or the method named in a Payment challenge.
+        opaque: Server data that the proof must repeat. Only the node and the payment backend see
+            it. For x402, it is one line with the offer, optionally followed by one with the
+            resource and the extensions.
     """
 
     scheme: str
@@ -89,7 +90,7 @@ class Challenge:
 
     @property
     def network(self) -> str:
-        """The name of the network of an x402 offer; otherwise empty."""
+        """The name of the blockchain to pay on, or an empty string unless the protocol is x402."""
         offer = json.loads(self.terms) if self.scheme in {X402, X402_2} else {}
         coin = find_coin(offer.get("asset"), offer.get("network"))
         return coin.network if coin else ""
@@ -99,10 +100,10 @@ class PaymentsPort(Protocol):
     """The wallet operations that the HTTP client needs."""
 
     def may_pay(self, agent: str) -> bool:
-        """Return whether `agent` has a budget; otherwise challenges are ignored."""
+        """Return whether `agent` has a budget. Without one, HTTP payment requests are ignored."""
 
     def challenged(self, agent: str, origin: str, challenge: Challenge) -> str:
-        """Store a `challenge` from `origin` (scheme://host:port); return its id."""
+        """Store a payment request from the server `origin` (scheme://host:port); return its ID."""
 
     def proof(self, agent: str, payment: str, origin: str) -> tuple[str, str]:
         """Return name and value of the header that proves `payment`.
@@ -113,14 +114,15 @@ class PaymentsPort(Protocol):
 
 
 def read(status: int, headers: Iterable[tuple[str, str]], body: bytes) -> Challenge | None:
-    """Return the best supported payment option, or None. Never raises."""
+    """Return the best supported payment option in an HTTP 402 response, or None. Never raises."""
     return next(iter(read_all(status, headers, body)), None)
 
 
 def read_all(status: int, headers: Iterable[tuple[str, str]], body: bytes) -> list[Challenge]:
-    """Return the supported payment options of the first challenge that has any. Never raises.
+    """Return the supported payment options in an HTTP 402 response. Never raises.
 
-    The server's order is preserved, except that test networks come last.
+    Only the first payment challenge that has any is used. The server's order is preserved, except
+    that test blockchains come last.
     """
     if status != PAYMENT_REQUIRED:
         return []
@@ -147,7 +149,10 @@ def _offers_in_headers(headers: Iterable[tuple[str, str]]) -> Iterator["_RawChal
 
 
 def _parameters(value: str, at: int) -> dict[str, str]:
-    """Parse the parameters from offset `at`. Duplicated parameters are treated as missing."""
+    """Parse the `name=value` pairs of a WWW-Authenticate header, starting at offset `at`.
+
+    A name that appears twice is omitted.
+    """
     found: dict[str, str] = {}
     twice: set[str] = set()
     while (match := _PARAMETER.match(value, at)) is not None:
@@ -162,7 +167,7 @@ def _parameters(value: str, at: int) -> dict[str, str]:
 
 @dataclass(frozen=True, slots=True)
 class _RawChallenge:
-    """The scheme and the parameters of one challenge."""
+    """The scheme and unvalidated parameters of one payment request in an HTTP 402 response."""
 
     scheme: str
     given: Mapping[str, str]
@@ -260,7 +265,10 @@ def _decoded(text: str) -> str:
 
 
 def _echoing(challenge: Challenge, proof: str) -> str:
-    """Add any missing `resource` and `extensions` to an x402 proof. They are not signed."""
+    """Copy the server's `resource` and `extensions` fields into an x402 payment proof if missing.
+
+    The proof stays valid, because its signature does not cover those fields.
+    """
     try:
         payload = _object(guest_json.read(_decoded(proof)))
     except MalformedInput:

@@ -513,9 +513,10 @@ def _inflate_of(headers: Headers, *, is_allowed: bool) -> Inflate | None:
 
 
 class ChargedStream(trio.abc.Stream):
-    """A socket stream whose reads are charged to the server's share of event loop time.
+    """A socket stream that limits how much event loop time a remote server can consume.
 
-    It sits below TLS, so even empty TLS records are charged.
+    Each read counts against the server's time budget. The stream sits below TLS, so even empty TLS
+    records count.
     """
 
     def __init__(self, connected: trio.socket.SocketType) -> None:

@@ -191,7 +191,7 @@ class Fetcher:
             raise unusable("in a form that cannot be scanned for credentials")
 
     def _may_show_a_credential(self, request: OutboundRequest, url: Url) -> bool:
-        """Return whether the server knows a secret or payment proof hidden from the agent."""
+        """Return whether the response could echo a secret or payment proof back to the agent."""
         return request.payment is not None or self._secrets.are_known_to(url)
 
     async def _exchange(
@@ -225,7 +225,10 @@ class Fetcher:
     async def _pass(
         self, request: OutboundRequest, url: Url, response: HttpResponse, limit: trio.CancelScope
     ) -> int:
-        """Stream the redacted `response` to the request's sink, and return the body's size."""
+        """Stream `response` to `request.sink` with secrets redacted, and return the body's size.
+
+        The deadline of `limit` is extended after each chunk.
+        """
         sink = request.sink
         size = 0
         assert sink is not None
@@ -309,8 +312,8 @@ def _clean_headers(redactor: Redactor, raw: Headers) -> dict[str, str]:
 async def without_secrets(redactor: Redactor, data: bytes) -> bytes:
     """Redact secrets from `data`.
 
-    Call this in a task that is charged to a `LoopShare`: a server can echo a secret many times, and
-    each occurrence costs CPU time.
+    Call this in a task whose event loop time is limited by a `LoopShare`: a server can echo a
+    secret many times, and each occurrence costs CPU time.
     """
     clean = []
     for start in range(0, len(data), SCAN_BYTES):

@@ -47,7 +47,7 @@ class Head(NamedTuple):
 
 
 class End(Enum):
-    """The end of a message."""
+    """The parser event that marks the end of an HTTP request or response."""
 
     END = "end"
 

@@ -140,7 +140,10 @@ class _ConnectionSlots:
             self._is_wanted = False
 
     def _make_room(self) -> None:
-        """Evict the connection that has been idle the longest, or else the next eligible one."""
+        """Free a connection slot by closing the connection that has been idle the longest.
+
+        If none is idle, leave a request that a busy connection picks up through `take_eviction`.
+        """
         if self._silent:
             next(iter(self._silent)).cancel()
         else:
@@ -170,14 +173,17 @@ class _ConnectionSlots:
             scope.cancel()
 
     def take_eviction(self) -> bool:
-        """Claim a pending eviction. If this returns True, the caller must close its connection."""
+        """Return whether the caller must close its connection to free a slot for a new client.
+
+        Only one caller gets True for each request for a slot.
+        """
         is_wanted = self._is_wanted
         self._is_wanted = False
         return is_wanted
 
 
 def _ignore_silence() -> None:
-    """Do nothing. A client cannot be evicted while its request is being handled."""
+    """Do nothing. This replaces the idle-client callback while a request is being handled."""
 
 
 def _bind(listener: socket.socket, path: Path) -> None:

@@ -38,7 +38,10 @@ def without_images(text: str) -> str:
 
 
 def unguarded(text: str) -> str:
-    """Remove the spaces that `ImageGuard` inserts, so that text can be compared to its original."""
+    """Remove the spaces that `ImageGuard` inserts to disable Markdown images, as in `! [`.
+
+    This lets the text be compared to its original.
+    """
     return text.replace("! [", "![").replace("] :", "]:")
 
 
@@ -102,7 +105,7 @@ class ImageGuard:
         return text[:end]
 
     def _release(self) -> str:
-        """Analyze the paragraph, and return its buffered text with spaces inserted."""
+        """Empty the buffer and return its text, with spaces inserted to break Markdown images."""
         shown = "".join(self._shown)
         held = "".join(self._held)
         text = shown + held
@@ -187,9 +190,10 @@ class _Paragraph:
         return (found[1], found.start(1)) if found else ("", end)
 
     def reach_of(self, start: int) -> int:
-        """Return the offset of the last `]` that any renderer could pair with the `![` at `start`.
+        """Return the furthest offset at which the Markdown image opened at `start` could end.
 
-        Outside code spans, some renderers accept any later bracket.
+        Renderers disagree about which `]` closes a `![`, so when in doubt this is the paragraph's
+        end.
         """
         end = self._end_of.get(start)
         if end is not None and self.next_of(end)[0] == "[":

@@ -47,7 +47,7 @@ def note_features(database: Database, agent: str, features: Collection[str]) -> 
 
 
 def feature_users(home: Home, agents: Iterable[AgentSpec]) -> FeatureUsers:
-    """Map each agent to its optional wasm features, configured or inherited from release 0.1."""
+    """Map each agent's name to the optional WebAssembly features that it enables or has used."""
     used: dict[str, str] = {}
     # The table may not exist yet, and `doctor` reports a corrupt database separately.
     path = str(home.database_path)
@@ -60,9 +60,10 @@ def feature_users(home: Home, agents: Iterable[AgentSpec]) -> FeatureUsers:
 def advisory_findings(
     own: Path | None, users: FeatureUsers = NO_USERS, *, age_days_max: int | None = None
 ) -> Iterator[Finding]:
-    """Yield a summary, followed by a failure for each advisory that affects this node.
+    """Check the WebAssembly engine against known security advisories, and yield the findings.
 
-    The summary fails if any advisory does, or if the advisory list is older than `age_days_max`.
+    A summary comes first, then a failure for each advisory that affects this node. The summary
+    fails if there is one, or if the advisory list is older than `age_days_max`.
     """
     try:
         status = compare(read_catalog(own), installed_engine(), users)
@@ -80,7 +81,7 @@ def advisory_findings(
 
 
 def summary(status: AdvisoryStatus, *, old_days: int = OLD_DAYS) -> str:
-    """Summarize the engine version, its advisory counts and the list's age in one line."""
+    """Summarize the wasm engine's known security advisories, and the list's date, in one line."""
     affecting = sum(exposure.state != "not affected" for exposure in status.exposures)
     counts = f"{len(status.exposures)} known, {affecting} in engine {status.engine}"
     age_days = status.age_days(today())

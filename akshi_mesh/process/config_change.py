@@ -82,7 +82,10 @@ def undone_on_failure(edit: "ConfigEdit") -> Iterator[None]:
 
 @contextmanager
 def reloading(failure: type[OperatorError] = CommandFailed) -> Iterator[None]:
-    """Raise `failure` if the block fails to make the running node reload runtime.toml."""
+    """Wrap a configuration reload, re-raising an `OperatorError` as the exception type `failure`.
+
+    The new message explains that runtime.toml was saved but not applied.
+    """
     try:
         yield
     except OperatorError as refusal:

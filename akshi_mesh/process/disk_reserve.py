@@ -37,9 +37,10 @@ class DiskReserve:
             return 0
 
     def fill(self) -> None:
-        """Grow the reserve file to its full size, if that uses at most half of the free disk space.
+        """Preallocate the file that reserves disk space for emergencies.
 
-        Otherwise an empty reserve takes a quarter of the free space.
+        It grows to its full size if that takes at most half of the free space. Otherwise, if it is
+        still empty, it takes a quarter of the free space.
         """
         missing = self._size - self.held_bytes
         try:
@@ -69,9 +70,9 @@ class DiskReserve:
         return contextlib.nullcontext() if self._has_room() else self.lent()
 
     def urgent(self) -> contextlib.AbstractContextManager[None]:
-        """Let each commit and file replacement in the block use the reserve.
+        """Return a context manager in which writes may use the reserved space on a full disk.
 
-        The block may await.
+        This covers database commits and file replacements. The block may await.
         """
         return urgent_writes.urgent(self.lent_if_full)
 

@@ -88,7 +88,7 @@ class LockHolder:
 
     @classmethod
     def here(cls, work: Work) -> Self:
-        """Return the lock record for the current process."""
+        """Describe the current process as a lock holder. `work` is what it holds the lock for."""
         return cls(
             os.getpid(),
             (_started_ticks("self") or 0) if LINUX else int(time.time()) + 1,
@@ -297,7 +297,7 @@ class Home:
 
     @property
     def exported_path(self) -> Path:
-        """The file that stores the checkpoint of the last audit log export."""
+        """The file that records the audit log's state (its checkpoint) at the last export."""
         return self.cache_path / "audit-exported"
 
     @property
@@ -314,9 +314,9 @@ class Home:
 
     @property
     def sent_packages_path(self) -> Path:
-        """The directory of packages that this node deployed.
+        """The directory of the agent packages that this node deployed to other nodes.
 
-        Its name cannot clash with an agent's.
+        Its name cannot clash with that of an agent's directory.
         """
         return self.packages_path / ".sent"
 
@@ -509,7 +509,10 @@ class Home:
         return self.lost_path.exists() or (had_one and not self._has_database())
 
     def mark_database(self) -> None:
-        """Record that the home has a database, or that it has lost it."""
+        """Create a marker file that records that node.db exists, or that it has gone missing.
+
+        The marker lets a later start tell a lost database from a new node.
+        """
         is_lost = self.has_lost_database
         mark = self.lost_path if is_lost else self.kept_path
         if (is_lost or self._has_database()) and not mark.exists():
@@ -523,9 +526,9 @@ class Home:
             return not isinstance(failure, FileNotFoundError)
 
     def mark_format(self) -> None:
-        """Write the format file, which release 0.1 did not create.
+        """Write the file that holds the home directory's format version, if it is missing.
 
-        The caller must hold the lock.
+        Release 0.1 did not create it. The caller must hold the home's lock.
         """
         if not self.format_path.exists():
             with suppress(OSError):  # a full disk must not prevent startup; the next start retries
@@ -590,9 +593,9 @@ class Home:
 
     @contextmanager
     def record(self, work: Work, *, give_up_at: float = 0.0) -> Iterator[None]:
-        """Lock run/lock and record this process in it.
+        """Lock the file run/lock during the block, and write this process's identity into it.
 
-        The home directory must already be locked.
+        `work` is what the lock is held for. The home directory itself must already be locked.
         """
         descriptor = self._open_lock()
         if descriptor is None:

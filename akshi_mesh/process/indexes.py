@@ -136,7 +136,10 @@ def _add_go(found: Indexes, variables: dict[str, str]) -> None:
 
 
 def _add_all(found: Indexes, installer: str, texts: Sequence[str]) -> list[Url]:
-    """Add the rules for several indexes, and return the URLs of those that an agent can use."""
+    """Add rules to `found` that allow the package indexes at the URLs `texts`.
+
+    Return the parsed URLs of the indexes that an agent can use.
+    """
     urls = [_add(found, installer, text) for text in texts]
     return [url for url in urls if url is not None]
 
@@ -232,7 +235,7 @@ def _archive_in(page: str) -> str:
 
 
 def _crate_in(config: str) -> str:
-    """Build the sample crate's download URL from a registry's `config.json`, or return ""."""
+    """Return a test download URL, built from a Cargo registry's `config.json`, or ""."""
     match json.loads(config):
         case {"dl": str(url)}:
             url = url if "{" in url else url.rstrip("/") + "/{crate}/{version}/download"

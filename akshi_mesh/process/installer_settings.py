@@ -28,7 +28,7 @@ _EMITTED: Final = re.compile(r"(?m)^--(?:extra-)?index-url (\S{1,2000})$")
 
 
 class UnusableSettings(Exception):
-    """An installer is not configured with any index that an agent can use."""
+    """A package manager is not configured with any package index that an agent can use."""
 
 
 def of_pip(folder: Path) -> list[str]:
@@ -58,7 +58,11 @@ def go_variables(folder: Path) -> dict[str, str]:
 
 
 def of_cargo() -> list[str]:
-    """Return the index of crates.io, or of its replacement. Raises UnusableSettings."""
+    """Return a list with the package index URL that the user's Cargo uses for crates.io.
+
+    The list is empty if Cargo is not installed. Raises UnusableSettings if its configuration is
+    unreadable, or the index is not a sparse (HTTP) index.
+    """
     if not shutil.which("cargo"):
         return []
     home = Path(os.environ.get("CARGO_HOME") or Path.home() / ".cargo")
@@ -84,7 +88,11 @@ def of_cargo() -> list[str]:
 
 
 def of_maven() -> list[str]:
-    """Return Maven Central, or its mirror. Raises UnusableSettings."""
+    """Return a list with the URL of Maven Central, or of the user's configured mirror.
+
+    The list is empty if Maven is not installed. Raises UnusableSettings if its settings are
+    unreadable.
+    """
     if not (program := shutil.which("mvn")):
         return []
     installed = Path(program).resolve().parent.parent

@@ -292,7 +292,10 @@ class _RunQueueDelay:
 
 
 def _ticked_s() -> float:
-    """Return this thread's tick-based CPU time, falling back to `time.thread_time`."""
+    """Return this thread's CPU seconds as sampled at kernel timer ticks.
+
+    Falls back to `time.thread_time` if that clock is unavailable.
+    """
     try:
         return time.clock_gettime(TICK_CLOCK)
     except OSError:

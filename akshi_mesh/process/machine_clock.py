@@ -19,7 +19,10 @@ class MachineClock:
         self._known = Moment(time.monotonic(), EARLIEST_MS)
 
     def go_on_from(self, stored_ms: int) -> None:
-        """Base the fallback time on `stored_ms`, the latest time that an earlier run recorded."""
+        """Set the time to count on from if the system clock is implausibly far in the past.
+
+        `stored_ms` is the latest time that an earlier run of the node recorded.
+        """
         self._known = Moment(time.monotonic(), max(stored_ms, EARLIEST_MS))
 
     @property

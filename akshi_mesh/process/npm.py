@@ -45,7 +45,10 @@ def install(wanted: Sequence[str], folder: Path, *, needed_by: str) -> None:
 
 
 def node_of(needed_by: str) -> tuple[str, int]:
-    """Return the path and major version of the user's Node.js. Raises like `install`."""
+    """Return the path and major version of the user's Node.js.
+
+    Raises UsageError if it is missing. `needed_by` names what requires it, for that message.
+    """
     # `node` may be a version manager's shim, which would not work in the jail.
     argv = [_program("node", needed_by), "-p", "process.versions.node + ' ' + process.execPath"]
     version, _, path = output_of(argv, Path("/"), {}).strip().partition(" ")

@@ -35,7 +35,7 @@ class FootprintItem:
 
 
 def footprint(home: Home, config: Path | None, *, delete_data: bool) -> list[FootprintItem]:
-    """Return the node's files in the order of removal, followed by the files that are kept."""
+    """List the files that `uninstall` removes, in order, followed by those that it keeps."""
     config_text, agents = _read_config(config or home.last_config() or home.config_path)
     cache = shared_cache(os.environ)
     # The cache contains the default home if XDG_CACHE_HOME and XDG_DATA_HOME are the same.
@@ -65,7 +65,7 @@ def footprint(home: Home, config: Path | None, *, delete_data: bool) -> list[Foo
 
 
 def containers(home: Home) -> list[Path]:
-    """Return the directories to remove once they are empty, innermost first."""
+    """Return the directories that `uninstall` removes once they are empty, innermost first."""
     servers = servers_folder()
     shared = [servers / "packages", servers / "data", servers, folder_of(home, "").parent]
     return [*shared, home.databases_path, home.path] if _is_node(home) else shared

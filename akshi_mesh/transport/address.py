@@ -182,7 +182,10 @@ class AddressBook:
         return tuple(dict.fromkeys(address for _, address in self._valid(peer, now)))
 
     def to_dial(self, peer: bytes, now: float) -> tuple[Address, ...]:
-        """Return the addresses of `peer` that may be dialed now, and start their cooldowns."""
+        """Return the addresses of `peer` that may be dialed now.
+
+        Each counts as dialed, so a rate-limited address is left out until its pause has passed.
+        """
         due = dict[Address, None]()
         for suggestion, address in self._valid(peer, now):
             if suggestion.pause_s and address not in due:
@@ -196,13 +199,13 @@ class AddressBook:
         return tuple(due)
 
     def end_pauses(self, peer: bytes) -> None:
-        """Clear the cooldowns on `peer`'s addresses, for a dial that the owner requested."""
+        """Lift the rate limit pauses on `peer`'s addresses, for a dial that the owner requested."""
         for suggestion in self._found.get(peer, {}).values():
             for address in suggestion.addresses:
                 self._dialled.pop(address, None)
 
     def sources_of(self, peer: bytes, address: str) -> set[str]:
-        """Return the sources that suggest `address` for `peer`."""
+        """Return where this `address` of `peer` came from, such as configuration or discovery."""
         found = self._found.get(peer, {}).items()
         return {source for source, entry in found if address in map(str, entry.addresses)}
 
@@ -213,7 +216,10 @@ class AddressBook:
                     yield suggestion, address
 
     def _make_room(self, peer: bytes) -> None:
-        """Update `peer`'s expiry. If the book is full, evict the peer that expires first."""
+        """Record when `peer`'s addresses expire, and keep the address book within PEERS_MAX.
+
+        If it is too large, the peer whose addresses expire first is removed.
+        """
         self._ends[peer] = max(
             (entry.until for entry in self._found.get(peer, {}).values()), default=math.inf
         )

@@ -90,14 +90,14 @@ log = structlog.get_logger()
 
 
 class _ForRegistrar(Exception):
-    """The caller sent a one-shot request to the fleet registrar instead of a handshake."""
+    """An incoming connection sent a request to the fleet's membership service, not a handshake."""
 
     def __init__(self, message: bytes) -> None:
         self.message = message
 
 
 async def _no_registrar(_request: bytes) -> None:
-    """Ignore a registrar request. This is the default on nodes without the fleet feature."""
+    """Ignore a request to the fleet's membership service, on a node without the fleet feature."""
 
 
 class Authenticator:
@@ -210,7 +210,10 @@ class Authenticator:
     async def _introduce(
         self, stream: trio.abc.Stream, peer: bytes, address: str, above: int
     ) -> Connection:
-        """Perform the handshake as the initiator, and send the first record."""
+        """Perform the handshake on an outgoing `stream`, and return the authenticated connection.
+
+        The handshake's anti-replay timestamp will be greater than `above`.
+        """
         now_ms = self._wall_ms()
         buffer = bytearray()
         timestamp = self._timestamps.next_timestamp(peer, above=above)
@@ -575,7 +578,7 @@ class HandshakeTimestamps:
         return True
 
     def highest(self, peer: bytes) -> int:
-        """Return the highest timestamp accepted from `peer`, or 0."""
+        """Return the highest handshake timestamp accepted from `peer`, or 0 if there is none."""
         return self._read(peer, "accepted")
 
     def _read(self, peer: bytes, column: str) -> int:

@@ -114,30 +114,39 @@ class TimestampStore(Protocol):
     """Per-peer handshake timestamps, which are persisted before they are used."""
 
     def next_timestamp(self, peer: bytes, *, above: int) -> int:
-        """Return a new timestamp: max(clock in µs, last one sent to `peer` + 1, above + 1)."""
+        """Return a strictly increasing timestamp, in µs, for the next handshake with `peer`.
+
+        It is the current time, raised if necessary to exceed both `above` and the last one sent.
+        """
 
     def accept(self, peer: bytes, timestamp: int) -> bool:
-        """Store `timestamp` as the highest of `peer`; return False if it is not higher."""
+        """Store a handshake timestamp from `peer`, if it is higher than all earlier ones.
+
+        Otherwise return False, because the handshake may be a replay.
+        """
 
     def highest(self, peer: bytes) -> int:
         """Return the highest timestamp accepted from `peer`, or 0."""
 
 
 class GrantExchange(Protocol):
-    """Supplies and verifies the grants presented in handshakes. Methods must not block."""
+    """Supplies and verifies the grants (signed permissions) that nodes present in handshakes.
+
+    Methods must not block.
+    """
 
     def chain_for(self, peer: bytes) -> bytes:
-        """Return the grant chain to present to `peer`, or empty bytes."""
+        """Return the encoded grants (signed permissions) to present to `peer`, or empty bytes."""
 
     def why_not(self, peer: bytes, chain: bytes) -> str | None:
-        """Return None if `chain` admits the authenticated `peer`, else the reason."""
+        """Return why the signed grants in `chain` do not let `peer` connect, or None if they do."""
 
     def take(self, peer: bytes, chain: bytes) -> None:
         """Store the grant chain that `peer` presented, if it is valid."""
 
 
 class NoGrants:
-    """A `GrantExchange` for a node without grants."""
+    """A no-op `GrantExchange`, for a node that neither presents nor accepts signed permissions."""
 
     def chain_for(self, peer: bytes) -> bytes:  # noqa: ARG002 - interface
         return b""
@@ -146,7 +155,7 @@ class NoGrants:
         return "this node takes no grants"
 
     def take(self, peer: bytes, chain: bytes) -> None:
-        """Do nothing."""
+        """Ignore the signed permissions that `peer` presented in its handshake."""
 
 
 class MemberExchange(Protocol):
@@ -157,20 +166,20 @@ class MemberExchange(Protocol):
         """True if this node belongs to a fleet, or trusts one."""
 
     def own_chain(self) -> bytes:
-        """Return the membership of this node; empty if it has none."""
+        """Return this node's encoded fleet membership certificates, or empty bytes without any."""
 
     def shows_to(self, peer: bytes) -> bool:
         """Return whether to exchange fleet memberships when dialing `peer`."""
 
     def why_not(self, peer: bytes, chain: bytes) -> str | None:
-        """Return None if `chain` admits the authenticated `peer`, else the reason."""
+        """Return why the fleet membership `chain` does not admit `peer`, or None if it does."""
 
     def take(self, peer: bytes, chain: bytes) -> str | None:
         """Store the membership that `peer` presented. Return why it is invalid, or None."""
 
 
 class NoMembers:
-    """A `MemberExchange` for a node without fleets."""
+    """A no-op `MemberExchange`, for a node that neither presents nor accepts fleet memberships."""
 
     has_fleets = False
 
@@ -190,7 +199,7 @@ class InvitationExchange(Protocol):
     """Supplies and verifies single-use invitations in handshakes. Methods must not block."""
 
     def secret_for(self, peer: bytes) -> bytes:
-        """Return the invitation secret to prove to `peer`, or empty bytes."""
+        """Return the secret of the invitation that `peer` issued to this node, or empty bytes."""
 
     def why_not(self, peer: bytes, invitation: bytes) -> str | None:
         """Return why an invitation does not admit the authenticated `peer`, or None if it does.
@@ -212,7 +221,7 @@ class NoInvitations:
         return "this node takes no invitations"
 
     def take(self, peer: bytes, invitation: bytes) -> None:
-        """Do nothing."""
+        """Ignore the invitation that `peer` presented in its handshake."""
 
 
 LinkState: TypeAlias = Literal["up", "dialling", "waiting"]

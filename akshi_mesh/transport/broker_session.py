@@ -37,13 +37,13 @@ class _Request:
 
 
 class BrokerSession:
-    """A connection to a broker. Once it closes, nothing is sent and requests fail.
+    """A connection to a NATS broker. Once it closes, nothing is sent and requests fail.
 
     Args:
-        me: this node's subject token.
+        me: this node's public key, encoded for use in NATS subjects.
 
     Attributes:
-        on_denied: callbacks that get the lowercased subject of each permission error.
+        on_denied: callbacks that get the lowercased NATS subject of each permission error.
     """
 
     def __init__(self, connection: BrokerConnection, me: str) -> None:
@@ -88,7 +88,7 @@ class BrokerSession:
         return unsubscribe
 
     def new_inbox(self) -> str:
-        """Return a new, unique reply subject."""
+        """Return a new, unique NATS subject on which to receive replies."""
         return f"akshi.inbox.{self._me}.{secrets.token_hex(NAME_BYTES)}"
 
     async def request(

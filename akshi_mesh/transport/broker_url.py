@@ -50,7 +50,10 @@ class BrokerUrl:
 
     @property
     def is_iroh(self) -> bool:
-        """Whether this is an iroh relay, which carries links but no mail, pools or fleets."""
+        """Whether this URL names an iroh relay rather than a NATS server.
+
+        A relay only forwards live connections. Offline mail, task pools and fleets need NATS.
+        """
         return self.scheme in _IROH_PORTS
 
     @property
@@ -63,7 +66,7 @@ class BrokerUrl:
 
     @property
     def origin(self) -> str:
-        """The equivalent HTTP origin, which the vault and `[proxy]` use to identify hosts."""
+        """The broker's URL as an HTTP origin, for looking up its secrets and proxy settings."""
         return f"{'https' if self.has_tls else 'http'}://{self.address}"
 
 

@@ -51,15 +51,18 @@ class BrokerMessage(NamedTuple):
 
     @property
     def replies_to_sender(self) -> bool:
-        """Whether `reply` is the inbox of the sender in `subject`. Brokers do not check this."""
+        """Whether the NATS reply subject belongs to the node that sent this message.
+
+        Brokers do not check this, so a sender could otherwise direct replies at another node.
+        """
         return self.reply.startswith(f"akshi.inbox.{self.subject.rpartition('.')[2]}.")
 
 
 class BrokerConnection(Protocol):
-    """A broker connection that is subscribed to this node's link subjects.
+    """A NATS connection that is subscribed to the traffic that peers send to this node.
 
     Attributes:
-        refusal: the broker's latest permission error, other than for mail.
+        refusal: the broker's latest permission error, except for those about offline mail.
         version: the version that nats-server reported, or empty.
     """
 
@@ -69,13 +72,13 @@ class BrokerConnection(Protocol):
     version: str
 
     def publish(self, subject: str, data: bytes, reply: str = "") -> None:
-        """Queue a message."""
+        """Queue `data` for publishing on a NATS subject, with `reply` as the reply subject."""
 
     def subscribe(self, number: int, subject: str, queue: str = "") -> None:
         """Queue a subscription whose messages will carry the ID `number`."""
 
     def unsubscribe(self, number: int) -> None:
-        """Queue an unsubscribe."""
+        """Queue a request to cancel the NATS subscription with the ID `number`."""
 
     async def receive(self) -> list[BrokerMessage]:
         """Wait for messages. Raises BrokerLost."""
@@ -87,7 +90,10 @@ def subject_name(public_key: bytes) -> str:
 
 
 def key_of_name(name: str) -> bytes | None:
-    """Decode a subject token to a public key, or return None if it is not canonical."""
+    """Decode a public key from its form in NATS subjects (the inverse of `subject_name`).
+
+    Return None unless `name` is exactly what that function would produce.
+    """
     key = base64.b32decode(name + "====") if _NAME.fullmatch(name) else None
     return key if key is not None and subject_name(key) == name else None
 
@@ -110,7 +116,7 @@ class LinkSubject(NamedTuple):
 
     @property
     def back(self) -> str:
-        """The NATS subject for the opposite direction."""
+        """The NATS subject that carries the same connection's data in the opposite direction."""
         return str(LinkSubject(self.sender, self.receiver, self.circuit))
 
 
@@ -172,14 +178,14 @@ class CircuitStream(trio.abc.Stream):
             self._event.unpark_all()
 
     def end(self) -> None:
-        """Close the circuit without notifying the other end. Buffered data stays readable."""
+        """Close this stream without notifying the peer. Buffered data stays readable."""
         if not self._is_over:
             self._is_over = True
             self._leave()
             self._event.unpark_all()
 
     def close(self) -> None:
-        """End the circuit, and tell the other end."""
+        """Close this stream, and notify the peer through the broker."""
         if not self._is_over:
             self.broker.publish(self._there, b"")
         self.end()

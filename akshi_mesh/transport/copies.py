@@ -39,17 +39,19 @@ class NodeRun:
         self._secret = hashlib.blake2b(key=seed, person=b"akshi copy probe").digest()
 
     def sealed(self, content: bytes) -> bytes:
-        """Return `content` with a MAC appended."""
+        """Return `content` with a message authentication code (keyed BLAKE2b) appended."""
         tag = hashlib.blake2b(content, digest_size=_PART_BYTES, key=self._secret)
         return content + tag.digest()
 
 
 class DuplicateNodeDetector:
-    """Probes one broker for another node with our key. Its state survives reconnects.
+    """Probes a NATS broker for another running node that uses this node's key.
+
+    Its state survives reconnects.
 
     Args:
-        me: this node's subject token.
-        found: called when a duplicate starts responding.
+        me: this node's public key, encoded for use in NATS subjects.
+        found: called when such a duplicate starts responding.
     """
 
     def __init__(self, run: NodeRun, me: str, *, found: Callable[[], None]) -> None:
@@ -68,7 +70,7 @@ class DuplicateNodeDetector:
 
     @property
     def stands_by(self) -> bool:
-        """Whether this node is on standby, because an older duplicate is active on the broker."""
+        """Whether this node must wait, because an earlier-started node with its key is active."""
         return self._probes - self._earlier_at <= UNANSWERED_MAX
 
     async def run(self, publish: Callable[[str, bytes], None]) -> NoReturn:

@@ -58,7 +58,11 @@ class Demand:
         return ended
 
     def is_idle(self, peer: bytes, *, unused_s: float, dialled_by_us: bool, among: int) -> bool:
-        """Return whether to close the link to `peer`. `among` is the number of on-demand links."""
+        """Return whether a connection that was opened on demand is idle and should be closed.
+
+        `among` is the number of such connections. If there are many, a shorter timeout applies,
+        even to those that the peer opened.
+        """
         if among > CROWD:
             is_unused = unused_s >= IDLE_IN_CROWD_S
         else:

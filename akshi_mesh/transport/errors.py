@@ -93,7 +93,10 @@ class Unanswered(NotReached):
 
 
 class StaleTimestamp(DialFailed):
-    """The peer has seen a later timestamp of this node; dial again with one above `highest`."""
+    """The peer rejected the handshake as a possible replay, because its timestamp was too old.
+
+    Dial again with a timestamp above `highest`, the latest that the peer has seen from this node.
+    """
 
     def __init__(self, highest: int) -> None:
         super().__init__("the timestamp was stale")
@@ -109,9 +112,10 @@ class HandshakeFailed(AkshiError):
 
 
 class Stranger(HandshakeFailed):
-    """The caller's static key belongs to no trusted node.
+    """An incoming handshake came from a key that this node does not trust.
 
-    The caller gets no answer. The listener notes the key that it `claimed`, for the operator.
+    The caller gets no answer. `claimed` is the key that it presented, which is reported to the
+    operator.
     """
 
     def __init__(self, claimed: bytes | None) -> None:
@@ -178,7 +182,10 @@ def no_address(me: str) -> NoAddressAnswers:
 
 
 def key_shared(whose: str, *, is_claim: bool = False) -> DialFailed:
-    """Return the error for two running nodes sharing a key. `is_claim`: a peer reported it."""
+    """Return the error that reports two running nodes using the key of the node `whose`.
+
+    Set `is_claim` if a peer reported this, and this node did not observe it.
+    """
     why = f"two running nodes use the key of {whose}, a home was copied"
     hint = (
         f"stop one of them; {RunOn.THAT_MACHINE} akshi-node init --home NEW, and trust its new key"

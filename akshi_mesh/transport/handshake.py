@@ -86,7 +86,7 @@ known_x25519_public = lru_cache(maxsize=1024)(x25519_public)  # 37 µs per conve
 
 @dataclass(frozen=True, slots=True)
 class Pattern:
-    """A handshake pattern: the keys that are known before, and the tokens of each message."""
+    """A Noise handshake pattern: the keys known in advance, and the steps of each message."""
 
     name: str
     initiator_known: bool
@@ -190,7 +190,7 @@ class Handshake:
         return self._open(message)
 
     def split(self) -> tuple[Cipher, Cipher]:
-        """Return the ciphers (to send, to receive) after the last message."""
+        """Return the session's (sending, receiving) ciphers, once the handshake is complete."""
         assert not self._messages, "split comes after the last message"
         first, second = self._hkdf(b"")
         ours, theirs = (first, second) if self._initiator else (second, first)
@@ -257,10 +257,10 @@ class Reason(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class Card(Record):
-    """The initiator's fleet membership, if any, and a request for the responder's.
+    """Handshake data that presents the initiator's fleet membership and asks for the responder's.
 
-    It is sent in the `grant` field, where releases without fleets ignore it. They would reject a
-    new field.
+    The membership may be empty. The data travels in the handshake's existing `grant` field, because
+    older releases ignore it there but would reject a new field.
     """
 
     BYTES_MAX: ClassVar = CHAIN_BYTES_MAX
@@ -381,7 +381,10 @@ class Response:
 
 @dataclass(frozen=True, slots=True)
 class Keys:
-    """The result of a handshake: both ciphers, the version, and the listener's membership."""
+    """The result of a handshake: a cipher for each direction, and the agreed protocol version.
+
+    `chain` holds the responder's fleet membership certificates, if it sent any.
+    """
 
     send: Cipher
     receive: Cipher
@@ -407,7 +410,11 @@ class Initiator:
         )
 
     def initiate(self, timestamp: int, grant: bytes = b"", secret: bytes = b"") -> bytes:
-        """Return message 1, optionally with a grant or with proof of an invitation's `secret`."""
+        """Return the first handshake message.
+
+        To be admitted by a peer that does not trust this node yet, pass a `grant` (signed
+        permission) or an invitation's `secret`. Only a proof of the secret is sent.
+        """
 
         def payload(so_far: bytes) -> bytes:
             proof = _prove(secret, so_far) if secret else b""

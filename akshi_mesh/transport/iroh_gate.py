@@ -30,12 +30,12 @@ class GateVerdict(Enum):
 
 
 class IrohGate:
-    """The gate of one relay.
+    """Filters and rate-limits incoming connections from an iroh relay, by the caller's key.
 
     Args:
         is_trusted: returns True if a key is trusted now.
-        is_expected: returns True if an untrusted key may prove an invitation, a grant or a
-            membership in our handshake.
+        is_expected: returns True if an untrusted key should get the chance to present an
+            invitation, a signed grant or a fleet membership in the handshake.
     """
 
     def __init__(

@@ -214,7 +214,11 @@ class IrohRelay:
                         await program.wait()
 
     def _settings(self, control: int) -> bytes:
-        """Return the helper's settings for stdin. Arguments or variables could leak the key."""
+        """Return the JSON settings to write to the stdin of the iroh helper process.
+
+        They include the node's private key, which command-line arguments or environment variables
+        could leak. `control` is the file descriptor of the helper's control socket.
+        """
         settings = {
             "seed": self._access.key.seed.hex(),
             "relay": self.url.origin,
@@ -295,7 +299,10 @@ class IrohRelay:
             await self._accept(connection)
 
     def _add(self, kind: IrohFrame, number: int, peer: bytes) -> IrohStream | None:
-        """Send the helper one end of a new socket pair. Return our end, or None on failure."""
+        """Create a socket pair for a stream with `peer`, and pass one end to the iroh subprocess.
+
+        Return the other end, or None on failure. `number` is the stream's ID.
+        """
         if len(self._streams) >= STREAMS_MAX or number in self._streams:
             return None
         try:
@@ -314,7 +321,7 @@ class IrohRelay:
         return stream
 
     def _send(self, data: bytes, *descriptors: int) -> bool:
-        """Send a control frame without blocking. Return False if the helper cannot accept it."""
+        """Send a control message to the iroh subprocess. Never blocks; False means failure."""
         if self._control is None:
             return False
         try:  # a message this small is never written partially

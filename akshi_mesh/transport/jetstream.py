@@ -65,7 +65,10 @@ def permissions(name: str, *, api: str = API) -> list[str]:
 
 
 async def make_stream(session: BrokerSession, *, replicas: int = 1, api: str = API) -> None:
-    """Create the mail stream, leaving an existing one unchanged. Raises MailRefused."""
+    """Create the JetStream stream that stores messages for offline nodes, unless it exists.
+
+    Raises MailRefused.
+    """
     if await has_stream(session, STREAM, api=api):
         return
     config = {
@@ -114,7 +117,10 @@ async def has_stream(session: BrokerSession, name: str, *, api: str) -> bool:
 async def make_mailbox(
     session: BrokerSession, node: bytes, *, replicas: int = 1, api: str = API
 ) -> None:
-    """Create the mailbox for `node`, and the stream if necessary. Raises MailRefused."""
+    """Create the mailbox (a JetStream consumer) from which `node` fetches its stored messages.
+
+    The underlying stream is created too if necessary. Raises MailRefused.
+    """
     name = subject_name(node)
     config = {
         "durable_name": name,
@@ -133,7 +139,10 @@ async def make_mailbox(
 
 
 async def _lift_default_limit(session: BrokerSession, api: str) -> bool:
-    """Raise the mail stream's consumer limit if it is unset. Return whether that worked."""
+    """Allow MAILBOXES_MAX consumers on the JetStream mail stream, instead of the server default.
+
+    Return False if the operator has set an explicit limit, or the update is refused.
+    """
     config = (await ask(session, f"{api}.STREAM.INFO.{STREAM}")).get("config")
     if not isinstance(config, dict) or config.get("max_consumers") != -1:
         return False  # the operator set a limit
@@ -202,7 +211,7 @@ def read_answer(data: bytes, *, bytes_max: int = _ANSWER_BYTES_MAX) -> dict[str,
 
 
 def lacks_leader(info: Mapping[str, Any]) -> bool:
-    """Return True if `info` is about a mailbox whose replicas have not chosen a leader yet."""
+    """Return whether JetStream's consumer `info` shows that its replicas have no leader yet."""
     cluster = info.get("cluster")
     return isinstance(cluster, dict) and "replicas" in cluster and not cluster.get("leader")
 

@@ -33,7 +33,10 @@ _CHAIN = 3
 
 @dataclass(frozen=True, slots=True)
 class Letter:
-    """The plaintext of a mail message. `hello` is the greeting that would start a link."""
+    """The plaintext of a message that a broker stores for an offline node.
+
+    `hello` is the HELLO message that the sender would send first on a live connection.
+    """
 
     hello: bytes
     envelopes: tuple[bytes, ...] = ()
@@ -62,7 +65,10 @@ class Letter:
         return cls(hello, envelopes, chain)
 
     def room_bytes(self, payload_bytes_max: int) -> int:
-        """Return how many more envelope bytes fit, given the broker's payload limit."""
+        """Return how many bytes can be added before this mail message, encrypted, is too large.
+
+        `payload_bytes_max` is the broker's message size limit.
+        """
         longer_array = 1
         used = _NOISE_BYTES + len(self.encode()) + longer_array
         return min(payload_bytes_max, LETTER_BYTES_MAX) - used
@@ -77,7 +83,7 @@ class LetterCipher:
         self._network = network
 
     def encrypt(self, letter: Letter, *, receiver: bytes, ephemeral_secret: bytes) -> bytes:
-        """Return the bytes to post; `ephemeral_secret` must be 32 fresh random bytes."""
+        """Encrypt a mail message for `receiver`. `ephemeral_secret` must be 32 new random bytes."""
         return Handshake(
             X,
             initiator=True,

@@ -26,17 +26,19 @@ GRANT_LOOKS_PER_SOURCE_MAX: Final = 4  # burst, then one per second; not for loo
 
 
 def source_of(host: str) -> str | None:
-    """Return the source that limits apply to: an IPv4 address or IPv6 /64; None for loopback.
+    """Return the key under which connections from `host` are rate-limited, or None for loopback.
 
-    A relayed connection counts for the relaying peer, or for its broker.
+    That is its IPv4 address or IPv6 /64 network. A relayed connection counts against the peer or
+    broker that relays it.
     """
     return _network_of(host, ipv6_prefix=64)
 
 
 def site_of(host: str) -> str | None:
-    """Return the source to use when limiting log lines and pending peers.
+    """Return the key under which log lines and trust requests from `host` are limited.
 
-    Like `source_of`, but uses an IPv6 /48, which a single customer can be assigned (RFC 6177).
+    Like `source_of`, but groups IPv6 addresses by /48, since one customer can own that many (RFC
+    6177).
     """
     return _network_of(host, ipv6_prefix=48)
 
@@ -55,7 +57,7 @@ def _network_of(host: str, *, ipv6_prefix: int) -> str | None:
 
 
 class SourceBudgets:
-    """A token bucket per source, with LRU eviction."""
+    """A token bucket rate limiter for each remote source, evicting the least recently used."""
 
     def __init__(self, *, burst: float, per_s: float) -> None:
         self._burst = burst
@@ -84,7 +86,10 @@ class _HalfOpen:
 
 @dataclass(frozen=True, slots=True)
 class Admitted:
-    """An admitted connection. `dropped` is the ticket of a connection to evict for it, if any."""
+    """The decision to let an incoming connection start its handshake.
+
+    `ticket` identifies it. `dropped` identifies another connection to close to make room, if any.
+    """
 
     ticket: int
     dropped: int | None = None
@@ -122,7 +127,7 @@ class HalfOpen:
             self._open[ticket].has_message_1 = True
 
     def leave(self, ticket: int) -> None:
-        """Remove the connection, since its handshake has ended."""
+        """Stop tracking the connection with the ID `ticket`, because its handshake has ended."""
         self._open.pop(ticket, None)
 
     def _oldest(self) -> int:
@@ -149,7 +154,10 @@ class GrantCheckLimit:
         self._sources = SourceBudgets(burst=GRANT_LOOKS_PER_SOURCE_MAX, per_s=1.0)
 
     def may_look(self, source: str | None, now: float) -> bool:
-        """Consume a token for one grant check, or return False if over the limit."""
+        """Return whether the rate limit allows verifying another signed grant from `source`.
+
+        If so, the check counts against the limit.
+        """
         is_within = source is None or self._sources.take(source, now)
         return is_within and self._all.take(now)
 
@@ -168,7 +176,7 @@ class StrangerLogLimit:
         self._of_sources: Counter[str] = Counter()
 
     def may_write(self, name: bytes | str, now: float, *, source: str | None = None) -> bool:
-        """Return True if the limit allows another line, and count it."""
+        """Return whether the untrusted caller `name` may be logged now. If so, count the line."""
         named_at = self._named.get(name)
         if named_at is not None and now - named_at < NAMED_EVERY_S:
             return False

@@ -142,7 +142,9 @@ class Link:
         return self._why is None
 
     def send(self, message_type: int, body: bytes, *, has_more: bool = False) -> bool:
-        """Queue a message. Return False if its lane is full or the link is closing.
+        """Queue a message for the peer.
+
+        Return False if the queue is full or the link is closing.
 
         With `has_more`, it is batched with other messages from this event loop step.
         """
@@ -156,12 +158,15 @@ class Link:
         return True
 
     def widen(self) -> None:
-        """Enlarge the receive window for sync traffic. The peer must support the WIDEN message."""
+        """Let the peer send more journal sync data before it has to wait for an acknowledgment.
+
+        The peer must support the WIDEN message, which announces the larger flow control window.
+        """
         if self._inbox.widen():
             self._send_transport(pack(WIDEN, b""))
 
     def limit_flight(self, bytes_max: int) -> None:
-        """Cap the sync bytes in flight at `bytes_max`, regardless of the peer's window."""
+        """Send at most `bytes_max` of unacknowledged journal sync data, even if more is allowed."""
         self._outbox.wide_bytes_max = bytes_max
 
     def close(self, why: str, *, send_bye: bool = True) -> None:
@@ -256,10 +261,11 @@ class Link:
                 await self._queued.wait()
 
     def _write_now(self, send_now: Callable[[bytes], int], now: float) -> bool:
-        """Send the first message after a pause without the writer task; return True if all is sent.
+        """Write queued messages directly to an idle connection, bypassing the writer task.
 
-        The writer task sends the rest, and all messages within the next NOW_AGAIN_S. This method
-        never waits, so it cannot be cancelled in the middle of a record.
+        Return True if nothing is left to send. The writer task sends the rest, and all messages
+        within the next NOW_AGAIN_S. This method never waits, so it cannot be cancelled in the
+        middle of a record.
         """
         self._wrote_now_at = now
         record = self._next_record(now)
@@ -285,10 +291,11 @@ class Link:
         self._arrived = []
 
     async def _serve(self) -> None:
-        """Read records and deliver the first lane, handing off the reading if a handler blocks.
+        """Read from the connection, and pass control and task messages to their handler.
 
-        Two tasks run this method, and one of them is always reading. Credit and pings are therefore
-        processed while a handler waits, and a handler that does not wait costs no task switch.
+        Two tasks run this method. If the handler blocks in one, the other takes over reading, so
+        flow control and pings are still processed. A handler that does not block costs no task
+        switch.
         """
         while True:
             while self._is_reading:
@@ -379,9 +386,9 @@ class Link:
         self._queued.wake()
 
     async def _deliver_lane(self, lane: int, on_wait: Callable[[], None]) -> None:
-        """Deliver all received messages in one flow control lane, and credit them to the sender.
+        """Pass all messages in the receive queue `lane` to the handler, and acknowledge them.
 
-        `on_wait` is called if the message handler has to wait.
+        `on_wait` is called if the handler has to wait.
         """
         inbox = self._inbox
         while inbox.queues[lane]:
@@ -412,7 +419,11 @@ class Link:
     async def _deliver_timed(
         self, messages: list[tuple[int, bytes]], on_wait: Callable[[], None]
     ) -> tuple[float, Messages | None]:
-        """Deliver `messages`. Return the CPU time until the first wait, and any unhandled ones."""
+        """Pass `messages` to the handler, and return (CPU time used, messages left unhandled).
+
+        The time is measured only until the handler first blocks, at which point `on_wait` is
+        called.
+        """
         began_s = time.thread_time()
         used_s = 0.0
 
@@ -471,10 +482,10 @@ class Wakeup:
 def noticing(
     awaited: Coroutine[Any, Any, ResultT], on_wait: Callable[[], None]
 ) -> Generator[Any, Any, ResultT]:
-    """Await `awaited` in the current task, and call `on_wait` if it has to wait.
+    """Await `awaited` in the current task, and call `on_wait` if it suspends.
 
-    trio answers every trap with `send`, even for errors, which the waiting code unwraps. So this
-    generator only passes traps and answers through.
+    This generator only forwards values between the coroutine and trio's scheduler. It needs no
+    `throw` handling, because trio delivers even errors with `send`.
     """
     try:
         trap = awaited.send(None)

@@ -407,7 +407,10 @@ class Links:
             self._close(live, why)
 
     def note_epoch(self, peer: bytes, epoch: bytes) -> None:
-        """Record the epoch that identifies `peer`'s current run, to detect a duplicated key."""
+        """Record `epoch`, the random ID that `peer` picks each time it starts.
+
+        If an old ID reappears after a newer one, two running nodes are using the peer's key.
+        """
         if self._refusals.shared_keys.record_epoch(peer, epoch, trio.current_time()):
             did = str(Did(peer))
             failure = key_shared(did)
@@ -423,10 +426,11 @@ class Links:
         return live is not None and live.link.send(message_type, body, has_more=has_more)
 
     def widen(self, peer: bytes, *, has_wide_circuits: bool) -> None:
-        """Enlarge the sync window on the link to `peer`, whose hello announced support for it.
+        """Enlarge the flow control window for journal sync with `peer`, if the network path allows.
 
-        `has_wide_circuits` means that the peer can relay a wide window, and limits itself when its
-        own relay cannot.
+        The peer must have announced support for that. `has_wide_circuits` means that it also
+        supports large windows on relayed connections: it can relay them, and slows down if its own
+        relay cannot.
         """
         live = self._current.get(peer)
         if live is None:
@@ -446,7 +450,10 @@ class Links:
         live.link.widen()
 
     def charge(self, peer: bytes, used_ms: float) -> None:
-        """Charge `peer`'s event loop share for work done outside its link's own accounting."""
+        """Deduct `used_ms` from the event loop time that `peer` may consume.
+
+        Use this for work on the peer's behalf that its connection does not measure itself.
+        """
         self._share_of(peer).charge(used_ms)
 
     def pass_on(self, *, allowed: bool) -> None:
@@ -698,7 +705,7 @@ class Links:
         live.link.close(why, send_bye=self._is_trusted(live.peer))
 
     def _retire(self, live: _LiveLink, why: str) -> None:
-        """Stop using this link and notify the sink, if it is the peer's current link."""
+        """Mark a peer as disconnected and report it, unless `live` is no longer its active link."""
         peer = live.peer
         if self._current.get(peer) is live:
             del self._current[peer]
@@ -736,7 +743,10 @@ class Links:
         await self._run_link(connection, dialled_by_us=True)
 
     def _on_room(self, peer: bytes) -> None:
-        """Offer free link capacity to this node and to relayed circuits, alternating priority."""
+        """Resume sending to `peer`, whose send queue has space again.
+
+        This node's own messages and relayed traffic take turns at going first.
+        """
         self._relay_is_first = not self._relay_is_first
         if self._relay_is_first:
             self._relay.has_room(peer)
@@ -802,5 +812,5 @@ class Links:
 
 
 def _is_use(message_type: int, body: bytes) -> bool:
-    """Return whether a message resets an on-demand link's idle timer."""
+    """Return whether a message counts as activity, which keeps an on-demand connection open."""
     return message_type not in _UPKEEP or (message_type == SYNC and len(body) > _DIGEST_BYTES_MAX)

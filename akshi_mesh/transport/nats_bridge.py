@@ -96,7 +96,10 @@ async def _open_socket(access: BrokerAccess) -> socket.socket:
 
 
 class NatsBridge:
-    """A `BrokerConnection`. Its public methods are for trio; the others run in its thread."""
+    """A NATS connection for trio code, backed by an asyncio client in a separate thread.
+
+    Call the public methods from trio. The others run in that thread.
+    """
 
     def __init__(self, access: BrokerAccess, subject: str, *, info_s: float | None) -> None:
         self.url = access.url

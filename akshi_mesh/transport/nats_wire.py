@@ -28,7 +28,10 @@ INFO_S: Final = 0.5  # a server that is silent this long expects TLS first, and 
 
 
 class LateInfo(BrokerLost):
-    """The TLS-first attempt failed, so the server was probably just slow to send INFO."""
+    """A NATS server sent no INFO greeting in time, and starting TLS without it failed too.
+
+    The server was probably just slow, and does not expect TLS first.
+    """
 
 
 class NatsWire(Transport):
@@ -188,7 +191,7 @@ class NatsWire(Transport):
         return line + end
 
     async def drain(self) -> None:
-        """Do nothing: the link windows and UNSENT_BYTES_MAX already bound the write buffer."""
+        """Do nothing, because flow control and UNSENT_BYTES_MAX already limit the write buffer."""
 
     def close(self) -> None:
         self._writer.transport.abort()

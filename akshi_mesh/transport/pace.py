@@ -57,18 +57,19 @@ class Pace:
         return now >= self._measured_at + pause_s
 
     def begin_measuring(self, now: float) -> int:
-        """Start measuring the round trip on a drained path, and return the new in-flight limit.
+        """Start a round-trip time measurement, and return the new limit on unacknowledged bytes.
 
-        The limit is roughly halved, because the whole window will be sent in one burst.
+        Call this once earlier data has left the network's buffers. The limit is roughly halved,
+        because sending then resumes in one burst.
         """
         self._is_measuring = True
         return self._limit(since=now - (self._round_trip_s or 0))
 
     def pong(self, round_trip_s: float, now: float, *, behind_bytes: int, silence_s: float) -> None:
-        """Update the round-trip estimate from a pong.
+        """Update the estimated round-trip time after a ping was answered in `round_trip_s`.
 
-        `behind_bytes` is how much data arrived since the ping, and `silence_s` the longest gap in
-        it.
+        `behind_bytes` is how much other data arrived while waiting for the answer, which may have
+        delayed it. `silence_s` is the longest time in that wait during which nothing arrived.
         """
         known_s = self._round_trip_s
         is_exact = self._is_measuring

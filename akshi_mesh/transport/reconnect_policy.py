@@ -130,7 +130,10 @@ class NeighboursChanged:
 
 @dataclass(frozen=True, slots=True)
 class Dial:
-    """Effect: try the addresses, then relays. Report LinkOpened or DialEnded."""
+    """An instruction to connect to a peer, at its addresses or else through a relay.
+
+    The caller reports the outcome to `ReconnectPolicy` as `LinkOpened` or `DialEnded`.
+    """
 
     peer: bytes
     addresses: tuple[Address, ...]
@@ -138,14 +141,14 @@ class Dial:
 
 @dataclass(frozen=True, slots=True)
 class CancelDial:
-    """Effect: cancel the dial. Report nothing."""
+    """An instruction to cancel the connection attempt to a peer. No event is expected in reply."""
 
     peer: bytes
 
 
 @dataclass(frozen=True, slots=True)
 class Adopt:
-    """Effect: use this link for the peer from now on."""
+    """An instruction from `ReconnectPolicy` to make `link` the peer's active connection."""
 
     peer: bytes
     link: int
@@ -153,7 +156,7 @@ class Adopt:
 
 @dataclass(frozen=True, slots=True)
 class CloseLink:
-    """Effect: close this link."""
+    """An instruction from `ReconnectPolicy` to close the connection numbered `link`."""
 
     link: int
     why: str
@@ -216,7 +219,10 @@ class ReconnectPolicy:
 
     @property
     def deadline(self) -> float:
-        """Return the time at which to call `wake`, on the clock of `now`; ``inf`` if never."""
+        """Return the time at which `wake` must next be called, or ``inf`` if nothing is scheduled.
+
+        It is on the same clock as the `now` arguments of the other methods.
+        """
         while self._plan:
             at, _, key = self._plan[0]
             if key in self._peers and self._peers[key].dial_at == at:
@@ -432,7 +438,7 @@ class ReconnectPolicy:
             self._plan_dial(key, now + max(pause_s, pause_min_s))
 
     def _backoff_s(self, peer: _Peer, now: float) -> float:
-        """Return a pause that doubles with each failure, up to a limit."""
+        """Return the seconds to wait before redialing `peer`, using capped exponential backoff."""
         doubled_s = PAUSE_FIRST_S * 2.0 ** min(max(peer.failures - 1, 0), DOUBLINGS_MAX)
         away = len(self._away)
         pause_s = math.inf

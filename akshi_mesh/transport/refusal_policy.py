@@ -33,9 +33,10 @@ class RefusalPolicy:
         self.shared_keys = SharedKeys()
 
     def refusal(self, call: Initiation, linked: Collection[bytes], now: float) -> Refusal | None:
-        """Return the reason to refuse a caller, or None. `linked` are the connected peers.
+        """Return why to refuse the incoming handshake `call`, or None to accept it.
 
-        Anyone can replay a recorded message 1, so this does not charge the peer's rate limit.
+        `linked` are the connected peers. The attempt does not count against the peer's rate limit,
+        because anyone could replay its first handshake message to use up that limit.
         """
         peer = call.key
         if (ban_s := self.banned_for_s(peer, now)) > 0:
@@ -53,7 +54,7 @@ class RefusalPolicy:
         return None
 
     def count_opening(self, peer: bytes, now: float) -> None:
-        """Count a link that `peer` has opened with a complete handshake."""
+        """Count a completed incoming handshake against `peer`'s connection rate limit."""
         self._openings_of(peer, now).charge(1)
 
     def ban(self, peer: bytes, *, until: float) -> None:
@@ -86,7 +87,10 @@ class SharedKeys:
         self._until: dict[bytes, float] = {}
 
     def record_epoch(self, peer: bytes, epoch: bytes, now: float) -> bool:
-        """Record the epoch of a new link; return True if it proves a second running node."""
+        """Record `epoch`, the random ID that `peer` picks each time it starts.
+
+        Return True if an old ID has reappeared, which proves that two running nodes share the key.
+        """
         runs = self._runs.setdefault(peer, [])  # small, since only trusted peers get here
         came_back = epoch in runs[:-1]
         if epoch in runs:

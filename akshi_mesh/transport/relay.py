@@ -57,7 +57,7 @@ class RelayKind(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class Frame:
-    """One relay message."""
+    """One message of the protocol by which a peer relays a connection between two other nodes."""
 
     kind: RelayKind
     circuit: bytes
@@ -77,7 +77,10 @@ class Frame:
 
 
 class RelayStream(trio.abc.Stream):
-    """One end of a relayed circuit. It closes if more than `unread_bytes_max` are buffered."""
+    """One end of a byte stream that a third node relays.
+
+    It closes if more than `unread_bytes_max` received bytes are waiting to be read.
+    """
 
     def __init__(self, relay: "Relay", via: bytes, circuit: bytes) -> None:
         self._relay = relay
@@ -137,7 +140,7 @@ class RelayStream(trio.abc.Stream):
 
 @dataclass(slots=True)
 class _Waiting:
-    """A circuit's outgoing messages that are waiting for link capacity."""
+    """The outgoing messages of one relayed connection that are waiting for send queue space."""
 
     to: bytes = b""  # the target of a waiting OPEN message
     data: bytearray = field(default_factory=bytearray)
@@ -213,7 +216,10 @@ class Relay:
         self._room = Signal()
 
     def open(self, via: bytes, to: bytes) -> RelayStream:
-        """Open a circuit to `to` through `via`. If `to` is not reachable, the stream ends."""
+        """Open a byte stream to the node `to`, relayed by the peer `via`.
+
+        If `via` cannot reach that node, the stream ends.
+        """
         circuit = self._entropy(CIRCUIT_BYTES)
         stream = self._ends[via, circuit] = RelayStream(self, via, circuit)
         self.send_frame(via, Frame(RelayKind.OPEN, circuit, to))
@@ -267,7 +273,10 @@ class Relay:
             self.send_frame(sender, Frame(RelayKind.CLOSE, frame.circuit))
 
     def _is_free(self, sender: bytes, to: bytes, circuit: bytes) -> bool:
-        """Return whether `sender` may open a circuit to `to` with this ID."""
+        """Return whether `sender` may open a relayed connection to `to` with the ID `circuit`.
+
+        `to` must be directly connected, the ID unused, and the connection limits not exceeded.
+        """
         place = (to, circuit)
         sponsor = self._sponsor_of(sender)
         is_known = place in self._passages or place in self._ends
@@ -338,7 +347,7 @@ class Relay:
         self._wake()
 
     def lost(self, peer: bytes) -> None:
-        """End every circuit over the direct link to `peer`, which has closed."""
+        """End every relayed connection that depended on `peer`, which has disconnected."""
         for circuit in self._waiting.pop(peer, ()):
             self._wide.pop((peer, circuit), None)
         for via, circuit in [place for place in self._ends if place[0] == peer]:
@@ -349,10 +358,11 @@ class Relay:
         self._wake()
 
     def _make_room(self, receiver: bytes, circuit: bytes) -> None:
-        """Enforce the per-circuit and pool-wide buffer limits by closing circuits.
+        """Close relayed connections until their buffered data fits the memory limits.
 
-        If the pool is full, close the largest circuit of the receiver that uses the most. A peer
-        that stops reading therefore only loses its own circuits.
+        `circuit` is closed if it exceeds the per-connection limit. While the total is too large,
+        the receiver with the most buffered data loses its largest connection. A peer that stops
+        reading therefore only loses its own connections.
         """
         if len(self._wide[receiver, circuit].data) > WIDE_BYTES_MAX:
             self._break(receiver, circuit)
@@ -367,7 +377,7 @@ class Relay:
         return len(self._wide[place].data) - WAITING_BYTES_MAX
 
     def _break(self, receiver: bytes, circuit: bytes) -> None:
-        """Discard a circuit's data queued for `receiver`, and close the circuit at both ends."""
+        """Abort the relayed connection `circuit` at both ends, dropping its data for `receiver`."""
         waiting = self._wide.pop((receiver, circuit))
         waiting.data.clear()
         waiting.is_over = True

@@ -30,11 +30,14 @@ class Stalls:
             self._counts[peer] = address, 1 + (count if last == address and age_s < STEADY_S else 0)
 
     def forget(self, peer: bytes) -> None:
-        """Reset the stall count for `peer`."""
+        """Reset the count of connections to `peer` that timed out with undelivered messages."""
         self._counts.pop(peer, None)
 
     def failure(self, peer: bytes, *, age_s: float) -> DialFailed | None:
-        """Return an error if `peer` keeps stalling, or None. `age_s` is its current link's age."""
+        """Return an error if connections to `peer` keep timing out with data unsent, else None.
+
+        The error clears once `age_s`, the age of the current connection, reaches STEADY_S.
+        """
         _, count = self._counts.get(peer, ("", 0))
         if count < STALLS_MIN or age_s >= STEADY_S:
             return None

@@ -139,7 +139,10 @@ class NameLookups(trio.abc.HostnameResolver):
 
 
 class TcpStream(FastSocketStream):
-    """A TCP connection. `own_host` is the address of this end; None on loopback, or with a zone."""
+    """A TCP connection to a peer.
+
+    `own_host` is the local IP address, or None if that is loopback or has an IPv6 zone (`%eth0`).
+    """
 
     def __init__(self, stream: trio.SocketStream) -> None:
         stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, True)

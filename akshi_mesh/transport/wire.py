@@ -136,7 +136,7 @@ class Cipher:
 
 
 def lane_of(message_type: int) -> int:
-    """Return the flow control lane for an application message type."""
+    """Return which queue (lane) carries a message type: journal sync, or control and tasks."""
     assert LAST_TRANSPORT_TYPE < message_type <= _LAST_TYPE, "not a type the node sends"
     return SYNC_LANE if message_type >= SYNC else FIRST_LANE
 
@@ -290,11 +290,14 @@ class RecordReader:
 
 
 class SendQueue:
-    """A link's outgoing messages: two credit-limited lanes, preceded by transport messages.
+    """The outgoing messages of a peer connection, ordered by priority.
+
+    Transport messages, such as pings, go first. Two queues (lanes) with separate flow control
+    follow: one for control and task messages, then one for journal sync.
 
     Attributes:
-        pace: the pacer for the sync lane, once its window is widened.
-        wide_bytes_max: the upper limit on that lane's bytes in flight.
+        pace: adapts the limit on unacknowledged sync bytes, once the peer has enlarged its window.
+        wide_bytes_max: the upper bound for that limit.
     """
 
     def __init__(self) -> None:
@@ -311,7 +314,7 @@ class SendQueue:
 
     @property
     def is_waiting(self) -> bool:
-        """Return True if a message is queued, even if there is no credit for it."""
+        """Return whether any message is queued, even if flow control is holding it back."""
         first, sync = self._queues
         return (
             bool(self._transport or first or sync) or max(self._handled) >= CREDIT_THRESHOLD_BYTES
@@ -323,7 +326,7 @@ class SendQueue:
         return any(self._in_flight) or any(self._queued)
 
     def put(self, message_type: int, body: bytes) -> bool:
-        """Queue an application message. Return False if its lane is full."""
+        """Queue an application message. Return False if the queue for its type is full."""
         lane = lane_of(message_type)
         message = pack(message_type, body)
         queued = self._queued[lane] + len(message)
@@ -339,21 +342,22 @@ class SendQueue:
         self._transport.append(message)
 
     def handled(self, lane: int, size: int) -> bool:
-        """Count `size` received bytes as handled.
+        """Record that the node has processed `size` bytes from the receive queue `lane`.
 
-        Return whether to send flow control credit now.
+        Return whether to acknowledge them now, which lets the peer send more.
         """
         self._handled[lane] += size
         return self._handled[lane] >= CREDIT_THRESHOLD_BYTES
 
     def widen(self, round_trip_s: float | None) -> None:
-        """Record that the peer enlarged its flow control window for the sync lane."""
+        """Record that the peer enlarged its flow control window for journal sync messages."""
         self.pace = self.pace or Pace(bytes_min=WINDOW_BYTES, round_trip_s=round_trip_s)
 
     def wants_ping(self, now: float, *, is_pinging: bool) -> bool:
-        """Return whether to send a ping now, in its own record. Call this before each `take`.
+        """Return whether to send a ping now, on its own, to measure the round-trip time.
 
-        If pacing is limiting the sync lane and a measurement is due, the lane is drained first.
+        Call this before each `take`. When a measurement is due, journal sync data is held back
+        until most of it is acknowledged, so that the ping does not wait behind it.
         """
         pace = self.pace
         queue = self._queues[SYNC_LANE]
@@ -370,10 +374,10 @@ class SendQueue:
         return True
 
     def granted(self, lane: int, amount: int, now: float = 0) -> None:
-        """Add the credit that the peer returns.
+        """Record that the peer acknowledged `amount` bytes from the queue `lane`, allowing more.
 
         Raises:
-            MalformedRecord: the credit is higher than the number of sent bytes.
+            MalformedRecord: the peer acknowledged more bytes than were sent.
         """
         self._in_flight[lane] -= amount
         if self._in_flight[lane] < 0:
@@ -385,7 +389,7 @@ class SendQueue:
             self._flight_max[lane] = min(paced, self.wide_bytes_max)
 
     def take(self, budget: int) -> bytes:
-        """Return the messages for the next record, at most `budget` bytes; may be empty."""
+        """Dequeue up to `budget` bytes of messages to encrypt and send together, possibly none."""
         if not self.is_waiting:
             return b""
         out: list[bytes] = []
@@ -430,7 +434,7 @@ class SendQueue:
 
 
 class ReceiveQueue:
-    """The received messages of each lane that are not handled yet."""
+    """A peer's received but unhandled messages, in one queue per traffic class (lane)."""
 
     def __init__(self) -> None:
         self.queues: tuple[deque[tuple[int, bytes]], ...] = tuple(deque() for _ in range(LANES))
@@ -438,16 +442,19 @@ class ReceiveQueue:
         self._windows = [WINDOW_BYTES] * LANES
 
     def widen(self) -> bool:
-        """Enlarge the sync lane's flow control window. Return False if it already was."""
+        """Enlarge the receive window for journal sync messages.
+
+        Return False if already enlarged.
+        """
         before = self._windows[SYNC_LANE]
         self._windows[SYNC_LANE] = WIDE_WINDOW_BYTES
         return before < WIDE_WINDOW_BYTES
 
     def arrived(self, message_type: int, body: bytes) -> int:
-        """Queue a message of the peer and return its lane.
+        """Queue a received message, and return the index of the queue (lane) that holds it.
 
         Raises:
-            MalformedRecord: the peer has exceeded its credit.
+            MalformedRecord: the peer sent more than its flow control window allows.
         """
         lane = lane_of(message_type)
         self._unhandled[lane] += HEADER_BYTES + len(body)
@@ -459,7 +466,7 @@ class ReceiveQueue:
         return lane
 
     def take(self, lane: int, budget: int) -> tuple[list[tuple[int, bytes]], int]:
-        """Return the oldest messages of a lane, about `budget` bytes, and their size."""
+        """Dequeue about `budget` bytes from queue `lane`; return the messages and their size."""
         queue = self.queues[lane]
         size = 0
         messages: list[tuple[int, bytes]] = []
@@ -470,7 +477,7 @@ class ReceiveQueue:
         return messages, size
 
     def put_back(self, lane: int, messages: Sequence[tuple[int, bytes]]) -> int:
-        """Queue messages again, before all others of the lane; return their size."""
+        """Put unhandled messages back at the front of queue `lane`; return their size in bytes."""
         self.queues[lane].extendleft(reversed(messages))
         return sum(HEADER_BYTES + len(body) for _, body in messages)
 

@@ -69,7 +69,7 @@ class Cards:
         self._written = lru_cache(maxsize=256)(self._write)
 
     def response(self, name: str, request: Request) -> Response:
-        """Respond to a request for the card of the agent `name`."""
+        """Respond to an HTTP request for the A2A Agent Card that describes the agent `name`."""
         target = self._exposed(name)
         if target is None:
             return Response(status_code=404)
@@ -102,10 +102,10 @@ class Cards:
     def _write(
         self, name: str, target: str, profile: Profile, is_new: bool
     ) -> tuple[bytes, dict[str, str]]:
-        """Return a signed card and its headers. Unless `is_new`, include the A2A 0.3 fields.
+        """Return the body and HTTP headers of a signed A2A Agent Card.
 
-        A2A 1.0 verifiers drop the 0.3 fields and other verifiers keep them, so both forms are
-        signed.
+        `is_new` selects pure A2A 1.0; otherwise the 0.3 fields are included. Some verifiers drop
+        those fields before checking, so the card is then signed both with and without them.
         """
         url = f"{self._url}/a2a/{name}"
         forms = [agent_card(name, url, target, profile, release=metadata.version("akshi-mesh"))]

@@ -21,7 +21,7 @@ _ID_DIGITS_MAX: Final = 16
 
 
 def task_of(info: TaskInfo) -> Json:
-    """Return the A2A Task of a task, whether it has ended or not."""
+    """Convert the node's record of a task, finished or not, to an A2A protocol Task object."""
     result = info["result"]
     # Use this node's timestamp, because lists are sorted and filtered by it.
     if result is not None:

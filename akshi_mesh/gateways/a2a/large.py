@@ -210,7 +210,10 @@ def _tokens(body: bytearray) -> Iterator[tuple[int, int]]:
 
 
 def _masked(piece: bytearray) -> bytearray:
-    """Replace escaped backslashes and quotes with underscores, preserving offsets."""
+    """Replace escaped backslashes and quotes in a chunk of JSON with two underscores each.
+
+    Every remaining quote then delimits a string, and offsets are unchanged.
+    """
     return piece.replace(rb"\\", b"__").replace(rb"\"", b"__") if b"\\" in piece else piece
 
 

@@ -270,7 +270,11 @@ class A2AServer:
         return await self._events(call, task, sent.history_length, ends_at_question=True)
 
     async def _quick_message(self, call: "_Call", task: TaskInfo) -> Json | None:
-        """Return the agent's plain Message if it arrives quickly, before any progress update."""
+        """Wait briefly for `task` to finish, and return its result as an A2A Message.
+
+        Return None if the client needs a full A2A Task instead, for example because the agent is
+        slow, reports progress or asks a question.
+        """
         if _is_final_or_waiting(task):
             return message_of(task)
         steps: Any = await self._api.call(call.caller, operations.watch, task["id"], pieces=True)

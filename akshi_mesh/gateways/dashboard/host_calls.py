@@ -77,7 +77,10 @@ class ShownCall:
 
 
 def host_calls(lines: Iterable[AuditLine]) -> list[ShownCall]:
-    """Group audit records by host call, ordered by each call's first record."""
+    """Combine audit records into one entry per call that an agent made to the node.
+
+    The entries are ordered by each call's first record.
+    """
     found: dict[tuple[str, int | str], ShownCall] = {}
     for line in lines:
         function = FUNCTIONS.get(line["function"])

@@ -13,7 +13,7 @@ if has("spend", "operations"):
 def unused_pages(
     node: NodeStatus, spent: "SpendInfo | None", *, has_browsers: bool
 ) -> frozenset[str]:
-    """Return the paths of the pages that would be empty."""
+    """Return the URL paths of the dashboard pages that have nothing to show on this node."""
     agents = node["agents"]
     has_peers = bool(node["peers"] or node.get("member"))
     is_used = {

@@ -28,7 +28,10 @@ Parts = Sequence[Mapping[str, Any]]
 
 
 def path_of(target: str, context_id: str = "") -> str:
-    """Return the path of a conversation with the agent at `target`, or of a new one."""
+    """Return the dashboard URL path of a chat with the agent `target`.
+
+    Without a `context_id`, the path opens a new chat.
+    """
     query = f"?c={quote(context_id, '')}" if context_id else ""
     return f"/chat/{quote(target, safe='/:')}{query}"
 
@@ -41,8 +44,9 @@ def number_in(view: View, name: str) -> int:
 
 
 def shown_parts(parts: Parts, address: str) -> dict[str, Any]:
-    """Return a message's data, files and URLs for message.j2. `address` is the download URL
-    prefix.
+    """Return the template variables that list a chat message's JSON data, files and URLs.
+
+    `address` is the prefix of the files' download links.
     """
     files = (
         (_name_of(part), f"{address}part={number}")

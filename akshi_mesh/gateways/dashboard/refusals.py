@@ -60,7 +60,10 @@ class Offer:
 
 
 async def offers_of(view: View, lines: Iterable[AuditLine]) -> list[Offer]:
-    """Suggest rules for the refusals in these audit records, in order and without duplicates."""
+    """Suggest permissions that would allow the refused calls in the audit records `lines`.
+
+    The suggestions are in order and have no duplicates.
+    """
     agents = {agent["name"] for agent in view.node["agents"]}
     found: dict[str, str] = {}
     for line in lines:
@@ -105,7 +108,10 @@ def _for_task(sender: str, task: TaskInfo) -> str:
 
 
 def _commands(why: str, sender: str, agent: str) -> dict[str, str]:
-    """Map the narrowest command that fixes a refusal to a broader alternative, if there is one."""
+    """Return CLI commands that grant the permission that the error text `why` says is missing.
+
+    The result is {narrowest command: broader alternative or ""}, or empty if no command helps.
+    """
     sender = fleet_line_in(why) or sender
     missing = missing_trust_in(why, sender)
     if narrow := trust_command(missing, sender, agent, for_one_call=True):

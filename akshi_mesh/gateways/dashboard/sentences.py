@@ -138,7 +138,7 @@ def sentence(line: AuditLine, names: Mapping[str, str]) -> str:
 
 
 def server_of(line: AuditLine) -> str:
-    """Return the MCP server that a tool change refers to, or an empty string for other records."""
+    """Return the MCP server named in an audit record about changed tools, or "" for any other."""
     is_tool = (line["event"], line["function"]) == ("trust", "mcp.call-tool")
     return line["detail"].partition("/")[0] if is_tool else ""
 

@@ -201,7 +201,10 @@ class Dashboard:
         self._pages = frozenset(route.path for route, _ in ROUTES if "GET" in (route.methods or ()))
 
     def pairing_link(self, name: str | None, *, is_limited: bool) -> DashboardLink:
-        """Return a new login link that pairs a browser, so that it stays logged in."""
+        """Return a login URL after which the browser stays logged in, under the given `name`.
+
+        With `is_limited`, the browser may use only chat and approvals.
+        """
         return self.link(NewPairing(name, is_limited))
 
     def link(self, pairing: NewPairing | None = None) -> DashboardLink:

@@ -52,9 +52,9 @@ class TaskWork:
 
 
 def fold_downloads(calls: Sequence[ShownCall]) -> tuple[list[ShownCall], Downloads | None]:
-    """Split calls into (other calls, downloads).
+    """Separate an agent's HTTP downloads from its other calls, to show them as one summary.
 
-    Fewer than FOLDED_MIN downloads are not split off.
+    Return (other calls, summary). With fewer than FOLDED_MIN downloads, return all calls and None.
     """
     found = list(filter(_is_download, calls))
     if len(found) < FOLDED_MIN:
@@ -117,7 +117,7 @@ async def _calls_of(view: View, turns: Sequence[Turn]) -> dict[str, list[ShownCa
 
 
 def _is_tool(call: ShownCall) -> bool:
-    """Return whether to list a call as tool use.
+    """Return whether an agent's call belongs in the chat's list of tools used.
 
     Calls awaiting approval are displayed separately.
     """

@@ -72,7 +72,7 @@ def capability(text: str) -> str:
 
 
 def writer(name: str) -> str:
-    """Return who wrote an entry: this node is `you`, and its agents have their own names.
+    """Return the display name of a journal entry's author.
 
     >>> writer("self"), writer("self/clerk"), writer("bob/clerk")
     ('you', 'clerk', 'bob/clerk')
@@ -96,9 +96,9 @@ def reason(why: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class ActivityLine:
-    """A line of recent activity, displayed as "`agent` `did` `rest`: `why`".
+    """One sentence in the dashboard's list of recent activity.
 
-    `did` is a verb phrase.
+    It reads "{agent} {did} {rest}: {why}", where `did` is a verb phrase, not an identifier.
     """
 
     at_ms: int
@@ -146,7 +146,7 @@ def change_in_words(line: AuditLine, names: Mapping[str, str]) -> str:
 
 
 def _deployed(line: AuditLine, names: Mapping[str, str]) -> ActivityLine | None:
-    """Describe a deployment step, or return None for an intermediate step."""
+    """Describe an audit record about deploying an agent. Return None for an intermediate step."""
     code = line["code"]
     facts = line["facts"]
     if code not in _DEPLOYED:
@@ -171,13 +171,16 @@ def happenings(lines: Sequence[AuditLine], names: Mapping[str, str]) -> list[Act
 
 
 def _about_tools(line: AuditLine) -> tuple[str, str, str]:
-    """Return a key that groups the records of a single change to a server's tools."""
+    """Return a key for grouping the audit records of one change to an MCP server's tools."""
     is_adding = line["code"] in ("pinned", "reads", "writes")
     return line["agent"], server_of(line), "" if is_adding else line["code"]
 
 
 def happening(line: AuditLine, names: Mapping[str, str]) -> ActivityLine | None:
-    """Describe an audit record, or return None if it is redundant. `names` maps DIDs to names."""
+    """Describe an audit record for the recent activity list, or return None to omit it.
+
+    `names` maps DIDs to node names.
+    """
     event = line["event"]
     agent = line["agent"]
     code = line["code"]

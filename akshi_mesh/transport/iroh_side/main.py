@@ -124,10 +124,10 @@ class _Carrier:
                 _tell(IrohFrame.CALL, number, key)
 
     def _key_of(self, source: Any) -> bytes | None:
-        """Identify a caller by the relay's report, or by who last used its direct address.
+        """Return the public key behind an incoming connection from `source`, or None if unknown.
 
-        The second case is needed because iroh bypasses the relay for new connections while it knows
-        a direct path.
+        A relay reports the key. But iroh bypasses the relay while it knows a direct path, so an IP
+        address is attributed to the peer that last used it.
         """
         if source.is_relay():
             return bytes(source.endpoint_id.to_bytes())

@@ -159,7 +159,10 @@ def _rights(rights: operations.AgentCaps, info: AgentInfo) -> list[dict[str, Any
 
 
 def _grants(name: str, covers: list[str]) -> list[tuple[str, str]]:
-    """Return a capability's revocable grants as (label, argument for `agents deny`) pairs."""
+    """Return (label, `agents deny` argument) for each revocable part of an agent's capability.
+
+    `covers` lists what the capability `name` gives access to, such as URLs or directories.
+    """
     if name in BLANKS and len(covers) > 1:
         return [(target, f"{name}:{target}") for target in covers]
     return [(", ".join(covers), name)]
@@ -210,7 +213,7 @@ async def change(view: View) -> Response:
 
 
 async def approve(view: View) -> Response:
-    """Approve the build that the page displayed, identified by its CID."""
+    """Approve an agent's changed code. The form's content hash (CID) names the reviewed build."""
     name = view.path["name"]
     cid = view.form.get("cid", "")
     if not cid:

@@ -47,7 +47,7 @@ HASH_CHARS_MIN: Final = 40  # longer hashes are abbreviated on the page, but not
 
 
 async def audit(view: View) -> Response:
-    """Show the newest matching records, with a link to continue the search."""
+    """Show the newest audit records that match the page's filters, with a link to older ones."""
     filters = _filters(view)
     extent = await view.call(operations.extent)
     given = re.fullmatch(r"[0-9]{1,15}", view.query.get("before", ""))

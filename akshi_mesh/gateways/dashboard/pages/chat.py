@@ -199,7 +199,10 @@ def _without_repeated_refusals(
 
 
 async def _last_diff(view: View, turns: Sequence[Turn]) -> tuple[str, Diff | None]:
-    """Return the message key and diff of the latest patch, which includes all earlier changes."""
+    """Return the ID of the last chat answer that contains a patch, and the parsed patch.
+
+    Patches are cumulative, so earlier ones are not needed. Return ("", None) if there is none.
+    """
     answers = (turn for turn in reversed(turns) if turn["kind"] == "answer")
     last = next(
         (answer for answer in answers if any(map(is_patch, answer["message"]["parts"]))), None
@@ -224,9 +227,9 @@ def _state(turn: Turn) -> TaskState:
 
 
 def _messages(turns: Sequence[Turn], target: str, name: str) -> list[dict[str, Any]]:
-    """Return the template variables for each message.
+    """Return the template variables for each message of the chat `name` with the agent `target`.
 
-    `end` labels a task that ended with no result.
+    If a task ended without a result, the `end` variable of its last message names the final state.
     """
     last = {turn["task_id"]: turn for turn in turns}
     messages = []
@@ -265,7 +268,10 @@ async def live(view: View) -> Response:
 
 
 async def _written(view: View, task_id: str, mark: str) -> AsyncGenerator[bytes, None]:
-    """Yield the streamed text as HTML each time it grows, until the task's `mark` changes."""
+    """Yield a running task's output as JSON-encoded HTML each time it grows.
+
+    `mark` is a hash of the task state that the page shows. The stream ends once it is outdated.
+    """
     to_html: Callable[..., str] = view.templates.filters["markdown"]
     end_s = trio.current_time() + LIVE_S
     text = ""
@@ -289,7 +295,7 @@ async def _written(view: View, task_id: str, mark: str) -> AsyncGenerator[bytes,
 
 
 async def send(view: View) -> Response:
-    """Send a new task, or a reply to the displayed question."""
+    """Submit the chat form as a new task, or as the reply to the agent's open question."""
     form = view.form
     target = _target(view)
     text = form.get("text", "").replace("\r\n", "\n")

@@ -32,8 +32,9 @@ async def labels(view: View) -> Response:
 
 
 def _tool_of(line: str) -> str:
-    """Describe the tool in an allow rule, or return an empty string if the rule is not for a
-    tool.
+    """Describe the MCP tool in a rule such as ``call-tool SERVER/TOOL``, for display.
+
+    Return an empty string for any other kind of rule.
     """
     act, _, rest = line.partition(" ")
     server, _, tool = rest.partition(" ")[0].partition("/")
@@ -41,7 +42,10 @@ def _tool_of(line: str) -> str:
 
 
 async def change(view: View) -> Response:
-    """Apply one change to an agent's labels. The form's `value` is the affected source or rule."""
+    """Handle a form that changes an agent's data flow rules ("labels").
+
+    The form's `value` is the data source to trust, or the entry to remove.
+    """
     name = view.path["name"]
     value = view.form.get("value", "")
     match view.path["change"]:

@@ -50,9 +50,10 @@ async def _without_budget(view: View, routes: "list[RouteInfo]") -> list[str]:
 
 
 async def new(view: View, **step: Any) -> Response:
-    """Show the form for adding a model.
+    """Show the multi-step form for adding a language model.
 
-    `step` supplies models to choose from or prices to confirm.
+    `step` has extra template variables for later steps: models to choose from, or prices to
+    confirm.
     """
     shown = {"offered": None, "prices": None, "seen": view.typed("seen"), **step}
     return view.page("model_new.j2", providers=PROVIDERS, has_key=_has_key(view), **shown)
@@ -95,7 +96,10 @@ async def add(view: View) -> Response:
 
 
 def _key(view: View, address: str) -> str | None:
-    """Return the API key entered in this step, or in an earlier step for the same address."""
+    """Return the API key for the model server at `address` from the "add model" form, or None.
+
+    The key is kept in the browser's session, so that later steps of the form need not ask again.
+    """
     keys = view.session.keys
     key = view.typed("key") or (keys.get(address) if "has_key" in view.form else None)
     keys.clear()

@@ -77,7 +77,10 @@ async def _shown(view: View, key: str, *, is_own: bool) -> Response:
 
 
 def _wanted(rights: Sequence[str]) -> list[tuple[str, tuple[str, str] | None]]:
-    """Return each permission that the form can grant, with an input field if it needs a target."""
+    """Return the form rows for the permissions that an agent package requests.
+
+    A permission that needs a target, such as a URL, gets an input field.
+    """
     return [(right, BLANKS.get(right)) for right in rights if right != "mcp"]
 
 
@@ -86,7 +89,7 @@ def _is_other_signer(preview: PackagePreview) -> bool:
 
 
 def _rights(view: View) -> list[str]:
-    """Return the permissions that the user selected or entered a target for."""
+    """Read the permissions that the user granted to an agent package from the submitted form."""
     typed = [f"{name}:{target}" for name in BLANKS for target in view.lines(name)]
     return [*view.form.getlist("allow"), *typed]
 

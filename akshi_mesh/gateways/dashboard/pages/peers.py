@@ -261,7 +261,7 @@ async def ignore(view: View) -> Response:
 
 
 async def accept_journal(view: View) -> Response:
-    """Share a journal that a peer offers."""
+    """Accept a peer's offer to sync one of its journals with this node."""
     did = view.path["did"]
     journal = view.form.get("journal", "")
     await view.call(journal_operations.accept, journal, peer=did)

@@ -55,7 +55,10 @@ def took(ms: int) -> str:
 
 
 def row(task: TaskInfo, names: dict[str, str], asking: set[str]) -> dict[str, Any]:
-    """Return the template variables for a task."""
+    """Return the template variables for one row of the task list.
+
+    `names` maps DIDs to node names. `asking` has the IDs of the tasks that await approval.
+    """
     state = TaskState(task["state"])
     kind = _KINDS[state.severity]
     label = state.label
@@ -308,10 +311,10 @@ class Timeline:
 def _steps(
     spans: Sequence[TaskSpan], calls: Sequence[ShownCall], began: int, *, has_steps: bool
 ) -> list[LineStep]:
-    """Return host calls and subtasks in chronological order.
+    """Return the table rows of a task's timeline: its agents' calls and subtasks, oldest first.
 
-    If the agent reported steps (`has_steps`), progress calls are omitted and downloads are
-    collapsed into one row.
+    Times are relative to `began`. If the agent reported its own progress steps (`has_steps`),
+    progress calls are omitted and downloads are collapsed into one row.
     """
     agents = {
         span.id: span.agent if span.node == "self" else f"{span.agent} on {span.node}"

@@ -26,7 +26,7 @@ async def tools(view: View) -> Response:
 
 
 async def new(view: View) -> Response:
-    """Show the form for adding a server. After an error, any API keys entered are masked."""
+    """Show the form for adding an MCP server. After an error, any API keys entered are masked."""
     fields = dict(view.form)
     problem = view.problem
     if problem is not None:

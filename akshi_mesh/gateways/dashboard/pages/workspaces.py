@@ -15,7 +15,7 @@ MEASURE_S: Final = 1.0  # if measuring takes longer, the size appears on a later
 
 
 async def workspaces_of(view: View, agent: str) -> list[dict[str, Any]]:
-    """Return a row for each workspace of `agent`."""
+    """Return a table row for each of the agent's workspaces (git working copies)."""
     if not has("workspace", "operations"):
         return []
     found = await view.call(operations.list_, agent, measure_s=MEASURE_S)
