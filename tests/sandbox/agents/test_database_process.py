@@ -37,7 +37,7 @@ def test_read_reply_tells_values_failures_and_losses_apart() -> None:
     with pytest.raises(ActFailed, match="why") as failed:
         read_reply(cbor2.dumps([SqlOutcome.FAILED, "invalid", "why"]))
     assert failed.value.code is FaultCode.INVALID
-    with pytest.raises(ChangesLost, match="is lost: why"):
+    with pytest.raises(ChangesLost, match="were lost: why"):
         read_reply(cbor2.dumps([SqlOutcome.LOST, "budget-exceeded", "why"]))
     for nonsense in ([], [0, "", 1, 2], [1, "no-code", "why"], [2, "invalid", 7], {1: 2}, 1.5):
         with pytest.raises(ProtocolBroken):
