@@ -11,9 +11,8 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Final, Literal
 
+from akshi_mesh.feature import has
 from akshi_mesh.features.agents.recipes import folder_of
-from akshi_mesh.features.mcp.adding.steps import server_data_folder, servers_folder
-from akshi_mesh.features.service.commands import unit_path
 from akshi_mesh.process.home import Home, shared_cache
 from identity.files import NODE_KEY
 
@@ -36,20 +35,20 @@ class FootprintItem:
 
 def footprint(home: Home, config: Path | None, *, delete_data: bool) -> list[FootprintItem]:
     """List the files that `uninstall` removes, in order, followed by those that it keeps."""
-    config_text, agents = _read_config(config or home.last_config() or home.config_path)
+    kinds: dict[Path, str] = {}
+    if has("service", "commands"):
+        from akshi_mesh.features.service.commands import unit_path
+
+        kinds[unit_path(home)] = "service"
     cache = shared_cache(os.environ)
     # The cache contains the default home if XDG_CACHE_HOME and XDG_DATA_HOME are the same.
     holds_node = any(_is_node(Home(path.parent)) for path in cache.rglob(home.security.name))
-    kinds = {unit_path(home): "service", cache: _FOREIGN if holds_node else "cache"}
-    for path in _children(servers_folder() / "packages"):
-        kinds[path] = "MCP environment" if f"/{path.name}/" in config_text else _FOREIGN
+    kinds[cache] = _FOREIGN if holds_node else "cache"
     for path in _children(folder_of(home, "").parent):
         agent = path.name.rpartition("-")[0]
         kinds[path] = "coding agent" if path == folder_of(home, agent) else _FOREIGN
-    for path in _children(servers_folder() / "data"):
-        server = path.name.rpartition("-")[0]
-        is_ours = any(path == server_data_folder(home, agent, server) for agent in agents)
-        kinds[path] = "data" if is_ours else _FOREIGN
+    if has("mcp", "service"):
+        kinds |= _mcp_files(home, config or home.last_config() or home.config_path)
     if _is_node(home):
         kinds |= _home_contents(home) if delete_data else {home.path: "data"}
         # The keys go last, so that an interrupted run still finds a node when it is repeated.
@@ -66,9 +65,27 @@ def footprint(home: Home, config: Path | None, *, delete_data: bool) -> list[Foo
 
 def containers(home: Home) -> list[Path]:
     """Return the directories that `uninstall` removes once they are empty, innermost first."""
-    servers = servers_folder()
-    shared = [servers / "packages", servers / "data", servers, folder_of(home, "").parent]
+    shared = [folder_of(home, "").parent]
+    if has("mcp", "service"):
+        from akshi_mesh.features.mcp.adding.steps import servers_folder
+
+        servers = servers_folder()
+        shared += [servers / "packages", servers / "data", servers]
     return [*shared, home.databases_path, home.path] if _is_node(home) else shared
+
+
+def _mcp_files(home: Home, config: Path) -> dict[Path, str]:
+    from akshi_mesh.features.mcp.adding.steps import server_data_folder, servers_folder
+
+    config_text, agents = _read_config(config)
+    kinds = {}
+    for path in _children(servers_folder() / "packages"):
+        kinds[path] = "MCP environment" if f"/{path.name}/" in config_text else _FOREIGN
+    for path in _children(servers_folder() / "data"):
+        server = path.name.rpartition("-")[0]
+        is_ours = any(path == server_data_folder(home, agent, server) for agent in agents)
+        kinds[path] = "data" if is_ours else _FOREIGN
+    return kinds
 
 
 def _is_node(home: Home) -> bool:
