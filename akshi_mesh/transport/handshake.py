@@ -147,7 +147,7 @@ class Handshake:
     def write(self, payload: bytes | Callable[[bytes], bytes]) -> bytes:
         """Return the next message with `payload`, encrypted if a key is established already.
 
-        A payload that depends on the handshake is a function of the handshake hash before it.
+        If `payload` is callable, it receives the current handshake hash and returns the bytes.
 
         Raises:
             HandshakeFailed: the other side's key is of low order.

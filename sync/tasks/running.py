@@ -184,7 +184,7 @@ class RunningTasks:
     def forget(self, task_id: bytes) -> None:
         """Delete a finished task's replay state.
 
-        If it has many recorded calls, later calls to `free` delete the rest in batches.
+        Only the first batch of recorded host calls is deleted now. `free` deletes the others.
         """
         self.release(task_id)
         self._db.execute(

@@ -91,9 +91,10 @@ class WordRanking:
         )
 
     def fit(self, passage: Passage, *, with_earlier: bool) -> Fit:
-        """Measure how well `passage` covers the words of the question, or of one of its sentences.
+        """Measure how well `passage` covers the question's words.
 
-        The best match counts. With `with_earlier`, the words of earlier questions are also tried.
+        The result is the best fit among the whole question, each sentence that contains a
+        top-weighted word and, if `with_earlier`, the earlier questions.
         """
         asked = [word for word in self._words if not word.is_small]
         most = max((word.weight for word in asked if word.sentence >= 0), default=0.0)

@@ -180,7 +180,10 @@ class Attempts:
         return len(self._ongoing)
 
     def _note_start(self, attempt: StartAttempt) -> None:
-        """If a worker is ready, mark the task as running now, which saves a separate commit."""
+        """Mark the task as running now, to save a separate commit.
+
+        This is only done if a worker is ready and no task is suspected of causing a crash.
+        """
         if self.supervisor.is_ready(attempt.agent) and not self.running.suspects:
             self.running.began(attempt.task_id)
             self._begun.add(attempt.task_id)
@@ -800,7 +803,7 @@ class EntrySearch(Protocol):
 
 @dataclass(eq=False, repr=False)
 class JournalAdapter:
-    """Gives each agent access to the journal that has its name (the node's `JournalPort`).
+    """Lets each agent read and write the journal named after it. Implements `JournalPort`.
 
     `keys` contains each agent's key for signing entries. `fetch` pulls a journal from the fleet.
     """
