@@ -501,7 +501,9 @@ class _Requests:
         blob = blob_at(part.get("url"))
         if blob is None:
             if "url" in part:
-                raise UsageError("this part only refers to a URL; the node does not fetch it")
+                raise UsageError(
+                    "this message part only refers to a URL; the node does not fetch it"
+                )
             if "raw" in part:
                 return base64.b64decode(part["raw"])
             return str(part["text"] if "text" in part else json.dumps(part["data"])).encode()

@@ -18,7 +18,10 @@ def with_results(page: str, results: Mapping[str, float], machine: str) -> str:
         ValueError: The table's rows do not match the keys of `results`.
     """
     if differing := set(_ROW.findall(page)) ^ set(results):
-        raise ValueError(f"the table and the run differ in {', '.join(sorted(differing))}")
+        raise ValueError(
+            "the benchmark table and this run's list of measurements differ in "
+            f"{', '.join(sorted(differing))}"
+        )
     page = _ROW.sub(lambda row: f"| `{row['key']}` | {_rounded(results[row['key']])} |", page)
     return _MEASURED.sub(lambda _: f"Measured in one run on {machine}.", page, count=1)
 

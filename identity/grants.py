@@ -227,9 +227,11 @@ def _split(data: bytes) -> list[bytes]:
     except Malformed as failure:
         raise Malformed("grant", failure.why) from failure
     if type(parts) is not list or not 0 < len(parts) <= LINKS_MAX:
-        raise Malformed("grant", f"expected an array of 1 to {LINKS_MAX} links")
+        raise Malformed(
+            "grant", f"expected an array of 1 to {LINKS_MAX} links as the delegation chain"
+        )
     if any(type(part) is not bytes for part in parts):
-        raise Malformed("grant", "each link must be a byte string")
+        raise Malformed("grant", "each link of the delegation chain must be a byte string")
     return parts
 
 
@@ -267,7 +269,9 @@ def _open_link(
         ) from failure
     body = _GrantBody.decode(opened.body)
     if body.depth != depth:
-        raise Malformed("grant", f"link {depth} declares the wrong depth")
+        raise Malformed(
+            "grant", f"link {depth} declares the wrong depth for its place in the delegation chain"
+        )
     assert opened.expires_ms is not None, "a grant must expire"
     link = GrantHop(opened.id, opened.author, holder, body.rights, body.scope, opened.expires_ms)
     if opened.in_reply_to != (parent.id if parent else None):

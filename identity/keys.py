@@ -117,7 +117,7 @@ class SigningKey:
 
     def __init__(self, seed: bytes) -> None:
         if type(seed) is not bytes or len(seed) != SEED_BYTES:
-            raise MalformedKey("a seed must be 32 bytes")
+            raise MalformedKey("a signing key's seed must be 32 bytes")
         self.seed = seed
         self.public_key, self._secret = sodium.crypto_sign_seed_keypair(seed)
 
@@ -159,7 +159,9 @@ class SigningKey:
             MalformedKey: `name` is not a string, or `generation` is negative.
         """
         if type(name) is not str or type(generation) is not int or generation < 0:
-            raise MalformedKey("an agent's key needs a name and a generation")
+            raise MalformedKey(
+                "deriving an agent's key needs a name and a generation (a key version of 0 or more)"
+            )
         seed = hashlib.blake2b(
             cbor.dumps([name, generation]), digest_size=SEED_BYTES, key=self.seed, person=_AGENT_KEY
         )

@@ -393,7 +393,7 @@ def _split(data: bytes, bytes_max: int) -> tuple[bytes, bytes]:
     match parts:
         case [bytes(first), bytes(second)]:
             return first, second
-    raise Malformed(_FORMAT, "expected an array of two byte strings")
+    raise Malformed(_FORMAT, "expected an array of two byte strings as the signature chain")
 
 
 def _unopened(part: bytes, kind: Kind) -> envelope.Unopened:

@@ -336,7 +336,10 @@ class TrustStore:
         if type(document.get("version")) is int:
             check_format("security/trust.json", document["version"], newest=VERSION_MAX)
         if set(document) - {"fleets"} != {"version", "trusted", "revoked", "accepted_forks"}:
-            raise Malformed("trust", "expected version, trusted, revoked and accepted_forks")
+            raise Malformed(
+                "trust",
+                "expected version, trusted, revoked and accepted_forks as the top-level keys",
+            )
         if type(document["version"]) is not int or document["version"] < 1:
             raise Malformed("trust", f"expected a version from 1 to {VERSION_MAX}")
         if type(document["trusted"]) is not list:

@@ -454,7 +454,8 @@ class SyncEngine:
         if kind not in _DIRECT or author != peer:
             raise Malformed(
                 "envelope",
-                f"a {kind.value} from another author, or of a kind that is not sent directly",
+                f"the peer sent a {kind.value} from another author, or of a kind that is not "
+                "sent directly between nodes",
             )
         try:
             opened = envelope.open_envelope(
@@ -520,7 +521,9 @@ class SyncEngine:
         unopened = envelope.unopened(data)
         kind, author = unopened.header
         if kind not in _BY_MAIL or author != peer or needs_link(data):
-            raise Malformed("envelope", f"this {kind.value} cannot be sent by mail")
+            raise Malformed(
+                "envelope", f"this {kind.value} cannot be sent by mail (through a broker's mailbox)"
+            )
         opening = partial(envelope.open_envelope, unopened, network=self._network, me=self.me)
         try:
             opened = opening(now_ms=now.wall_ms)

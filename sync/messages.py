@@ -85,7 +85,11 @@ def unpack_hello(body: bytes) -> Hello:
     fields = cbor.loads(body)
     epoch = fields.get(_EPOCH) if isinstance(fields, dict) else None
     if type(epoch) is not bytes or len(epoch) != EPOCH_BYTES:
-        raise Malformed("cbor", "a hello must have an epoch of 16 bytes")
+        raise Malformed(
+            "cbor",
+            "a peer's hello message must have an epoch of 16 bytes, which identifies its "
+            "current run",
+        )
     assert isinstance(fields, dict)
     newest = fields.get(_ATTESTATIONS, 1)
     release = fields.get(_RELEASE)

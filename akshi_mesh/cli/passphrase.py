@@ -91,7 +91,7 @@ def ask_value(name: str) -> str:
         lines = _typed_value(f"value of {name}: ")
         value = "".join(lines)
         if "".join(_typed_value("once more: ")) != value:
-            raise UsageError("the two values differ")
+            raise UsageError("the two values differ; type the same secret at both prompts")
         if len(lines) > 1:
             output.note(f"joined {len(lines)} wrapped lines into {len(value)} characters")
         return value

@@ -167,7 +167,7 @@ class _NoFleet:
 def _no_pool(tag: str) -> None:
     from akshi_mesh.api.errors import NotFound
 
-    raise NotFound(f"@{tag}: this node has no pools")
+    raise NotFound(f"@{tag}: this node has no pools, so it cannot address a group of nodes by tag")
 
 
 async def _no_model(_agent: str, _name: str) -> ModelTraits:

@@ -226,7 +226,7 @@ def _payment(given: Mapping[str, str]) -> Challenge:
     elif currency in _BASE_UNITS:
         amount = Money(units * _BASE_UNITS[currency], currency.upper())
     else:
-        raise MalformedInput("the currency is not supported")
+        raise MalformedInput("the payment challenge's currency is not supported")
     kept = {name: given[name] for name in (*names, "expires", "opaque") if name in given}
     payee = str(request.get("recipient", given["realm"]))
     return Challenge(PAYMENT, given["method"], amount, payee, guest_json.write(kept))
@@ -251,7 +251,7 @@ def _terms(value: object) -> dict[str, Any]:
     """
     table = _object(value)
     if any(_SPELLED.get(key.casefold(), key) != key for key in table):
-        raise MalformedInput("a payment term has nonstandard capitalization")
+        raise MalformedInput("a field name in the payment challenge has nonstandard capitalization")
     return table
 
 
@@ -290,7 +290,9 @@ def proof_header(challenge: Challenge, proof: str) -> tuple[str, str]:
     match challenge.scheme:
         case "l402":
             if not _PREIMAGE.fullmatch(proof):
-                raise MalformedInput("the preimage must be 64 hexadecimal digits")
+                raise MalformedInput(
+                    "the L402 payment proof (preimage) must be 64 hexadecimal digits"
+                )
             return "Authorization", f"{challenge.opaque}:{proof}"
         case "x402" | "x402-2":
             if not _TOKEN.fullmatch(proof):

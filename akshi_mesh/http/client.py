@@ -185,7 +185,9 @@ class HttpClient:
         except PortRefused as failure:
             raise RequestFailed(f"the proxy: {failure.why}") from failure
         except AuditUnavailable as failure:
-            raise RequestFailed("the proxy: the use of its secret cannot be recorded") from failure
+            raise RequestFailed(
+                "the proxy: the use of its secret cannot be recorded in the audit log"
+            ) from failure
         try:
             status = await connection.tunnel(end, credentials)
             if not 200 <= status < 300:

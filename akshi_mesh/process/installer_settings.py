@@ -83,7 +83,9 @@ def of_cargo() -> list[str]:
     except (OSError, ValueError, AttributeError, TypeError) as failure:
         raise UnusableSettings(f"could not read {path} ({type(failure).__name__})") from failure
     if not index.startswith("sparse+"):
-        raise UnusableSettings(f"the source {name} in {path} is not a sparse index")
+        raise UnusableSettings(
+            f"the Cargo source {name} in {path} is not a sparse index (a sparse+ URL)"
+        )
     return [index.removeprefix("sparse+")]
 
 

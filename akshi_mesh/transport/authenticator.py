@@ -436,7 +436,7 @@ class Authenticator:
         except trio.TooSlowError as failure:
             raise HandshakeFailed("the handshake was too slow") from failure
         if arrived[0][0] != READY:
-            raise MalformedRecord("the first message is not READY")
+            raise MalformedRecord("the first message after the handshake is not READY")
         return initiation, Connection(initiation.key, source, stream, writer, reader, arrived[1:])
 
     def note_turned_away(self, key: bytes, source: str) -> None:
@@ -515,9 +515,13 @@ async def _first_record(
         try:
             data = bytes(await stream.receive_some(_CHUNK_BYTES))
         except trio.BrokenResourceError as failure:
-            raise HandshakeFailed("the connection broke before the first record") from failure
+            raise HandshakeFailed(
+                "the connection broke before the first record arrived to confirm the handshake"
+            ) from failure
         if not data:
-            raise HandshakeFailed("the connection closed before the first record")
+            raise HandshakeFailed(
+                "the connection closed before the first record arrived to confirm the handshake"
+            )
     return arrived
 
 

@@ -219,7 +219,10 @@ class Brokers:
         async def open_stream() -> CircuitStream:
             nonlocal stream
             if broker.connection is None or broker.circuits >= CIRCUITS_MAX:
-                raise NoAddressAnswers(f"{CIRCUITS_MAX} links go through {broker.url} already")
+                raise NoAddressAnswers(
+                    f"{CIRCUITS_MAX} links go through {broker.url} already, which is the "
+                    "limit per broker"
+                )
             here = LinkSubject(self._me, subject_name(peer), secrets.token_hex(NAME_BYTES))
             stream = self._add(broker, broker.connection, here, role=DIALLER)
             return stream

@@ -56,7 +56,9 @@ class Letter:
         found = fields.get(_ENVELOPES)
         chain = fields.get(_CHAIN, b"")
         if type(hello) is not bytes or type(chain) is not bytes or type(found) is not list:
-            raise Malformed("letter", "expected a hello and an array of envelopes")
+            raise Malformed(
+                "letter", "expected a hello message and an array of envelopes in mail from a peer"
+            )
         envelopes = tuple(item for item in found if type(item) is bytes)
         if len(envelopes) != len(found) or len(found) > ENVELOPES_MAX:
             raise Malformed(

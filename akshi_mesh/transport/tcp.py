@@ -183,7 +183,7 @@ async def _connect(address: Address, *, has_small_segments: bool = False) -> Tcp
     except OSError as failure:
         raise _failure(_why(failure), address) from failure
     except UnicodeError as failure:  # the resolver refuses an empty or a long label in this way
-        raise NoAddressAnswers(f"{address}: not a host", hint=_LOOK) from failure
+        raise NoAddressAnswers(f"{address}: not a valid host name", hint=_LOOK) from failure
     return TcpStream(stream)
 
 

@@ -119,7 +119,9 @@ class Cipher:
             HandshakeFailed: `sealed` is not authentic.
         """
         if len(sealed) < TAG_BYTES:  # PyNaCl 1.6.2 would raise ValueError
-            raise HandshakeFailed("a sealed message is too short")
+            raise HandshakeFailed(
+                "an encrypted message is too short to contain its authentication tag"
+            )
         nonce = b"\0\0\0\0" + self._count.to_bytes(8, "little")
         try:
             opened: bytes = crypto_aead_chacha20poly1305_ietf_decrypt(sealed, aad, nonce, self._key)
@@ -179,7 +181,9 @@ def unpack(plaintext: bytes) -> list[tuple[int, bytes]]:
                     f"more than {TRANSPORT_MESSAGES_MAX} transport messages in one record"
                 )
             if message_type == REKEY and end < size_max:
-                raise MalformedRecord("a message follows REKEY in the same record")
+                raise MalformedRecord(
+                    "a message follows REKEY in the same record; the key change must come last"
+                )
         messages.append((message_type, plaintext[begin:end]))
     if not messages:
         raise MalformedRecord("the record contains no message")

@@ -299,7 +299,8 @@ class JournalWriter:
             return
         if self._store.epochs(author) >= EPOCHS_PER_AUTHOR_MAX:
             raise JournalError(
-                f"author {author.hex()} reached the limit of {EPOCHS_PER_AUTHOR_MAX} epochs",
+                f"author {author.hex()} reached the limit of {EPOCHS_PER_AUTHOR_MAX} epochs, "
+                "so it cannot start another journal log",
                 hint="give the agent another name, or create a new node",
             )
 

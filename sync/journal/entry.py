@@ -313,7 +313,7 @@ class _CheckpointBody(Record):
     def check(self) -> None:
         check_name(self.journal)
         if self.previous is not None and self.previous.epoch == self.epoch:
-            raise JournalError("a log cannot be its own predecessor")
+            raise JournalError("a journal log cannot be its own predecessor")
 
 
 @dataclass(frozen=True, slots=True)
@@ -504,7 +504,9 @@ class ForkProof:
         index = proof.index
         before = Frontier(proof.index, proof.before)
         if proof.leaf_one == proof.leaf_two:
-            raise JournalError("the fork proof's leaves are identical")
+            raise JournalError(
+                "the fork proof's leaves are identical, so it shows no conflicting journal entries"
+            )
         for checkpoint, leaf, rights in (
             (one, proof.leaf_one, proof.rights_one),
             (two, proof.leaf_two, proof.rights_two),
@@ -517,6 +519,7 @@ class ForkProof:
                 )
         if one.previous != two.previous:
             raise JournalError(
-                "the previous logs differ, so the fork proof must use the first form"
+                "the checkpoints name different previous logs, so the journal fork proof "
+                "must not include Merkle leaves"
             )
         return cls(one, index, before, False, one.previous, raw)

@@ -117,17 +117,21 @@ class Have(Record):
     @classmethod
     def from_value(cls, value: Any) -> Self:
         if not {1} <= value.keys() <= {1, 2}:
-            raise JournalError("a Have message must have field 1, and may have field 2")
+            raise JournalError(
+                "a journal summary (Have message) must have field 1, and may have field 2"
+            )
         rows = _rows(value[1])
         if 2 not in value:
             return cls(rows, None)
         bounds = value[2]
         if type(bounds) is not bytes or len(bounds) != 2 * LOG_ID_BYTES:
-            raise JournalError("a Have message's bounds must be two log ids")
+            raise JournalError("the bounds of a journal summary (Have message) must be two log ids")
         first = bounds[:LOG_ID_BYTES]
         last = bounds[LOG_ID_BYTES:]
         if first > last or (rows and not first <= rows[0].log <= rows[-1].log <= last):
-            raise JournalError("a Have message's rows are outside their bounds")
+            raise JournalError(
+                "a journal summary (Have message) lists logs outside its declared range"
+            )
         return cls(rows, (first, last))
 
 
@@ -184,13 +188,19 @@ class Entries(Record):
         if total > BATCH_BYTES_MAX:
             raise JournalError(f"{total} bytes of entries are too many for one signature")
         if (self.checkpoint is None) == (self.proof is None):
-            raise JournalError("journal entries need one checkpoint or one proof")
+            raise JournalError(
+                "a message with journal entries must have either a signed checkpoint or a "
+                "proof, but not both"
+            )
         if self.base is not None and self.checkpoint is None:
-            raise JournalError("the message has Merkle peaks without a checkpoint")
+            raise JournalError(
+                "the journal sync message has Merkle peaks without a checkpoint to verify "
+                "them against"
+            )
         if self.checkpoint is not None and not self.entries and self.peaks is None:
-            raise JournalError("the message has a checkpoint without entries")
+            raise JournalError("the journal sync message has a checkpoint without entries")
         if self.end > SIZE_MAX:
-            raise JournalError("a log size is out of range")
+            raise JournalError("a log size is out of range in the journal sync message")
 
 
 @dataclass(frozen=True, slots=True)
@@ -246,14 +256,16 @@ def parse(data: bytes) -> Message:
 
 def _rows(data: object) -> tuple[Row, ...]:
     if type(data) is not bytes or len(data) % ROW_BYTES or len(data) > ROWS_MAX * ROW_BYTES:
-        raise JournalError("the packed rows have an invalid type or length")
+        raise JournalError(
+            "the list of logs in the journal sync message has an invalid type or length"
+        )
     cut = (LOG_ID_BYTES, LOG_ID_BYTES + SIZE_BYTES, ROW_BYTES)
     rows = []
     for at in range(0, len(data), ROW_BYTES):
         row = data[at : at + ROW_BYTES]
         size = int.from_bytes(row[cut[0] : cut[1]])
         if size > SIZE_MAX:
-            raise JournalError("a log size is out of range")
+            raise JournalError("a log size is out of range in the journal sync message")
         rows.append(Row(row[: cut[0]], size, row[cut[1] :]))
     if any(a.log >= b.log for a, b in pairwise(rows)):
         raise JournalError("the journal message's rows are not in order")

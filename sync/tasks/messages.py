@@ -233,12 +233,12 @@ def check_task(body: TaskBody, author: bytes) -> None:
     chain = body.chain
     is_whole = is_begun_by_node(body.chain)
     if len(chain) > HOPS_MAX + is_whole:
-        raise MalformedTask(f"the chain has more than {HOPS_MAX} hops")
+        raise MalformedTask(f"the delegation chain has more than {HOPS_MAX} hops")
     if is_whole and len(chain) < 2:
         raise MalformedTask("the delegation chain contains no agent")
     hops = [_node(chain[0]), *map(_hop, chain[1:])] if is_whole else [_hop(hop) for hop in chain]
     if hops and hops[-1] != author:
-        raise MalformedTask("the last hop in the delegation chain is not the author")
+        raise MalformedTask("the last hop in the delegation chain is not the author of the task")
 
 
 def is_begun_by_node(chain: Sequence[str]) -> bool:
@@ -424,7 +424,7 @@ def _check_message(message: dict[str, Any]) -> None:
 
 def _check_parts(parts: Any) -> None:
     if not 0 < len(_array(parts, "parts")) <= PARTS_MAX:
-        raise MalformedTask(f"expected 1 to {PARTS_MAX} parts")
+        raise MalformedTask(f"expected 1 to {PARTS_MAX} parts in a message or artifact")
     for part in parts:
         content = _object(part, _PART, "part").keys() & _CONTENT
         if len(content) != 1:

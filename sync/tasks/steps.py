@@ -75,14 +75,14 @@ class WorkStep:
         Unknown keys are ignored, and an unknown kind becomes "other".
         """
         if not isinstance(fields, dict):
-            raise MalformedTask("a step is not an object")
+            raise MalformedTask("a progress step is not an object")
         number = fields.get("number", 0)
         code = fields.get("exit_code")
         kind, title, output = (fields.get(key, "") for key in ("kind", "title", "output"))
         if type(number) is not int or not 0 <= number <= _NUMBER_MAX:
-            raise MalformedTask("a step's number is out of range")
+            raise MalformedTask("a progress step's number is out of range")
         if code is not None and (type(code) is not int or abs(code) > _NUMBER_MAX):
-            raise MalformedTask("a step's exit code is out of range")
+            raise MalformedTask("a progress step's exit code is out of range")
         if not (isinstance(title, str) and isinstance(output, str)):
             raise MalformedTask("a step's title and output must be strings")
         if (status := fields.get("status")) not in STATUSES:
@@ -115,7 +115,7 @@ def steps_in(update: str) -> list[WorkStep] | None:
         raise MalformedTask(f"expected an array of at most {UPDATE_STEPS_MAX} steps in the update")
     steps = list(map(WorkStep.read, ours[KEY]))
     if not all(step.number for step in steps):
-        raise MalformedTask("a step has no number")
+        raise MalformedTask("a step has no number in the progress update")
     return steps
 
 
