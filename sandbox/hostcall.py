@@ -375,7 +375,10 @@ def decode(payload: bytes | memoryview) -> Frame:
             case unknown:
                 raise ProtocolBroken("frame", why=f"unknown type {unknown}")
     except (struct.error, IndexError) as malformed:
-        raise ProtocolBroken("frame", why="too short, or contains an unknown code") from malformed
+        raise ProtocolBroken(
+            "frame",
+            why="a message between node and worker is too short, or contains an unknown code",
+        ) from malformed
     return frame
 
 
@@ -417,7 +420,7 @@ def _decode_call(body: memoryview) -> Call:
         received.append(data)
         at += value
     if at != len(body):
-        raise ProtocolBroken("frame", why="bytes after the last argument")
+        raise ProtocolBroken("frame", why="a host call has extra bytes after the last argument")
     return Call(number, function, tuple(arguments), received=tuple(received), is_started=is_started)
 
 

@@ -33,7 +33,9 @@ class Assessment:
                 settings = value.get("while_off", [])
                 if isinstance(settings, list):
                     return cls(reaches, why, tuple(map(str, settings)))
-        raise MalformedInput("an assessment needs 'reaches' and 'why'")
+        raise MalformedInput(
+            "a security advisory's assessment needs 'reaches' (true or false) and 'why' (text)"
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +60,7 @@ class Catalog:
                 try:
                     as_of = date.fromisoformat(day)
                 except ValueError as wrong:
-                    raise MalformedInput("'as_of' is not a date") from wrong
+                    raise MalformedInput("the advisory catalog's 'as_of' is not a date") from wrong
                 assessed = {name: Assessment.parse(entry) for name, entry in assessments.items()}
                 return cls(as_of, source, tuple(read_advisories(records)), assessed)
         raise MalformedInput(

@@ -827,7 +827,10 @@ class WorkerSession(Generic[CallerT]):
     def _start(self, call: Call) -> None:
         assert self.nursery is not None, "the session is running"
         if len(self._started) >= STARTED_MAX:
-            raise ProtocolBroken("worker", why=f"more than {STARTED_MAX} started calls")
+            raise ProtocolBroken(
+                "worker",
+                why=f"the agent has more than {STARTED_MAX} started calls in the background",
+            )
         self.attempt.accept(call)
         function = function_of(call)
         is_outside = function is not None and function.effect is Effect.OUTSIDE
@@ -855,7 +858,10 @@ class WorkerSession(Generic[CallerT]):
         """
         started = self._started.get(number)
         if started is None:
-            raise Nondeterministic(number, why="an earlier attempt started a call here")
+            raise Nondeterministic(
+                number,
+                why="an earlier attempt started a call here, but the replay of the task did not",
+            )
         await started.has_ended.wait()
         if self._failure is not None:
             raise self._failure

@@ -85,7 +85,9 @@ class UseBlob(CallWithoutTarget):
         blobs = context.ports.blobs
         task = context.task
         if blobs is None:
-            raise ActFailed(FaultCode.UNAVAILABLE, "this node stores no blobs")
+            raise ActFailed(
+                FaultCode.UNAVAILABLE, "file transfer is unavailable: this node stores no blobs"
+            )
         context.charge(CALL_MS)
         if self.cid:
             data = blobs.read(task.id, self.cid, offset=self.offset, count=CALL_BYTES_MAX)

@@ -109,7 +109,10 @@ class AskSender(CallWithoutTarget):
         timeout_ms = question.get("timeout_ms")
         is_time = type(timeout_ms) is int and 0 <= timeout_ms <= TIMEOUT_MS_MAX
         if question.keys() - {"parts", "timeout_ms"} or not (timeout_ms is None or is_time):
-            raise MalformedInput(f"expected parts, and a timeout_ms from 0 to {TIMEOUT_MS_MAX}")
+            raise MalformedInput(
+                "a question to the task's sender may only have parts (its content) and a "
+                f"timeout_ms from 0 to {TIMEOUT_MS_MAX}"
+            )
         return cls(guest_json.check_parts(question.get("parts")), True, timeout_ms)
 
     def flow(self, agent: AgentSpec, context: CallContext) -> Flow:  # noqa: ARG002 - override

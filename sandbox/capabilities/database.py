@@ -91,7 +91,7 @@ class ChangeDatabase(_RunSql):
 def _databases(context: CallContext) -> DatabasePort:
     context.charge(THREAD_MS)
     if context.ports.databases is None:
-        raise ActFailed(FaultCode.UNAVAILABLE, "this node keeps no databases")
+        raise ActFailed(FaultCode.UNAVAILABLE, "agent databases are not available on this node")
     return context.ports.databases
 
 

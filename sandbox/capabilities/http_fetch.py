@@ -439,7 +439,7 @@ class Fetch(HostCall):
         if not self.pays:
             return await self._fetch(context)
         if context.ports.spend is None:
-            raise ActFailed(FaultCode.UNAVAILABLE, "this node cannot pay")
+            raise ActFailed(FaultCode.UNAVAILABLE, "payments are not available on this node")
         with context.ports.spend.paying(task_id=context.task.id, number=context.number):
             return await self._fetch(context)
 

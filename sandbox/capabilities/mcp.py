@@ -107,7 +107,7 @@ def fields_of(arguments: dict[str, object]) -> tuple[str, ...]:
     while waiting:
         path, value = waiting.pop()
         if len(path) > FIELD_CHARS_MAX:
-            raise MalformedInput("an argument's key path is too long")
+            raise MalformedInput("a tool argument's key path (its nested keys, joined) is too long")
         if isinstance(value, dict) and value:
             prefix = f"{path}." if path else ""
             waiting += [(prefix + name, below) for name, below in names.of(value)]
@@ -150,7 +150,10 @@ class _Names:
         if not key.isascii():
             self._chars_left -= len(key)
             if self._chars_left < 0:
-                why = f"more than {FOLDED_CHARS_MAX} characters in keys that are not ASCII"
+                why = (
+                    f"the tool arguments have more than {FOLDED_CHARS_MAX} characters in keys "
+                    "that are not ASCII"
+                )
                 raise MalformedInput(why)
         folded = fold(key)
         name = folded if _PLAIN_KEY.fullmatch(folded) else guest_json.write(folded)

@@ -137,7 +137,9 @@ class ReadPartText(CallWithoutTarget):
                 stamp = hashlib.sha256(self.data).hexdigest()
                 return FilePiece(self.data[offset : offset + length], len(self.data), 0, stamp)
             if blobs is None:
-                raise ActFailed(FaultCode.UNAVAILABLE, "this node stores no blobs")
+                raise ActFailed(
+                    FaultCode.UNAVAILABLE, "cannot read the task's file: this node stores no blobs"
+                )
             data = blobs.read(holder, blob.cid, offset=offset, count=length)
             return FilePiece(data, blob.size, 0, blob.cid)
 
@@ -164,7 +166,9 @@ def _read_request(request: object, path: str, *keys: str) -> tuple[dict[str, str
     """Parse the request body into its string fields and its numeric `after` cursor."""
     fetch = read_fetch(request)
     if (fetch.method, fetch.url.path) != ("POST", f"/{path}"):
-        raise MalformedInput("expected POST /file or POST /part")
+        raise MalformedInput(
+            "expected POST /file or POST /part in a request to the document reader"
+        )
     asked = guest_json.read(fetch.body.decode(errors="replace"), chars_max=REQUEST_BYTES_MAX)
     known = dict.fromkeys((*keys, "after"), "")
     is_object = isinstance(asked, dict) and asked.keys() <= known.keys()

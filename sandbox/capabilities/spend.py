@@ -90,7 +90,9 @@ def check_payment_id(id: object) -> str:
     """
     is_text = isinstance(id, str) and len(id) == CHALLENGE_CHARS
     if not isinstance(id, str) or not is_text or id.strip("0123456789abcdef"):
-        raise MalformedInput(f"expected an id of {CHALLENGE_CHARS} hexadecimal digits")
+        raise MalformedInput(
+            f"expected an id of {CHALLENGE_CHARS} hexadecimal digits in the payment request"
+        )
     return id
 
 
@@ -248,7 +250,7 @@ def _named(cost: Cost) -> str:
 
 def _spend(context: CallContext) -> SpendPort:
     if context.ports.spend is None:
-        raise ActFailed(FaultCode.UNAVAILABLE, "this node cannot pay")
+        raise ActFailed(FaultCode.UNAVAILABLE, "payments are not available on this node")
     return context.ports.spend
 
 

@@ -54,7 +54,9 @@ def read_declarations(wasm: bytes) -> tuple[bytes, tuple[str, ...]]:
         elif kind in _DECLARATIONS and not is_code:
             declared += wasm[began:end]
         elif kind == _IMPORTS:
-            raise MalformedInput("unsupported layout: an import section follows the code")
+            raise MalformedInput(
+                "unsupported WebAssembly component layout: an import section follows the code"
+            )
         elif kind != _CUSTOM:
             is_code = True
         if count == SECTIONS_MAX or len(declared) > DECLARED_BYTES_MAX:

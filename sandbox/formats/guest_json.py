@@ -127,7 +127,7 @@ def check_parts(parts: object) -> str:
             raw, url and data.
     """
     if not isinstance(parts, list) or not 1 <= len(parts) <= PARTS_MAX:
-        raise MalformedInput(f"expected an array of 1 to {PARTS_MAX} parts")
+        raise MalformedInput(f"expected an array of 1 to {PARTS_MAX} parts as the message content")
     for part in parts:
         if not isinstance(part, dict):
             raise MalformedInput("a message part must be an object")
@@ -153,7 +153,7 @@ def check_ids(ids: object) -> tuple[str, ...]:
         MalformedInput: not an array of task ids.
     """
     if not isinstance(ids, list) or len(ids) > IDS_MAX:
-        raise MalformedInput(f"expected an array of at most {IDS_MAX} ids")
+        raise MalformedInput(f"expected an array of at most {IDS_MAX} task ids")
     for id in ids:
         check_id(id)
     return tuple(dict.fromkeys(ids))

@@ -94,7 +94,7 @@ def _pieces_of(value: object) -> Iterator[str]:
         elif isinstance(part, str):
             yield part
         elif len(levels) > WRITE_DEPTH_MAX:
-            raise MalformedInput("nested too deeply")
+            raise MalformedInput("nested too deeply to encode as JSON")
         else:
             levels.append(part)
 
@@ -257,7 +257,7 @@ class _PieceReader:
     def _count_values_in(self, text: str) -> None:
         self._values += guest_json.values_in(text.encode(errors="replace"))
         if self._values > self._values_max:
-            raise MalformedInput(f"over {self._values_max} values")
+            raise MalformedInput(f"the JSON document has over {self._values_max} values")
 
 
 def _whole_members(piece: str) -> str:

@@ -87,7 +87,9 @@ class ToolServer:
             if "method" not in message or "id" not in message:
                 return 202, None  # a notification or an unsolicited response
             if type(message["id"]) not in {str, int} or type(message["method"]) is not str:
-                raise RpcError(BAD_REQUEST, "expected an id and a method")
+                raise RpcError(
+                    BAD_REQUEST, "expected an id and a method name in the JSON-RPC request"
+                )
             request_id = message["id"]
             method = message["method"]
             is_newest = _check_version(message, headers)

@@ -221,7 +221,10 @@ def tool_of(kind: object, tool: Json) -> Json:
     if grammar.get("definition"):
         fields = (described["description"], grammar.get("syntax"), grammar["definition"])
         if not all(isinstance(text, str) and len(text) <= BODY_BYTES_MAX for text in fields):
-            raise MalformedInput("format of a tool: expected a syntax and a definition")
+            raise MalformedInput(
+                "format of a tool: expected a syntax and a definition of its grammar, both "
+                "as strings"
+            )
         described["description"] = "{}\n\n`input` follows this {} grammar:\n{}".format(*fields)
     return described | {"inputSchema": _CUSTOM_SCHEMA}
 

@@ -123,7 +123,7 @@ def _flattened(offered: list[Json]) -> tuple[list[Json], dict[str, Json]]:
         for tool in (table_of(member, "tools") for member in list_of(entry, "tools")):
             place = {"namespace": entry.get("name"), "name": tool.get("name")}
             if not all(isinstance(part, str) for part in place.values()):
-                raise MalformedInput("tools: expected a name for a namespace and for its tools")
+                raise MalformedInput("tools: a tool namespace and each tool in it must have a name")
             grouped[name := _flat_name(place)] = place
             tools.append(tool | {"name": name})
     return tools, grouped

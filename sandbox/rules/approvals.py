@@ -338,7 +338,9 @@ class Subject(Record):
         object.__setattr__(self, "secret_names", _few(tuple(map(bounded, self.secret_names))))
         object.__setattr__(self, "chain", tuple(map(bounded, self.chain)))
         if len(self.chain) > CHAIN_MAX:
-            raise MalformedApproval("the chain has more hops than a task can have")
+            raise MalformedApproval(
+                "the request's delegation chain has more hops than a task can have"
+            )
         if any(len(value) != HASH_BYTES for value in (self.request_hash, self.nonce)):
             raise MalformedApproval(f"the request hash and nonce must be {HASH_BYTES} bytes long")
         for value in (self.body_hash, self.policy_hash):

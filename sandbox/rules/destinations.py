@@ -229,6 +229,8 @@ def check_destinations(values: Sequence[str]) -> None:
         )
     for value in distinct:
         if len(value) > VALUE_CHARS_MAX:
-            raise MalformedInput("an argument is too long to be a destination")
+            raise MalformedInput(
+                "a tool argument is too long to be a destination (such as a recipient) in a rule"
+            )
         if ANY in value or not value.isprintable():
-            raise MalformedInput("an argument contains a wildcard or an unprintable character")
+            raise MalformedInput("a tool argument contains a wildcard or an unprintable character")

@@ -62,25 +62,36 @@ class ToolLine:
 
     def __post_init__(self) -> None:
         if not all(NAME.fullmatch(key) for path in self.free for key in path):
-            raise MalformedInput("argument names after 'with any', as in minutes,edits.text")
+            raise MalformedInput(
+                "a tool rule with comma-separated argument names after 'with any', such as "
+                "'with any minutes,edits.text'"
+            )
         if self.free and (self.place or self.folder or self.where) in ("", ANY):
             raise MalformedInput(
-                "'where JSON', 'to VALUE', 'to default' or 'in FOLDER' after the arguments"
+                "a tool rule with 'where JSON', 'to VALUE', 'to default' or 'in FOLDER' "
+                "after the arguments of 'with any'"
             )
         if self.folder and not is_folder(self.folder):
-            raise MalformedInput("a folder such as /home/ann/notes, without '..' or a final slash")
+            raise MalformedInput(
+                "a folder such as /home/ann/notes in the tool rule, without '..' or a final slash"
+            )
         if self.where:
             try:
                 guest_json.read(self.where)
             except MalformedInput as error:
-                raise MalformedInput('a JSON object, as in where {"to": "ann"}') from error
+                raise MalformedInput(
+                    'a tool rule whose condition is a JSON object, as in where {"to": "ann"}'
+                ) from error
             self._check_where()
 
     def _check_where(self) -> None:
         # Text and free arguments are removed before the comparison, so the rule could never match.
         arguments = json.loads(self.where)
         if bindings.bound_arguments(arguments, self.free) != arguments:
-            raise MalformedInput("a 'where' object without text arguments or 'with any' arguments")
+            raise MalformedInput(
+                "a tool rule that has a 'where' object without text arguments or 'with any' "
+                "arguments (these never match)"
+            )
 
     @classmethod
     def parse(cls, line: str) -> Self:

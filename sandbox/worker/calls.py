@@ -102,7 +102,7 @@ class GuestCalls:
                 case Answer(answered, result) if answered >= number or answered in self._started:
                     self._arrived[answered] = result
                 case frame:
-                    why = f"{type(frame).__name__} instead of answer {number}"
+                    why = f"sent {type(frame).__name__} instead of the answer to host call {number}"
                     raise ProtocolBroken("node", why=why)
         return self._arrived.pop(number)
 

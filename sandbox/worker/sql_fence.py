@@ -284,4 +284,4 @@ def _stripped(strip: Callable[[str, str], str], text: object, characters: object
 
 
 def _refuse(*_: object) -> None:
-    raise apsw.AuthError("this function is not allowed")
+    raise apsw.AuthError("this SQL function is not allowed in an agent's database")

@@ -56,7 +56,10 @@ async def converse(request: WebRequest, finder: TaskFinder) -> WebResponse:
             number = await task.calls.call("task.step", request.body.decode(errors="replace"))
             return json_response({"number": int(number)})
         case _:
-            raise MalformedInput("expected GET current or history, or POST ask, write or progress")
+            raise MalformedInput(
+                "unknown request under /task; expected GET current or history, or POST ask, "
+                "write or progress"
+            )
     return json_response({})
 
 
@@ -92,7 +95,7 @@ async def _task_of(request: WebRequest, finder: TaskFinder) -> ProgramTask:
 def _text_in(request: WebRequest) -> str:
     text = table_of(body_of(request.body), "body").get("text")
     if not isinstance(text, str):
-        raise MalformedInput('expected {"text": "..."}')
+        raise MalformedInput('expected {"text": "..."} as the request body')
     return text.encode(errors="replace").decode()
 
 

@@ -84,7 +84,10 @@ async def _perform(method: str, params: Json, calls: HostCalls, target: str) -> 
         case "CancelTask", str(id):
             await calls.call("a2a.cancel", id)
             return await _task(id, calls, 0)
-    raise RpcError(_UNSUPPORTED, "expected SendMessage, or GetTask or CancelTask with an id")
+    raise RpcError(
+        _UNSUPPORTED,
+        "unsupported A2A request; expected SendMessage, or GetTask or CancelTask with an id",
+    )
 
 
 async def _task(id: str, calls: HostCalls, wait_ms: int) -> Json:
