@@ -434,7 +434,9 @@ class AgentService(StoppedAgents):
         if name in self.specs and name not in self._developed:
             raise BadRequest(f"agent {name} already exists; choose another --name")
         if not Path(source).is_absolute():
-            raise BadRequest("expected the absolute path of a file or directory")
+            raise BadRequest(
+                "expected the absolute path of a file or directory with the agent's code"
+            )
         spec = spec_of(name, source, read_allowed(allow))
         import trio
 

@@ -308,4 +308,4 @@ def _confirm(questions: list[ApprovalInfo], decision: Decision) -> None:
         )
     print(f"{decision} {count}? [y/N] ", end="", file=sys.stderr, flush=True)
     if sys.stdin.readline().strip().lower() not in ("y", "yes"):
-        raise Refused("cancelled; nothing was answered")
+        raise Refused("cancelled; nothing was answered, so the approval requests are unchanged")

@@ -249,7 +249,10 @@ async def always(
 async def watch(approvals: "ApprovalService", *, after: str = "") -> AsyncIterator[ApprovalChange]:
     """Stream the pending approval requests, followed by every change."""
     if after and not (after.isascii() and after.isdigit()):
-        raise BadRequest("'after' must be the cursor of an earlier change")
+        raise BadRequest(
+            "could not follow the approval requests: 'after' must be the cursor of an "
+            "earlier change"
+        )
     return approvals.watch(int(after) if after else None)
 
 

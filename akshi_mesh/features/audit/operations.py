@@ -152,7 +152,7 @@ async def of_tasks(
     The query is fast if the range from `since_ms` to `until_ms` is short.
     """
     if len(task_ids) > TASKS_MAX:
-        raise BadRequest(f"expected at most {TASKS_MAX} task IDs")
+        raise BadRequest(f"expected at most {TASKS_MAX} task IDs in one audit request")
     return await audit.of_tasks(task_ids, since_ms=since_ms, until_ms=until_ms, limit=limit)
 
 

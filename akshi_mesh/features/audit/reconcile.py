@@ -336,7 +336,9 @@ class Reconciler:
             if not after:
                 break
         else:
-            raise PeerSilent(f"{Did(peer)} sent too many pages of receipts")
+            raise PeerSilent(
+                f"could not compare audit logs: {Did(peer)} sent too many pages of receipts"
+            )
         listed: list[ListedFinding] = [
             {
                 "task_id": dispute.task_id.hex(),
@@ -432,7 +434,7 @@ class Reconciler:
             if not page.busy and (page.receipt is None) == (not question.receipt_of):
                 return page, answer.raw
             await trio.sleep(BUSY_S)
-        raise PeerSilent(f"{Did(peer)} is too busy to respond")
+        raise PeerSilent(f"could not compare audit logs: {Did(peer)} is too busy to respond")
 
     def _sealed(
         self, peer: bytes, kind: Kind, body: bytes, *, about: bytes | None = None

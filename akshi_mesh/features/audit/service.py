@@ -228,7 +228,9 @@ class AuditService(AuditLog, StoredAudit):
         """Compare receipts with the node `who`."""
         peer = self.peer_of(who)
         if peer is None:
-            raise BadRequest("cannot reconcile the node with itself")
+            raise BadRequest(
+                "cannot reconcile the node with itself; specify a peer to compare audit logs with"
+            )
         if self.reach is not None:
             await self.reach(peer)
         return await self.reconciler().reconcile(peer)

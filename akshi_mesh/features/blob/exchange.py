@@ -296,5 +296,7 @@ def check_size(blobs: list[BlobRef]) -> None:
     """Raise PortRefused if the blobs' total size exceeds the limit for one task message."""
     if sum(blob.size for blob in blobs) > NAMED_BYTES_MAX:
         raise PortRefused(
-            FaultCode.INVALID, f"the large parts exceed {NAMED_BYTES_MAX} bytes in total"
+            FaultCode.INVALID,
+            f"the task's content is too large: the large parts exceed {NAMED_BYTES_MAX} "
+            "bytes in total",
         )

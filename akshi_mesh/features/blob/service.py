@@ -69,7 +69,7 @@ class BlobService:
 
     def get(self, caller: Caller, task_id: bytes, cid: str, *, offset: int) -> bytes:
         if offset < 0:
-            raise BadRequest("expected an offset of 0 or more")
+            raise BadRequest("expected an offset of 0 or more bytes into the stored content")
         sent = self._tasks.sent.get(task_id)
         was_sent = (
             sent is not None

@@ -131,7 +131,10 @@ class BlobStore:
         upload.digest.update(data)
         cid = wasm_cid(upload.digest.digest()) if end == upload.size else ""
         if cid and upload.cid not in {"", cid}:
-            raise PortRefused(FaultCode.INVALID, f"the data does not match {upload.cid}")
+            raise PortRefused(
+                FaultCode.INVALID,
+                f"upload rejected: the data does not match {upload.cid}, its declared content hash",
+            )
         # Every row except the last holds a full chunk, so `read` can find an offset by division.
         first, waiting = divmod(upload.offset, PIECE_BYTES)
         new = upload.tail[len(upload.tail) - waiting :] + data

@@ -151,7 +151,7 @@ class TerminalChat:
             case "/save" if self._with_files is not None:
                 answers.save_files(self._session, self._with_files, _path(argument or "."))
             case "/save":
-                raise UsageError("no files have been received yet")
+                raise UsageError("no files have been received yet from the agent")
             case "/help":
                 rows = [(f"{name} {word}", does) for name, (word, does) in COMMANDS.items()]
                 output.print_table([*rows, *KEYS])

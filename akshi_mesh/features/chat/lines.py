@@ -25,7 +25,7 @@ def lines_of(stream: BinaryIO) -> Iterator[str]:
         try:
             text = rest + decoder.decode(data, final=not data)
         except UnicodeError as failure:
-            raise UsageError(f"line {count + 1} is not utf-8") from failure
+            raise UsageError(f"input line {count + 1} is not utf-8") from failure
         *lines, rest = (text if data else f"{text}\n").split("\n")
         count += len(lines)
         yield from (line.removesuffix("\r") for line in lines if line.strip())

@@ -392,10 +392,16 @@ class ClientService:
     def _rights(self, allow: Sequence[str]) -> list[str]:
         """Validate a client's permissions and return them in their stored form."""
         if not 0 < len(allow) <= RIGHTS_MAX:
-            raise BadRequest(f"expected 1 to {RIGHTS_MAX} permissions", hint="--allow a2a:AGENT")
+            raise BadRequest(
+                f"expected 1 to {RIGHTS_MAX} permissions for an API client",
+                hint="--allow a2a:AGENT",
+            )
         rights = sorted({self._right(text) for text in allow})
         if sum(right.startswith("titles:") for right in rights) > 1:
-            raise BadRequest("only one model can write titles", hint="--allow titles:MODEL")
+            raise BadRequest(
+                "only one model can write titles for a client's conversations",
+                hint="--allow titles:MODEL",
+            )
         return rights
 
     def _right(self, text: str) -> str:

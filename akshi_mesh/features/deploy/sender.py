@@ -140,7 +140,8 @@ class DeploySender:
             known = [peer for peer in peers if peer in rollout.targets]
             if not (changed := rollout.roll_back(known, now_ms=self.now_ms())):
                 raise BadRequest(
-                    f"no earlier version of {agent} was deployed there",
+                    f"cannot roll back the selected nodes: no earlier version of {agent} was "
+                    "deployed there",
                     hint=f"akshi-node deploy status {agent}",
                 )
             changed += rollout.roll_back_tags(tags)

@@ -140,7 +140,7 @@ class PackageFetcher:
                 if window.is_denied:
                     raise Refused("the sender no longer has the package")
                 if silent_s >= SILENCE_S:
-                    raise Unreachable("the sender did not respond")
+                    raise Unreachable("the sender did not respond to the request for the package")
         finally:
             del self._windows[peer]
         return bytes(window.data)

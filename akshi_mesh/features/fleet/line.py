@@ -84,7 +84,7 @@ class Proposal(Record):
                 "the proposal has permissions without tags, or tags without permissions"
             )
         if not (self.rights or self.agents):
-            raise ValueError("the proposal is empty")
+            raise ValueError("the invitation proposes no permissions")
 
 
 @dataclass(frozen=True, slots=True)

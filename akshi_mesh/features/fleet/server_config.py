@@ -71,7 +71,10 @@ def plan_servers(
         server.route for server in servers if len(servers) > 1
     ]
     if twice := next((place for place in places if places.count(place) > 1), None):
-        raise BadRequest(f"{twice} would be used twice", hint="choose another --route-port")
+        raise BadRequest(
+            f"the address {twice} would be used twice in the broker cluster",
+            hint="choose another --route-port",
+        )
     return servers
 
 
@@ -91,7 +94,11 @@ def plan_leaf(urls: Sequence[BrokerUrl], certificates: Certificates) -> BrokerSe
     """Validate the URLs of a site's NATS leaf node, and return its addresses. Raises BadRequest."""
     if len(pair_urls(urls)) != 1:
         hint = "pass the URL that the site's members connect to: --broker nats://HOST:4222"
-        raise BadRequest("a site must have exactly one server", hint=hint)
+        raise BadRequest(
+            "a site must have exactly one server (the NATS broker for fleet members at that "
+            "location)",
+            hint=hint,
+        )
     return plan_servers(urls, (), Certificates(certificates.certificate, certificates.key))[0]
 
 
@@ -239,7 +246,7 @@ def _check_certificates(urls: Sequence[BrokerUrl], certificates: Certificates) -
         raise BadRequest(f"{secured[0]} needs a certificate and its key", hint=hint)
     if not secured and certificates != Certificates():
         hint = "use a TLS URL with the certificate's hostname: --broker tls://HOST:4222"
-        raise BadRequest("no broker uses the certificate", hint=hint)
+        raise BadRequest("no broker uses the certificate options, which need TLS", hint=hint)
 
 
 def _tls(certificates: Certificates, *, authority: str = "") -> str:

@@ -55,7 +55,7 @@ class RouteEditor:
         tiers = route.get("price_tiers", [])
         tables = [{**route, "price_tiers": ""}, *(tiers if isinstance(tiers, list) else [tiers])]
         if not all(map(_is_flat, tables)):
-            raise BadRequest("route settings must be strings or numbers")
+            raise BadRequest("the model's route settings must be strings or numbers")
         checked = read_route(route, key)
         is_paid = checked.price is not None
 

@@ -147,7 +147,9 @@ class AnswerRelay:
         """
         if piece.channel not in self._texts:
             if len(self._texts) == CHANNELS_MAX:
-                raise RequestFailed("too many concurrent text streams in the response")
+                raise RequestFailed(
+                    "too many concurrent text streams in the response from the model"
+                )
             self._texts[piece.channel] = (TextStream(self._passage.redactors(), _ignore), piece)
         return self._texts[piece.channel][0]
 

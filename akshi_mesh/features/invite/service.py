@@ -492,7 +492,10 @@ class InviteService:
     def _make_room(self, now_ms: int) -> None:
         unused = [row for row in self._rows() if row.peer is None]
         if sum(not self._is_over(row) for row in unused) >= OPEN_MAX:
-            raise Denied(f"{OPEN_MAX} invitations are open already", hint="akshi-node invite list")
+            raise Denied(
+                f"{OPEN_MAX} invitations are open already, which is the limit; withdraw one first",
+                hint="akshi-node invite list",
+            )
         for row in unused:
             if row.until_ms is not None and row.until_ms + KEPT_MS < now_ms:
                 _delete(self._database, "id", row.id)

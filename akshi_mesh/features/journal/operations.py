@@ -242,7 +242,7 @@ def _limit_for(caller: Caller, limit: int) -> int:
 
 def _row_id(after: str) -> int:
     if not (after.isascii() and after.isdecimal() and len(after) < 19):
-        raise BadRequest("expected the `after` cursor from an earlier page")
+        raise BadRequest("expected the `after` cursor from an earlier page of journal entries")
     return int(after)
 
 
@@ -257,5 +257,9 @@ async def proofs(journals: "JournalService", journal: str) -> list[bytes]:
     """Return the proofs that authors signed two histories of a journal."""
     found = journals.reader().fork_proofs(journal)
     if not found:
-        raise NotFound(f"there is no fork of {journal!r}", hint="akshi-node journal list")
+        raise NotFound(
+            f"there is no fork of {journal!r}: this node has no record of conflicting "
+            "entries in that journal",
+            hint="akshi-node journal list",
+        )
     return found

@@ -211,7 +211,7 @@ async def add(
     from akshi_mesh.features.mcp.adding.recipe import from_text
 
     if any("\0" in text for text in (recipe, *read, *write)):
-        raise BadRequest("a command or a path has a NUL character")
+        raise BadRequest("invalid MCP server settings: a command or a path has a NUL character")
     for path in (*read, *write):
         if not path.startswith(("/", "~")):
             raise BadRequest(f"{path[:200]}: expected an absolute path, starting with / or ~")
@@ -310,7 +310,10 @@ async def confirm_reads(
     """Mark exactly these tools as read-only. `pins` contains each definition's hash."""
     mcp.find(agent, server)
     if len(tools) != len(pins):
-        raise BadRequest("expected one hash in `pins` for each tool")
+        raise BadRequest(
+            "expected one hash in `pins` for each tool, to identify the definition that was "
+            "reviewed"
+        )
     mcp.pins.confirm_reads(agent, server, dict(zip(tools, pins, strict=True)))
     return [row.info for row in mcp.pins.rows(agent, server)]
 

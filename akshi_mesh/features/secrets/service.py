@@ -219,7 +219,10 @@ class SecretsService:
             if agent in {None, row.agent} and place in {"", row.place}
         ]
         if not rows:
-            raise BadRequest(f"nothing to restore for secret {name!r}", hint=LIST)
+            raise BadRequest(
+                f"nothing to restore for secret {name!r}: no matching revocation was found",
+                hint=LIST,
+            )
         try:
             with self.database.transaction(fsync=True):
                 for row in rows:

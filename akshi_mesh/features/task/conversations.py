@@ -200,7 +200,10 @@ class OwnConversations:
     def rename(self, target: str, context_id: str, title: str) -> ConversationInfo:
         title = " ".join(title.split())
         if not 0 < len(title) <= TITLE_CHARS_MAX:
-            raise BadRequest(f"a title must have 1 to {TITLE_CHARS_MAX} characters")
+            raise BadRequest(
+                "could not rename the conversation: a title must have 1 to "
+                f"{TITLE_CHARS_MAX} characters"
+            )
         with self.forgetting.eraser.database.transaction():
             self._table.rename(self._named(target, context_id).key, title)
         return self.get(target, context_id)

@@ -33,7 +33,9 @@ class StepAdapter:
         try:
             step = WorkStep.read(json.loads(step_json))
         except (MalformedTask, ValueError, RecursionError) as malformed:
-            raise PortRefused(FaultCode.INVALID, f"expected a step: {malformed}") from malformed
+            raise PortRefused(
+                FaultCode.INVALID, f"invalid progress report: expected a step: {malformed}"
+            ) from malformed
         peer, chain = self.mesh.tasks.views.sender_of(task.id)
         cleaned = self.cleaned if peer == self.mesh.me and not chain else self.cleaned_for_others
         kind = "other" if step.kind == RESUME else step.kind  # only the node may report a resume

@@ -313,7 +313,8 @@ def build(project: Project) -> bytes:
         component = (work / _COMPONENT).read_bytes()
     if len(component) > WASM_BYTES_MAX:
         raise BuildFailed(
-            f"the component is {len(component)} bytes, over the limit of {WASM_BYTES_MAX}"
+            f"the built agent is too large: the component is {len(component)} bytes, over "
+            f"the limit of {WASM_BYTES_MAX}"
         )
     return component
 

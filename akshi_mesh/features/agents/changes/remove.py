@@ -38,7 +38,7 @@ def remove(node: EditedNode, name: str, *, purges: bool, deployer: str) -> Remov
     if deployer and (
         not spec or node.on_loop(node.records.deployer, name) != (deployer, spec.path)
     ):
-        raise UsageError(f"{deployer[:80]} did not deploy {name}")
+        raise UsageError(f"{deployer[:80]} did not deploy {name}, so it cannot remove that agent")
     if spec:
         commit(edit)
         node.reload()

@@ -36,7 +36,7 @@ def allow(node: EditedNode, name: str, texts: Sequence[str], budget: str | None)
         UsageError: there is no such agent, or a permission is invalid; nothing was written.
     """
     if not texts and budget is None:
-        raise UsageError("specify a capability, or --budget AMOUNT")
+        raise UsageError("nothing to allow: specify a capability, or --budget AMOUNT")
     with changing(node.path()) as edit:
         add_rights(node, edit, name, texts)
         daily = None if budget is None else set_budget(edit, name, budget)
@@ -113,7 +113,7 @@ def deny(
         UsageError: there is no such agent, or it has no such target; nothing was written.
     """
     if not texts and not budget:
-        raise UsageError("specify a capability, or --budget")
+        raise UsageError("nothing to deny: specify a capability, or --budget")
     with changing(node.path()) as edit:
         agent = edit.agent(name)
         base = Path(cwd or edit.path.parent)

@@ -124,7 +124,7 @@ def _chosen(programs: Mapping[str, Path], package: Package, *, default: str) -> 
         return found
     first = package.wanted[0]
     if not programs:
-        raise UsageError(f"{first} provides no executable")
+        raise UsageError(f"the package {first} provides no executable to run as an MCP server")
     how = f"npx -p {first} PROGRAM" if package.registry == "npm" else f"uvx --from {first} PROGRAM"
     raise UsageError(
         f"{first} provides the executables {', '.join(programs)[:200]}; choose one: {how}"

@@ -70,7 +70,7 @@ def from_argv(argv: Sequence[str]) -> Recipe:
     if len(argv) > 2 and argv[0] in {"cmd", "cmd.exe"} and argv[1].lower() == "/c":
         argv = argv[2:]
     if not argv or not argv[0]:
-        raise UsageError("the server command is empty")
+        raise UsageError("the server command is empty; specify how to start the MCP server")
     if re.match(r"https?://", argv[0], re.IGNORECASE):
         if len(argv) > 1:
             raise UsageError("a URL takes no arguments; put options before --")

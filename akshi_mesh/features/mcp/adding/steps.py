@@ -111,7 +111,7 @@ def give(setup: ServerSetup, agent: str, name: str, other: str) -> None:
     table = edit.get(_known_key_path(edit, agent, name))
     _warn_of_coding_agent(edit, other, setup.dialog)
     if _key_path_of(edit, other, name) is not None:
-        raise UsageError(f"{other} already has a server {name}")
+        raise UsageError(f"agent {other} already has a server {name}")
     prefix = _secret_prefix(agent, name)
     env = table.get("env")
     names = [secret.name for secret in setup.call(secret_operations.list_)]

@@ -117,7 +117,9 @@ class Login:
     async def keep(self, client: OAuthClient, tokens: OAuthTokens) -> None:
         """Store the result of `mcp login`. Raises AkshiError."""
         if client.server_url != self.spec.url:
-            raise BadRequest("the server's url changed during the login")
+            raise BadRequest(
+                "the server's url changed during the login; log in to the MCP server again"
+            )
         check_value(self._name, tokens.access_token)
         async with self._lock:
             if tokens.refresh_token and tokens.client_secret:
