@@ -97,7 +97,7 @@ class Component:
                 for name in self.functions
                 if name not in FUNCTIONS and name not in WORKER_FUNCTIONS
             ),
-            *(() if "run" in self.exports else ("no export named run",)),
+            *(() if "run" in self.exports else ("the component has no export named run",)),
         )
 
 
