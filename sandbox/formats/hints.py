@@ -10,6 +10,8 @@ import re
 from enum import StrEnum
 from typing import Final
 
+PREFIX_CHARS_MAX: Final = 112  # leaves about 100 characters for the machine's name
+
 
 def run_on(machine: str) -> str:
     """Return the prefix for a command that has to be run on `machine`.
@@ -32,9 +34,21 @@ class RunOn(StrEnum):
     HOLDER_NODE = run_on("the holder's node")
 
 
-# These forms occur in refusals that are stored, or sent by other releases.
-_STORED_PREFIXES: Final = ("there:", r"on did:\S+:")
-_ANY_MACHINE: Final = r"\b" + run_on(r'(?!this )[^,;"]{1,100}')
-REMOTE_PREFIX_PATTERN: Final = "|".join(
-    [*(re.escape(prefix.value) for prefix in RunOn), *_STORED_PREFIXES, _ANY_MACHINE]
-)
+def ends_with_remote_prefix(text: str) -> bool:
+    """Return whether a command that follows `text` is meant for another machine.
+
+    >>> [ends_with_remote_prefix(f"then {run_on(name)} ") for name in ("bob", "this machine")]
+    [True, False]
+    """
+    text = text[-PREFIX_CHARS_MAX:].removesuffix(" ")
+    # "there:" and "on DID:" occur in refusals that are stored, or sent by other releases.
+    before, _, last_word = text.rpartition(" ")
+    is_did = before.endswith("on") and last_word.startswith("did:") and last_word.endswith(":")
+    if is_did or text.endswith((*RunOn, "there:")):
+        return True
+    opening, closing = run_on("\0").split("\0")
+    if not text.endswith(closing):
+        return False
+    clause = re.split(r'[,;"(\n]', text.removesuffix(closing))[-1]
+    machines = f" {clause}".split(f" {opening}")[1:]
+    return any(not machine.startswith("this ") for machine in machines)
