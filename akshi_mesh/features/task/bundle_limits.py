@@ -20,6 +20,7 @@ _OFFSET_DELTA: Final = 6
 _REF_DELTA: Final = 7
 _CHUNK_BYTES: Final = 4_096  # inflates to at most about 4 MiB
 _VARINT_BYTES_MAX: Final = 10
+_TREE_ENTRY: Final = re.compile(rb"([0-7]+) ([^\0]*)\0")  # mode and name, before the object id
 _DIRECTORY: Final = 0o04  # the file type bits of a tree entry's mode
 _CORRUPT: Final = "its pack is corrupt"
 
@@ -120,14 +121,16 @@ def _measure(
     tree: bytes, trees: Mapping[bytes, bytes], listings: dict[bytes, _Listing]
 ) -> Iterator[bytes]:
     """Store the listing of `tree`. Instead of recursing, yield each subtree to measure first."""
-    pattern = re.compile(rb"([0-7]+) ([^\0]*)\0(.{%d})" % len(tree), re.DOTALL)
     data = trees.get(tree, b"")
     paths = 0
     size_bytes = 0
     offset = 0
-    while entry := pattern.match(data, offset):
-        offset = entry.end()
-        mode, name, child = entry.groups()
+    while entry := _TREE_ENTRY.match(data, offset):
+        mode, name = entry.groups()
+        offset = entry.end() + len(tree)
+        child = data[entry.end() : offset]
+        if len(child) < len(tree):  # The entry is truncated.
+            break
         paths += 1
         size_bytes += len(name) + PATH_OVERHEAD_BYTES
         if int(mode, 8) >> 12 & 15 == _DIRECTORY:
