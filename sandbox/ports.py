@@ -211,9 +211,9 @@ class ModulePort(Protocol):
     """Tracks which component the owner has approved for each agent."""
 
     def changed(self, spec: AgentSpec, cid: str) -> ModuleProblem | None:
-        """Return why the agent may not run the code whose content ID is `cid`.
+        """Return why the agent may not run the code whose content ID is `cid`, or None if it may.
 
-        Return None if the owner approved that code, or if the agent is new.
+        Any code is accepted if none has been approved or pinned for this agent yet.
 
         Raises:
             AuditUnavailable: The approvals cannot be read.
@@ -222,7 +222,8 @@ class ModulePort(Protocol):
     def problem(self, spec: AgentSpec, cid: str) -> ModuleProblem | None:
         """Return why the component `cid` may not run as this agent, or None if it may.
 
-        Unlike `changed`, this also approves the component if the agent is new.
+        Unlike `changed`, this also approves the component if no code has been approved or pinned
+        for this agent yet.
 
         Raises:
             AuditUnavailable: The new approval could not be recorded.
@@ -313,9 +314,9 @@ class PermissionsPort(Protocol):
     """Looks up the permissions of the nodes that requested a task."""
 
     def permissions(self, run: TaskRun) -> tuple[Permissions, ...]:
-        """Return the permissions of each node on whose behalf the task `run` is running.
+        """Return the permissions of each party, such as a peer or API client, that limits `run`.
 
-        The result is empty for a task that this node's owner requested.
+        The result is empty for a task that this node's owner requested without restrictions.
         """
 
 

@@ -420,7 +420,8 @@ class Agent:
     def _losing_code(self) -> Iterator[None]:
         """Wrap a block that pauses or stops the agent because its current code cannot run.
 
-        Tasks that have already started continue with their old code.
+        Tasks that have already started continue with their old code, unless the agent was already
+        paused or the change cannot be stored.
         """
         may_continue = not self._is_paused
         yield

@@ -176,7 +176,10 @@ class Attempt:
         return self.context.sent
 
     def cancel(self, *, grace_s: float) -> None:
-        """Ask the guest to stop: `task.is-cancelled` turns true, and waiting host calls return."""
+        """Ask the guest to stop: `task.is-cancelled` turns true, and waiting host calls return.
+
+        The guest is killed if it is still running after `grace_s` seconds.
+        """
         self.context.is_cancelled = True
         self.context.end_in(grace_s)
         self.abandon()

@@ -242,7 +242,7 @@ class WorkerLease:
         self._turn.on_wanted = self._changed.notify
 
     def waits(self) -> None:
-        """Start releasing the task's worker and concurrency slot, while it waits on a call."""
+        """Start releasing the waiting task's worker and concurrency slot, where that is allowed."""
         if self._spec.command:
             self._attempt.rest_if_long()
             if self._program is not None and not self._spec.keeps_slots:

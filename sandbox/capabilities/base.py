@@ -278,7 +278,7 @@ class CallContext(Protocol):
         ...
 
     def may_use(self, use: Use) -> bool:
-        """Return whether every node that requested this task is permitted the action `use`."""
+        """Return whether the permissions of every party that limits this task allow `use`."""
         ...
 
     def grants(self) -> "Grants":
@@ -510,7 +510,7 @@ class HostCall:
         return None
 
     def is_waived_by_labels(self, agent: AgentSpec) -> bool:  # noqa: ARG002 - the default
-        """Return whether an allow rule in [agents.labels] exempts this call from approval.
+        """Return whether a matching [agents.labels] allow rule would waive this call's approval.
 
         This only concerns an approval that the `asks` method requires.
         """

@@ -69,13 +69,13 @@ class LabelPort(Protocol):
         """
 
     def of_store(self, agent: str, store: str) -> Label:
-        """Return the data flow label of an agent's journal or database.
+        """Return the data flow label of an agent's journal, database or MCP server.
 
         Data that was written without labels counts as both untrusted and private.
         """
 
     def mark(self, agent: str, store: str, label: Label) -> None:
-        """Record that an agent's journal or database now has data from the sources in `label`."""
+        """Record that an agent's journal, database or MCP server now has data with `label`."""
 
     def sender(self, task: "TaskRun") -> str:
         """Return the sender's source name (`peer:…`, `client:…`, `agent:…`), or "" for a user."""
@@ -93,10 +93,10 @@ class LabelPort(Protocol):
         """Return the data flow label of the earlier messages in the task's conversation."""
 
     def of_entries(self, agent: str) -> Label:
-        """Return the data flow label that a task acquires by reading an agent's journal.
+        """Return the data flow label of the entries that others may write in an agent's journal.
 
-        The journal counts as untrusted if it is shared, or has entries from other authors than the
-        agent and this node.
+        A shared journal counts as untrusted and private. Otherwise, entries by anyone but the agent
+        count as private, and also as untrusted unless this node wrote them.
         """
 
     def has_labels(self, agent: str) -> bool:

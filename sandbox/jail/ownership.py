@@ -29,11 +29,10 @@ _ATTR_IDMAP = 0x10_0000
 
 
 def mappings(of: Table, granted: list[PathGrant], policy: JailPolicy) -> dict[str, int]:
-    """Prepare ID-mapped mounts for the granted paths that the user `nobody` cannot access.
+    """Prepare ID-mapped mounts for the `read` and `write` paths that `nobody` cannot access.
 
-    Return a user namespace descriptor for each such path.
-
-    Call this as root, before entering any namespace.
+    Return a user namespace descriptor for each path that can be mapped. Nothing is mapped for an
+    agent's jail. Call this as root, before entering any namespace.
     """
     if policy.is_agent:
         return {}

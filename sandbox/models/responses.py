@@ -130,7 +130,10 @@ def _flattened(offered: list[Json]) -> tuple[list[Json], dict[str, Json]]:
 
 
 def _flat_name(item: Json) -> Any:
-    """Return a single name for a tool and its namespace, shortened with a hash if too long."""
+    """Return a single name for a tool and its namespace, shortened with a hash if too long.
+
+    A tool without a namespace, or in the namespace `functions`, keeps its name.
+    """
     namespace = item.get("namespace")
     name = item.get("name")
     if not isinstance(namespace, str) or not isinstance(name, str) or namespace == "functions":

@@ -247,7 +247,8 @@ class LoopShare:
     async def settle(self) -> None:
         """Sleep while the time budget is overdrawn, and yield to others after TURN_MS of work.
 
-        If neither is needed, this returns without a checkpoint: most pieces take microseconds.
+        If `takes_idle_time` allows it, the sleep ends as soon as the event loop is idle. If no
+        pause is needed, this returns without a checkpoint: most pieces of work take microseconds.
         """
         if self._unbroken_ms < self._stretch_ms:
             return

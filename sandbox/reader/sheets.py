@@ -25,9 +25,9 @@ _BESIDE_THE_CELLS: Final = (b"\xb6\x01\x12\x00", b"xl/comments", b"xl/drawings/"
 def sheet_table(
     name: str, rows: Iterator[dict[int, str] | Remark], more: list[Block]
 ) -> Iterator[Block]:
-    """Yield a spreadsheet's name as a heading, its `rows` as a table, then the blocks in `more`.
+    """Yield a sheet's name as a heading, its `rows` as a table, then the blocks in `more`.
 
-    `more` is read last, because iterating over `rows` may append to it.
+    An empty sheet gets no heading. Iterating over `rows` may append to `more`.
     """
     read: Iterator[dict[int, str] | Remark] = guarded(filter(None, rows), sheet_part(name))
     first = list(islice(read, _ROWS_AHEAD))

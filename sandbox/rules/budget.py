@@ -314,7 +314,10 @@ class Reservation:
         return replace(self, state=ReservationState.RELEASED), -self.money.micro
 
     def lose(self) -> "Reservation":
-        """Return the reservation with its outcome marked unknown, so it still counts as spent."""
+        """Return the reservation with its outcome marked unknown, so it still counts as spent.
+
+        One that is already settled or released is returned as it is.
+        """
         if self.state is not ReservationState.RESERVED:
             return self
         return replace(self, state=ReservationState.UNKNOWN)

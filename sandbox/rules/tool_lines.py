@@ -220,7 +220,7 @@ def _rules_of(allow: Iterable[str], scope: str) -> list[ToolLine]:
 
 
 def unbound_warnings(allow: Iterable[str]) -> list[str]:
-    """Return a warning for each tool that has several `to VALUE` rules in `allow`.
+    """Return a warning for each tool that has several `to VALUE` rules, but no `to *` rule.
 
     Such rules accept their values in any argument and any combination, which may be unintended.
     """

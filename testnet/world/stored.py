@@ -45,7 +45,7 @@ def effects(site: Site) -> Counter[str]:
 
 
 def logs(site: Site) -> list[LogFact]:
-    """Return the size and root hash of each author's log in a simulated node's shared journals.
+    """Return the size, root hash and state of each log in a simulated node's shared journals.
 
     Nodes with equal results have the same entries.
     """

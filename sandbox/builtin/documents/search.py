@@ -101,9 +101,10 @@ def _rarest(counts: dict[Form, int]) -> list[str]:
 
 
 def _vector(corpus: Documents, question: str) -> tuple[bytes, dict[Passage, float]] | None:
-    """Return the question's embedding, and its similarity to each passage not yet indexed.
+    """Return the question's embedding, and its similarity to passages that are not yet indexed.
 
-    Return None if embeddings are unavailable.
+    Only as many passages as fit in one embedding request are compared. Return None if embeddings
+    are unavailable.
     """
     if corpus.index.settings.baseline is None:
         return None

@@ -198,7 +198,7 @@ class TaskCalls(HostCalls):
             self.active_s = trio.current_time()
 
     def _read_earlier(self) -> bool:
-        """Return whether this attempt has yet to repeat any host call of an earlier attempt.
+        """Return whether some host calls of earlier attempts remain to be repeated.
 
         The earlier calls are loaded on first use.
         """

@@ -156,7 +156,8 @@ class _Session:
     def _in_new_session(self, old: _AgentProcess, prompt: list[Json], turn: _Turn) -> object:
         """Retry a prompt that the model rejected, in a new ACP session. Return the stop reason.
 
-        If the model rejects it again, the old session is restored for the next task.
+        If the model rejects it again before the agent has acted, the old session is restored for
+        the next task.
         """
         stored = self._own / "session"
         old.end()
