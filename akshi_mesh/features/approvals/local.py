@@ -575,7 +575,7 @@ class LocalApprovals:
         return id
 
     def _throttle_reason(self, asker: str, capability: str, now_ms: int) -> str | None:
-        """Return why the requester `asker` may not request approval now, or None if it may."""
+        """Return why the requester `asker` is rate limited, or None if it is not."""
         # Deployments have their own limit, and a corrected package should not have to wait.
         if asker.startswith(_DEPLOYER):
             return None

@@ -579,9 +579,10 @@ class ApprovalService:
                 await changed.wait()
 
     async def waiting(self) -> AsyncGenerator[Waiting]:
-        """Yield each pending approval request, and again when it closes.
+        """Yield each pending approval request that this node has not answered.
 
-        A request is also yielded again when the delay of its notification changes.
+        A request is yielded again when it is answered or closes, and when the delay of its
+        notification changes.
         """
         share = LoopShare()
         reported = dict[tuple[str, str], Waiting]()

@@ -210,7 +210,7 @@ class ReceiptStore(TaskObserver):
             self._delete(f"at_ms < ? OR {_OLDEST}", before_ms, surplus)
 
     def prune_oldest(self, before_ms: int, count: int) -> None:
-        """Delete undisputed receipts older than `before_ms`, among the `count` oldest of them."""
+        """Delete agreed receipts older than `before_ms`, among the `count` oldest of them."""
         agreed = f"SELECT number FROM audit_receipts WHERE standing = '{AGREED}'"  # noqa: S608
         self._delete(
             f"number IN ({agreed} ORDER BY number LIMIT ?) AND at_ms < ?", count, before_ms

@@ -69,8 +69,7 @@ class Billing:
     def cost(self, spec: RouteSpec, route: Route, counts: TokenCounts) -> Money | None:
         """Return the cost of a model's response, or None if the model is free.
 
-        If the provider reported no token counts, the maximum cost reserved for the request is
-        charged.
+        If either token count is missing, at least the amount reserved for the request is charged.
         """
         if spec.price is None or route.ceiling is None:
             return None
@@ -97,7 +96,7 @@ class Billing:
     def _tier_percent(self, spec: RouteSpec, tier: str) -> int:
         """Return the price of the provider's service `tier`, as a percentage of the route's prices.
 
-        A tier that the route configures counts as 100, since its prices already reflect it.
+        If the route configures any tier, the result is 100, since its prices already reflect that.
         """
         if tier not in _TIER_PERCENTS or "service_tier" in json.loads(spec.extra_body):
             return USUAL_PERCENT

@@ -104,7 +104,7 @@ class SideProcess:
     def need(self, dialects: Iterable[str]) -> None:
         """Have the helper process preload these provider API formats, so prompts need not wait.
 
-        If `dialects` is empty, the process is stopped.
+        If `dialects` is empty, the process is stopped once its open prompts have finished.
         """
         self._dialects = set(dialects)
         self._changed.notify()

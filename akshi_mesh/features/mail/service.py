@@ -103,7 +103,10 @@ class MailService:
         return ("", "") if error is None else (str(error), error.hint or "")
 
     def is_read(self) -> bool:
-        """Return whether all of this node's mailboxes were recently empty. If not, recheck them."""
+        """Return whether each mailbox was recently empty, or the wait for that has timed out.
+
+        Mailboxes that were not recently empty are checked again.
+        """
         now_s = trio.current_time()
         asleep_s = self.slept_s()
         answers = [self._watches[url].is_read(now_s, slept_s=asleep_s) for url in self.urls()]

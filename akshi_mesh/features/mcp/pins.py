@@ -338,7 +338,7 @@ class Pins:
         )
 
     def argument_names(self, agent: str, server: str, tool: str) -> frozenset[str] | None:
-        """Return the argument names in a tool's approved schema; empty if it is not approved."""
+        """Return the argument names in a tool's approved schema, or None if it is not approved."""
         sql = "SELECT pinned FROM mcp_pins WHERE agent = ? AND server = ? AND tool = ?"
         pinned = self.database.value(sql, (agent, server, tool))
         return property_names(json.loads(pinned).get("inputSchema")) if pinned else None

@@ -275,7 +275,7 @@ class McpService:
         return self.pins.is_reading(agent, request.server, request.tool)
 
     def argument_names(self, agent: str, request: CallTool) -> frozenset[str] | None:
-        """Return the argument names in the tool's approved schema, or None if it has none."""
+        """Return the argument names in the tool's approved schema; None if it is not approved."""
         return self.pins.argument_names(agent, request.server, request.tool)
 
     async def pin_tools(self, agent: str, server: str, *, still_allowed: StillAllowed) -> None:

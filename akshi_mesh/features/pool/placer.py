@@ -273,7 +273,10 @@ class Placer:
         self._wake()
 
     def _give_up_if_hopeless(self, queue: OrderQueue) -> None:
-        """Fail the tasks in `queue` if every member of its pool has permanently refused them."""
+        """Fail the tasks in `queue` if every member of its pool has permanently refused them.
+
+        An empty pool only counts if no node can join it later.
+        """
         standings = self.standings(queue)
         if _NEVER.issuperset(standings.values()) and (standings or not self.may_join()):
             self._give_up(queue, explanations.why_unplaced(queue, standings))

@@ -53,8 +53,9 @@ class MemberSearch:
     ) -> set[bytes] | None:
         """Find and connect to pool members that could run `count` tasks from `queue`.
 
-        `members` returns those already connected. Return None if enough members responded to work
-        offers. Otherwise, fetch and return the keys of all the pool's members.
+        `members` returns those already connected. Return None if enough new nodes responded to work
+        offers and a new member connected. Otherwise, fetch and return the keys of all the pool's
+        members.
         """
         before = set(members())
         claims = await self.offers.find(queue.tag, queue.agent, min(count + 1, OFFERS_MAX))

@@ -410,7 +410,7 @@ class SecretRevocations:
         return len(self._rows)
 
     def revoked(self, name: str, agent: str, place: str) -> bool:
-        """Return whether `agent` is forbidden to use the secret `name` at the endpoint `place`."""
+        """Return whether the secret `name` has been revoked for `agent` at the endpoint `place`."""
         return any(row.covers(name, agent, place) for row in self._rows)
 
     def of(self, name: str) -> list[Revocation]:

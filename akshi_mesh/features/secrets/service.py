@@ -364,7 +364,7 @@ class SecretsService:
 
 
 def _clash(binding: SecretBinding, other: SecretBinding) -> bool:
-    """Return True if two secret bindings could both set the same header of one HTTP request."""
+    """Return True if two secret bindings share an endpoint, agent, header and HTTP method."""
     return (
         binding.place == other.place
         and binding.agent == other.agent

@@ -333,7 +333,7 @@ class TaskService:
         return str(self.did), f"{self.did}/{CLIENT}{client}"
 
     def _require_trusted(self, peer: bytes) -> None:
-        """Raise Denied if `peer` is neither trusted nor a fleet member, as delivery would fail."""
+        """Raise Denied if `peer` is not trusted, and is known not to be a fleet member."""
         if not self.trust.is_trusted(peer) and self.hooks.members().is_no_member(peer):
             did = Did(peer)
             hint = f"akshi-node fleet members; or, for another node: akshi-node trust add {did}"

@@ -222,7 +222,7 @@ class MemberBook:
     def take(self, key: bytes, chain: bytes) -> str | None:
         """Store the fleet membership certificate `chain` for `key`, unless a newer one is known.
 
-        Return why the certificate is invalid, or None if it is valid.
+        Return why the certificate was rejected or could not be stored, or None otherwise.
         """
         try:
             if (shown := self._check(key, chain)) is not None:

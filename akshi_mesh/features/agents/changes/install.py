@@ -130,9 +130,9 @@ def refuse_taken(node: EditedNode, name: str) -> None:
 
 
 def run_new(node: EditedNode, edit: ConfigEdit, name: str, cid: str) -> None:
-    """Save the configuration `edit` and start the new agent. Undo the edit on failure.
+    """Save the configuration `edit`, and start the new agent if the node is running.
 
-    `cid` is the content ID of the agent's code.
+    `cid` is the content ID of the agent's code. The edit is undone on failure.
     """
     _switch(node, edit, name, cid, back=None)
 

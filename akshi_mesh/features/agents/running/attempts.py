@@ -575,7 +575,7 @@ class DeadlockCheck:
             self._waiting.pop(wait, None)
 
     def would_deadlock(self, agent: str, targets: Collection[str]) -> bool:
-        """Return whether `agent` would deadlock by waiting for all of `targets`."""
+        """Return whether `agent` would deadlock by waiting for the first of `targets` to finish."""
         if self._count(agent) + 1 < self._slots(agent):
             return False
         return bool(targets) and all(self._reaches(target, agent) for target in targets)
