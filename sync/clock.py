@@ -115,7 +115,8 @@ class SettledClock:
     def go_on_from(self, start_ms: int) -> None:
         """Set this clock to `start_ms`, from which it keeps counting.
 
-        It switches to the system's wall clock once that has been stable for an hour.
+        It switches to the system's wall clock immediately if the two are within CORRECTION_MS, and
+        otherwise once the wall clock has been stable for an hour.
         """
         self._since = Moment(self._clock().mono_s, start_ms)
         self._step_ms = 0

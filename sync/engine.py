@@ -89,7 +89,10 @@ class EngineOutput(Protocol):
     def grew(self, journal: str) -> None: ...
 
     def misbehaved(self, peer: bytes, why: str, *, forged: bool) -> None:
-        """Disconnect a peer that violated the protocol. `forged` means it sent a bad signature."""
+        """Disconnect and temporarily ban a peer that violated the protocol.
+
+        `forged` means that it sent a bad signature, which leads to a ban only if it recurs.
+        """
 
     def refused(self, peer: bytes, why: str) -> None:
         """Tell the operator that an envelope was refused; the peer may be honest."""

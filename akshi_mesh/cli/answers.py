@@ -161,6 +161,7 @@ def _save(wanted: Path, data: bytes, task: Mapping[str, Any], if_exists: IfExist
     """Save a file from a task's result at the path `wanted`, and return the path used.
 
     If that path exists, `if_exists` decides whether to fail, replace it or use a numbered name.
+    With "rename", a file that already has the same content is reused.
     """
     from identity.files import replace_file
 

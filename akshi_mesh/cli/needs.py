@@ -71,7 +71,8 @@ class Needs:
     def note_missing(self, name: str | None, caps: Sequence[str], spend: str | None) -> None:
         """Print what the agents need that an invited node is not granted, and how to grant it.
 
-        The node `name` is granted the capabilities `caps` and the daily budget `spend`.
+        `caps` and `spend` are the capabilities and daily budget in the invitation for the node
+        `name`. The repositories that it may read are printed too.
         """
         missing, options = self.missing(caps, spend)
         for repository in sorted({*self.repositories} - {*self._unreadable(caps)}):

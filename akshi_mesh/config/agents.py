@@ -507,7 +507,10 @@ class ApprovalTable:
 def _read_approval(
     section: Section, granted: frozenset[Capability], *, voters: int
 ) -> Mapping[Capability, ApprovalRule]:
-    """Parse [agents.approval] into an approval rule for each granted capability."""
+    """Parse [agents.approval] into an approval rule for each granted capability.
+
+    The result is empty if the agent has no such section.
+    """
     table = section.table("approval")
     timeout_s = table.get("timeout_secs", Timeout, TIMEOUT_S_DEFAULT)
     rules: dict[Capability, ApprovalRule] = {}

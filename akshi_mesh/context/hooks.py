@@ -127,7 +127,7 @@ class MemberFinder(Protocol):
         """Return the public key of a fleet member that `find_member` already looked up by name."""
 
     def require_registrar(self, who: str, /) -> None:
-        """Raise ControlError if looking up the member `who` got no response.
+        """Raise ControlError if the last lookup of the member `who` was unanswered or denied.
 
         Lookups go to the registrar, the node that keeps the fleet's member list.
         """

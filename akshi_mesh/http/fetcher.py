@@ -245,7 +245,11 @@ class Fetcher:
         return size
 
     def _headers(self, request: OutboundRequest, sending: _Sending) -> Headers:
-        """Return the headers to send. Secrets and payment proofs override the guest's headers."""
+        """Return the headers to send.
+
+        Secrets and payment proofs override the guest's headers, but are never added after a
+        redirect.
+        """
         if not sending.is_first:
             return sending.headers
         injections = self._secrets.injections(request.agent, sending.url, sending.method)

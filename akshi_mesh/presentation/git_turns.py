@@ -18,7 +18,10 @@ def is_git_message(message: Mapping[str, Any]) -> bool:
 
 
 def shown_turns(turns: Sequence[Turn]) -> list[Turn]:
-    """Return a conversation's messages, omitting all git fetches and any no-op pushes."""
+    """Return a conversation's messages without its git fetches and pushes.
+
+    A push is kept only if its answer confirms that it moved the tip from one commit to another.
+    """
     answers = {turn["task_id"]: turn for turn in turns if turn["kind"] == "answer"}
     hidden = {
         request["task_id"]

@@ -122,7 +122,7 @@ class HalfOpen:
         return Admitted(self._last_ticket, dropped)
 
     def message_1_arrived(self, ticket: int) -> None:
-        """Record that the first handshake message arrived from a trusted key."""
+        """Record that the connection `ticket` has sent a valid first handshake message."""
         if ticket in self._open:
             self._open[ticket].has_message_1 = True
 

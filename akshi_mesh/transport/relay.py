@@ -361,8 +361,8 @@ class Relay:
         """Close relayed connections until their buffered data fits the memory limits.
 
         `circuit` is closed if it exceeds the per-connection limit. While the total is too large,
-        the receiver with the most buffered data loses its largest connection. A peer that stops
-        reading therefore only loses its own connections.
+        the receiver with the most buffered data loses its largest connection. Receivers that share
+        a quota count as one, so a peer that stops reading affects only that group.
         """
         if len(self._wide[receiver, circuit].data) > WIDE_BYTES_MAX:
             self._break(receiver, circuit)

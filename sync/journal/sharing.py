@@ -246,7 +246,7 @@ class Sharing:
         """Push new entries along the broadcast tree, and notify one other peer a little later.
 
         Peers known to have the entries are skipped. While this node is still catching up on the log
-        (`is_complete` is false), peers are only notified.
+        (`is_complete` is false), nothing is pushed and only the one notification is sent.
         """
         writer = journal, author = (log.name.journal, log.name.author)
         if not self.admission.passes_on(journal, author):

@@ -273,7 +273,7 @@ class JournalStore:
         )
 
     def last_head(self, journal: str, author: bytes) -> Previous | None:
-        """Return the epoch, size and Merkle root of the author's latest log, or None."""
+        """Return the epoch, size and Merkle root of the author's latest nonempty log, or None."""
         row = self._db.row(
             "SELECT l.epoch, l.size, l.root FROM journal_logs l"
             " JOIN journal_names n ON n.id = l.journal"

@@ -190,7 +190,9 @@ class TaskReceiver:
     def posted_task(self, envelope: Envelope, now: Moment) -> list[Effect]:
         """Handle a task that arrived through this node's mailbox on a broker.
 
-        Even for an expired task, tell the sender whether it ran.
+        Even for an expired task, tell the sender whether it ran. An expired task that is not stored
+        here gets no response if its record may have been purged, or if the sender is over its
+        quota.
         """
         offer = _Offer.of(envelope)
         peer = envelope.author
@@ -817,8 +819,8 @@ class _Offer:
     def row(self, now: Moment, *, copy: bool = False) -> ReceivedTask:
         """Build the database row for this received task.
 
-        `copy` marks a duplicate that will never run, so its message and delegation chain are
-        omitted.
+        `copy` marks a task that will never run because it is a duplicate, refused or expired. Its
+        message, message ID and delegation chain are omitted.
         """
         assert self.envelope.expires_ms is not None, "task envelopes always expire"
         return ReceivedTask(

@@ -93,9 +93,10 @@ class RunningTasks:
         self._to_free: set[bytes] = set()  # finished tasks that may still have recorded calls
 
     def load(self) -> dict[bytes, str]:
-        """At startup, increment the crash count of every task that is still marked as running.
+        """At startup, count a crash for every task that is still marked as running.
 
-        Return the paused tasks and their reasons.
+        The count restarts at 1 if the task has recorded more host calls since its last crash. A
+        task is paused when it reaches DEATHS_MAX. Return the paused tasks and their reasons.
         """
         with self._db.transaction():
             self._db.execute(
@@ -319,7 +320,10 @@ class Recordings:
         self._count, self._bytes = self._measured()
 
     def keep(self, task_id: bytes, trace: bytes) -> None:
-        """Store a task's call trace in the open transaction, evicting old ones over the limit."""
+        """Store a task's call trace in the open transaction, evicting old ones over the limit.
+
+        Nothing is stored if recording is disabled or the trace contains a secret.
+        """
         if not self._are_kept or self._has_secret(trace):
             return
         self._db.execute(

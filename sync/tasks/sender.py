@@ -223,9 +223,9 @@ class TaskSender:
     def _same(self, order: NewTask, message_id: str, body_hash: bytes) -> bytes | None:
         """Return the ID of an earlier task of which the request `order` is a retry, or None.
 
-        Raises SubmitRefused if `message_id` was used for a different task. Any node may be in a
-        pool, so the message ID of a task sent to a pool conflicts with those for the same agent on
-        any node.
+        Raises SubmitRefused if `message_id` was used for a different task to the same agent. The
+        content is not compared if `order.given_id` is set. Any node may be in a pool, so the
+        message ID of a task sent to a pool conflicts with those for the same agent on any node.
         """
         hint = "use a unique id for each new message"
         for same in self._store.sent.by_message_id(message_id):

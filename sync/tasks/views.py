@@ -147,7 +147,8 @@ class TaskViews:
     def continued_by(self, task_id: bytes) -> tuple[bytes, str, str] | None:
         """Return the (node, agent, context ID) to which a follow-up to this task should be sent.
 
-        Return None unless the node's owner sent the task.
+        Return None if the node's owner did not send the task, or if it was erased. For a task sent
+        to a pool, the pool takes the place of the node.
         """
         if (sent := self._store.sent.get(task_id)) is not None:
             is_own = sent.client is None and sent.origin_task is None and sent.reason != ERASED

@@ -77,7 +77,7 @@ async def _shown(view: View, key: str, *, is_own: bool) -> Response:
 
 
 def _wanted(rights: Sequence[str]) -> list[tuple[str, tuple[str, str] | None]]:
-    """Return the form rows for the permissions that an agent package requests.
+    """Return the form rows for the permissions that an agent package requests, except `mcp`.
 
     A permission that needs a target, such as a URL, gets an input field.
     """
