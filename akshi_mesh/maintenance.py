@@ -128,7 +128,7 @@ class ClockSteps:
     """Detects and reports jumps of the wall clock. Start it with ``nursery.start(steps.run)``.
 
     Args:
-        stored_ms: The latest wall clock time that an earlier run stored.
+        stored_ms: The latest wall-clock time that the node saved before this start.
         on_step: Called after each jump.
     """
 

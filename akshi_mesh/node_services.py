@@ -60,14 +60,15 @@ class NodeServices(NodeContext):
         home: the home directory of the node; the caller holds its lock.
         config: the configuration.
         database: the node's database, open for writing, with all `TABLES`.
-        read_config: returns the configuration as its file is now; blocks.
+        read_config: rereads the configuration file and returns the result. This is a blocking call.
         key: the node's signing key.
         known: the decrypted secrets.
         host: the isolation features of this machine.
         refusal: the reason why no agent may start here, or None.
         zygote: the process that starts workers.
-        start_zygote: starts it if it does not run.
-        stopping: called with the seconds after which the node must end, even if its loop hangs.
+        start_zygote: starts `zygote` if it is not already running.
+        stopping: arms the shutdown watchdog, which ends the process after the given number of
+            seconds even if the event loop hangs.
     """
 
     trust: trust.TrustService

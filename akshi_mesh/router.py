@@ -101,13 +101,15 @@ class MessageRouter:
     """The `EngineOutput` of the engine and the `LinkSink` of the transport.
 
     Attributes:
-        on_revocation: called with an author and the revocation; returns True if this node knows
-            the key.
+        on_revocation: called with a revoked public key and its revocation; returns whether this
+            node knows the key.
         error: the reason why the node cannot write to its disk, or None.
         on_growth: called with the name of a journal that has new entries.
         on_fork: called with the proof that an author has forked a journal.
-        window: lets changes of the engine share a commit; it exists once all are connected.
-        on_message: by type in the sync lane; called with peer and body, may raise an IdentityError.
+        window: batches the engine's database changes into shared commits. It is only available once
+            the router has been connected to the engine.
+        on_message: the handler for each message type in the sync lane. A handler is called with the
+            peer and the message body, and may raise an IdentityError.
     """
 
     def __init__(self, *, me: bytes) -> None:

@@ -90,15 +90,18 @@ class McpServerSpec:
         write: Absolute paths that it may read and write.
         network: Whether it may make TCP and UDP connections.
         timeout_s: The time limit for one call.
-        renews_timeout: The timeout is the default, so each progress report restarts it.
+        renews_timeout: Whether each progress report from the server restarts the time limit. True
+            unless the owner configured a timeout explicitly.
         memory_mb: The private memory limit per process.
         processes: The limit on concurrent processes and threads.
         oauth_issuer: The issuer for `mcp login`, which may have a private address.
         env_values: Environment variables with literal values.
         env_secrets: Environment variables filled from the vault, with their secret names.
-        ask: Which calls need approval: decided by "risk", all "writes" (every tool that the owner
-            has not confirmed as read-only), or "always".
-        world: For data flow checks, what it can access: "own" data, the public "web", or "both".
+        ask: Which tool calls need the user's approval. With "risk", the call's risk level decides.
+            With "writes", all do, except calls to tools that the owner has confirmed as read-only.
+            With "always", every call does.
+        world: What the server can reach, for data flow checks: the owner's data ("own"), the public
+            internet ("web"), or "both".
     """
 
     GONE: ClassVar[Mapping[str, str]] = {

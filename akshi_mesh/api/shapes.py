@@ -62,8 +62,8 @@ class AgentInfo(TypedDict):
     Attributes:
         why: Why the agent is not running. `hint` suggests a fix.
         schedule: The agent's schedule, or an empty string.
-        early_call: A Python import that makes a host call. Every task repeats the imports from
-            that one on.
+        early_call: The first Python import that makes a host call, if any. That import and all
+            later ones cannot be done in advance, so every task runs them again.
         defaults: The release whose defaults the agent uses, such as "0.1".
         lacks: Missing prerequisites. The agent still runs, but accepts no pool tasks.
         failed_in_row: The number of consecutive failed tasks.

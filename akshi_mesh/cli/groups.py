@@ -26,7 +26,8 @@ class CommandGroup(click.Group):
     Attributes:
         headings: The command names under each help heading. Other commands are listed last. Quote
             the commands of a subgroup: ``'models add'``.
-        instead: The command to suggest if an unknown name resembles none in this group.
+        instead: The command to suggest when the user types an unknown command that is not similar
+            to any in this group.
     """
 
     headings: Mapping[str, str] = MappingProxyType({})

@@ -34,7 +34,7 @@ class ConfigEdit:
     """Changes to one configuration file, which need not exist. Only `write` touches the disk.
 
     Attributes:
-        values: the plain values of the file, with the changes so far.
+        values: the file's contents as plain Python values, including the changes made so far.
 
     Raises:
         UsageError: the file cannot be read, or is not TOML.

@@ -105,18 +105,22 @@ class Authenticator:
 
     Args:
         key: the signing key of this node.
-        network: the name of the network; handshakes of other networks fail.
+        network: the network name. Handshakes with nodes of other networks fail.
         timestamps: the store of handshake timestamps.
-        grants: the grants that nodes show each other in handshakes.
+        grants: supplies the signed grants that this node presents in handshakes, and checks those
+            that peers present.
         sink: notified about refused callers.
         is_trusted: returns True if a public key is trusted now.
         refusal: returns the reason to refuse a trusted caller, or None.
         wall_ms: returns the wall clock time.
 
     Attributes:
-        invitations: the invitations that let untrusted nodes in; none by default.
-        members: the memberships that let nodes of fleets in; none by default.
-        ask_registrar: returns the answer to a request in place of message 1, if there is one.
+        invitations: returns the object that checks invitations from untrusted nodes. By default, no
+            invitation is accepted.
+        members: returns the object that presents and checks fleet memberships. By default, no
+            membership is accepted.
+        ask_registrar: handles a request to the fleet's registrar, which arrives instead of the
+            usual first handshake message. Returns the response, or None.
         on_stranger: called with the key and the source of an untrusted caller, at a limited rate.
     """
 

@@ -31,7 +31,8 @@ class Connection:
         peer: the peer's public key.
         address: the peer's address, for display.
         arrived: messages that were received along with the end of the handshake.
-        own_host: the local IP address, if it is one that the machine could lose.
+        own_host: this end's IP address, if it could disappear when the network changes; otherwise
+            None, as for loopback.
         on_broken: called if the link ends with a network error or timeout.
     """
 
@@ -232,11 +233,12 @@ class LinkInfo:
     """The state of the link to one peer, as `status` shows it.
 
     Attributes:
-        since_s: the age of the link; or how long there has been none.
+        since_s: the seconds since the link was opened or, if there is no link, since it went down.
         via: the peer that relays the link.
         round_trip_s: how long the last ping took, if one was answered on this link.
         next_try_s: the time until the next dial, if one is planned.
-        is_direct_over_iroh: `address` names an iroh relay, but the packets do not pass it now.
+        is_direct_over_iroh: True if packets currently go directly to the peer, even though
+            `address` names an iroh relay.
     """
 
     peer: bytes

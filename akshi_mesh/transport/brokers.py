@@ -95,7 +95,7 @@ class Brokers:
 
     Attributes:
         access: returns a broker's settings and credentials for each attempt. Raises BrokerLost.
-        iroh_access: must be set before an iroh relay is used.
+        iroh_access: the settings for iroh relays, which must be assigned before one is used.
         relays: the iroh relays among the brokers.
     """
 

@@ -49,7 +49,8 @@ class DialFailed(AkshiError):
 
     Attributes:
         pause_s: the minimum pause before the next attempt.
-        topic: the reason for the log; a repeated topic is not logged again.
+        topic: the kind of failure, by default its message. Consecutive failures with the same topic
+            are logged only once.
     """
 
     def __init__(

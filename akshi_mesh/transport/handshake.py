@@ -471,11 +471,13 @@ class Responder:
 
         Args:
             message: the whole message 1.
-            is_trusted: returns True for a trusted Ed25519 key; called before `ss` is computed.
-            asks_name: called with the static key of an untrusted caller; returns True to spend
-                another Diffie-Hellman on its DID, for the log. The caller gets no answer.
-            asks_grant: returns True to spend a Diffie-Hellman on a message that may have a grant
-                or an invitation.
+            is_trusted: returns whether an Ed25519 key is trusted. It is called before the
+                static-static Diffie-Hellman operation (`ss`).
+            asks_name: called with an untrusted caller's static key. Returns whether to perform an
+                extra Diffie-Hellman operation to learn the caller's DID for the log. The caller
+                gets no response either way.
+            asks_grant: returns whether to perform an extra Diffie-Hellman operation to decrypt an
+                untrusted caller's message, which may contain a grant or an invitation.
             is_granted: called with the proven key and the grant of an untrusted caller; returns
                 True if the grant admits it.
             is_invited: called with the proven key of an untrusted caller and the public key of an

@@ -140,20 +140,24 @@ class Links:
 
     Args:
         key: the signing key of this node.
-        network: the name of the network; handshakes of other networks fail.
+        network: the network name. Handshakes with nodes of other networks fail.
         addresses: the known addresses of peers.
-        transports: the constructor of each transport, by the scheme of its addresses.
+        transports: maps each address scheme to a function that creates its transport.
         is_trusted: returns True if a public key is trusted now.
         timestamps: the store of handshake timestamps.
         sink: receives the events and messages of all links.
         wall_ms: returns the wall clock time.
         random: the source of jitter.
-        is_useful: returns True if a peer has rights here or works for this node. Only such a
-            peer may use more than its share of an otherwise idle event loop.
-        sponsor_of: returns the node whose limits a peer shares, or the peer itself.
-        had_link: returns True if a peer ever had a link; of very many, those are dialled first.
-        grants: the grants that nodes show each other in handshakes.
-        slept_s: returns the seconds that this machine was suspended since its boot.
+        is_useful: returns whether a peer has any permission on this node, or has ever been sent a
+            task by it. Only such peers may exceed their share of event loop time when the loop is
+            otherwise idle.
+        sponsor_of: returns the key whose resource limits a peer counts against, which may be its
+            own.
+        had_link: returns whether a peer has ever been connected, even before a restart. When many
+            peers need dialing, these are dialed first.
+        grants: supplies the signed grants that this node presents in handshakes, and checks those
+            that peers present.
+        slept_s: returns how many seconds this machine has spent suspended since it booted.
         passes_on: True if peers may connect to each other through this node.
 
     Attributes:

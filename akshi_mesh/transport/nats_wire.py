@@ -39,7 +39,7 @@ class NatsWire(Transport):
 
     Attributes:
         check: called before each read; it raises OSError to end the connection.
-        is_encrypted: `open` started TLS with the broker.
+        is_encrypted: whether `open` has established TLS with the broker.
     """
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

@@ -51,7 +51,8 @@ class AnswerMemory:
     """The stored and buffered host call results of one task.
 
     Attributes:
-        is_closed: The attempt was interrupted, so faults of its open calls are not real results.
+        is_closed: Whether the attempt was interrupted. If so, errors from its unfinished calls are
+            not treated as real results.
         is_replayed: False for a workspace task, which is never replayed. Its result bodies are
             not stored; instead, a marker records whether it had side effects.
     """

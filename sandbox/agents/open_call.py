@@ -44,12 +44,13 @@ class OpenHostCall:
 
     Attributes:
         is_started: The call is asynchronous, so the guest keeps running.
-        is_marked: A `WaitMark` has been stored for the call.
+        is_marked: Whether the start of the call's wait has been stored, as a `WaitMark`.
         is_replayed: An earlier attempt stored the call's complete result.
-        needs_flush: A durable commit by this call may not be fsynced yet.
+        needs_flush: Whether the call has committed data that must reach the disk but may not be
+            fsynced yet.
         has_rate: Whether the rate limit allows the call, or None until it is counted.
         waiting: What the call is waiting for, while its task can be suspended.
-        is_woken: An event that it waits for was signaled since the call last polled.
+        is_woken: Whether an event that the call is waiting for has occurred since it last checked.
     """
 
     def __init__(self, shared: "TaskContext", request: Request, *, is_started: bool) -> None:

@@ -117,7 +117,8 @@ class _ReaderProcess:
         """Ask the process to extract text from the file `source`, and return its response.
 
         `first` is the file's first block; the process requests the others as needed. Raises
-        ReaderLost, or any error from `source`.
+        ActFailed if the file changes while it is being read, and ReaderLost if the process exits,
+        times out or violates the protocol. Errors from `source` propagate.
         """
         self.page = 0
         asked = framed(ReaderFrame.REQUEST, json.dumps(request).encode())

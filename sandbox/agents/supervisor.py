@@ -25,7 +25,8 @@ class Supervisor:
         agents: The configured agents, with distinct names.
         host_context: The node's side of host calls.
         runtime: Runs the agents' code.
-        codes: Pins the code of started tasks. Without it, every attempt uses the latest code.
+        codes: Keeps the code that each task started with, so that retries run the same version. If
+            None, every attempt uses the latest code.
         refusal: Why no agent may start on this host (the jail is unavailable), or None.
     """
 

@@ -205,12 +205,13 @@ class HostContext:
     Args:
         ports: The interfaces to the rest of the node.
         me: This node's DID.
-        resolve: Looks up a petname's DID in the current trust store.
+        resolve: Returns the DID for a peer's local name, using the current trust store.
         wall_ms: The wall clock.
         random_bytes: The node's source of randomness.
         did_of: Looks up a local agent's DID by name.
-        settled_ms: A wall clock that follows sudden jumps with a delay. Defaults to `wall_ms`.
-        risks: The risk table.
+        settled_ms: Like `wall_ms` (the default), but reflects a sudden clock change only after a
+            delay.
+        risks: The risk levels that determine which calls need approval.
         hidden: Directories that no agent may see, such as the node's home.
     """
 

@@ -138,7 +138,8 @@ class WorkerLease:
         attempt: Handles the host calls.
         lease: The initial process.
         pool: Takes back released processes.
-        slots, turn: The agent's slots and data lock. The task already holds a slot.
+        slots, turn: `slots` limits how many of the agent's tasks run at once; this task already
+            holds one. `turn` is the lock on the agent's database and journal.
         lease_again: Returns a new process with the task's code, or None on failure.
         on_overlap: Called when the task releases its slot, so that another task can start.
     """

@@ -126,16 +126,19 @@ class NodeState:
         account: The amounts spent and reserved so far, if the call has a cost.
         has_rate: Whether the capability's rate limit allows another call.
         target: The target that the node chose, such as a model route.
-        fields: Additional risk fields that only the node knows.
+        fields: Extra keys to look up in `risks`, for properties of the call that only the node
+            knows, such as a tool being read-only.
         permissions: The permissions of each requesting node. All must allow the call.
         problem: Why the node cannot perform the call, or None.
-        risks: The effective risk table.
-        newer: The current rules, if they changed after the task started. They must also allow it.
+        risks: The risk levels that determine which calls need approval.
+        newer: The current rules, if they changed after the task started. Both the original and the
+            current rules must allow the call.
         facts: Extra fields for the call's audit record.
         label: The untrusted and private sources that the task read, if data flow is tracked.
         exit: Where the call sends data, if data flow is tracked.
         typed: The text that the user wrote to the task, if it could exempt the call from approval.
-        is_asked: An earlier attempt requested approval. That decision overrides a newer rule.
+        is_asked: Whether an earlier attempt already requested approval for this call. If so, the
+            user's answer applies even if a newer rule would allow the call without asking.
     """
 
     me: str
@@ -377,7 +380,8 @@ class HostCall:
         capability: The required capability, or None if the function only affects the task.
         effect: The kind of side effect.
         is_payment: Every call costs money.
-        is_repeatable: Its only effect is its cost, so it is retried if the result is lost.
+        is_repeatable: Whether the call has no side effect other than its cost, and so can be
+            retried if its result is lost.
         is_at_once: `perform` never yields to the event loop, so its time can be measured.
         is_kept: The guest's text is stored or read by others, so it must not contain secrets.
         has_other_targets: The node chooses the target, and fails over if it is unavailable.

@@ -196,7 +196,11 @@ class Message:
 
 @dataclass(frozen=True, slots=True)
 class Prompt:
-    """A request to a model. Fields that are None take the route's defaults.
+    """A request to a model.
+
+    If `model` is None, the router chooses a route (a configured model). `max_tokens` and
+    `reasoning_effort` default to that route's settings, and `strict` may be inferred from `schema`.
+    Other options that are None, such as `temperature`, are left to the provider's defaults.
 
     Attributes:
         tool_choice: Whether the model may or must call tools.
@@ -728,18 +732,21 @@ class Route:
         ceiling: The maximum cost, or None if the route is free.
         why: Why this route was chosen, if a profile chose it.
         is_elastic: The owner set no limit, so the node may lower `max_tokens`.
-        ceiling_for: Computes `ceiling` for another limit, if the route is elastic and paid.
+        ceiling_for: Returns the maximum cost for a different output token limit. Only set if
+            `is_elastic` is true and the route is not free.
         wanted_tokens: The limit that the prompt requested, if any.
-        is_refused: The provider rejected a higher limit.
+        is_refused: Whether `max_tokens` was lowered because the provider rejected a higher value.
         is_passed: The client's original request is passed through untranslated.
         cache_percent: The price of a prompt cache write, as a percentage of the input price.
-        plain: A cheaper fallback: translated, without cache breakpoints, and with at most the
-            default limit. Only set if passthrough or caching raises a paid route's `ceiling`.
+        plain: A cheaper variant to use if this one does not fit the budget. It translates the
+            request, omits cache breakpoints and uses at most the default output limit. Only set if
+            passthrough or caching raises a paid route's `ceiling`.
         tokens_in: The input tokens that `ceiling` covers, or None if the route is free.
         price_percent: The percentage of the route's prices that applies to this request.
         restrictions: Extra request fields that restrict where the provider sends the prompt.
-        wide: A variant that also covers the translated prompt, which is sent if the provider
-            rejects the original. Only set if the provider's token counts lowered `ceiling`.
+        wide: A variant whose `ceiling` is high enough to also send the translated prompt, in case
+            the provider rejects the original request. Only set if `ceiling` was lowered using the
+            provider's earlier token counts.
     """
 
     name: str

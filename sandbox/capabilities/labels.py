@@ -23,7 +23,8 @@ class LabelStep:
     Attributes:
         what: The call, such as `filesystem.read-file /notes/a.md`.
         outside, private: The untrusted and the private sources that the call added.
-        place: The call's destination, if the label triggered an approval request.
+        place: The call's destination, if the call needed approval because of what the task had
+            read.
     """
 
     what: str

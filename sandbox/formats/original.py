@@ -23,7 +23,8 @@ class PassedRequest:
         left_out: The names of the fields, tools and betas that were removed.
         max_tokens: The requested output limit, if any.
         size: An upper bound on the input tokens.
-        cache_percent: The cache write price, as a percentage of input. 0 without breakpoints.
+        cache_percent: The price of a prompt cache write, as a percentage of the input price, or 0
+            if the request has no cache breakpoints.
         texts: All keys, values and base64 images, for secret scanning.
         fields: The keys used to look up the request's risk tier in the `[risk]` table.
         shown: The text to show in an approval request.
@@ -55,7 +56,8 @@ class Original:
         problem: Why the request cannot be translated, or empty.
         restrictions: Fields that restrict where the request goes. Sent with either form.
         lowered_to: The output limit, if it was lowered below the requested one.
-        is_relayed: The streamed text is the provider's raw events, not the response text.
+        is_relayed: Whether the stream carries the provider's raw events instead of only the
+            response text.
         last_events: The final stream events. Clients disconnect on receiving them, so they are
             withheld until the cost is recorded.
     """

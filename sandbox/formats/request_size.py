@@ -50,7 +50,8 @@ def size_of(
     Args:
         head: Everything except the messages that can affect the count, such as tools.
         messages: Pairs of a message and its extra tokens, such as for images.
-        loose_tokens: Tokens that are not part of any prefix.
+        loose_tokens: Extra tokens, such as the overhead for tools, that count toward the total but
+            not toward `RequestSize.prefixes`.
         has_many_values: Use a slower encoder that lets other threads run.
     """
     data = bytes_of(head, has_many_values=has_many_values)

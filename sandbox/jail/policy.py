@@ -50,7 +50,8 @@ class JailPolicy(NamedTuple):
         workspace: A directory containing `WORK_DIRECTORIES`, which are writable and executable.
             This selects the workspace jail, which adds /proc, terminals, sessions, Unix sockets and
             inotify, and does not count memory that is only reserved.
-        is_read_only: Only the workspace's `tmp` is writable and counted.
+        is_read_only: If true, only the workspace's `tmp` directory is writable and counts toward
+            its limits.
         disk_bytes: The workspace's size limit.
         files_max: The workspace's file count limit.
         reserve_bytes: The program is killed if free space on the workspace's disk falls below this.

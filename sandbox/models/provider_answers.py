@@ -56,7 +56,8 @@ class PartialAnswer:
         thoughts: Fragments of the model's reasoning.
         state: Other state to send back with the tool calls, by field name.
         declined: Fragments of the model's refusal message.
-        places: The current call for each of the provider's call indices.
+        places: Maps each tool call index in the provider's stream to the call being assembled for
+            it.
         finish: The provider's finish reason.
         is_done: Whether the stream has ended.
         vectors_wanted: The expected number of embeddings, or 0 for a text response.

@@ -146,11 +146,11 @@ class LoopShare:
 
     Args:
         share: The long-run fraction of the loop's time, above 0 and at most 1.
-        burst_ms: The burst size.
+        burst_ms: How many milliseconds of work may be done in a burst before throttling begins.
         takes_idle_time: Returns whether it may exceed its share while the loop is otherwise idle.
         clock_s: The clock used to measure work, in seconds.
-        stretch_ms: The minimum work between sleeps. Each task can overdraw by this much, so do not
-            use it if the sender controls the number of tasks.
+        stretch_ms: The minimum milliseconds of work between pauses. Each task can exceed the budget
+            by this much, so leave it at 0 if the sender controls the number of tasks.
     """
 
     __slots__ = (

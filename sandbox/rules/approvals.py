@@ -369,9 +369,10 @@ class Question:
         request: The canonical request, whose digest is in the subject.
         summary: One human-readable line, such as `GET https://api.example.com/prices`.
         risk: The tier and score, with the fields that explain them.
-        task_id, number: Identify the call and, with the subject, a repeated request.
-        objection: The label violation, if any. It is not part of the subject, because the
-            label can grow while the user is deciding.
+        task_id, number: The task's ID and the host call's index within it. Together with the
+            subject, they are used to recognize a repeated request.
+        objection: Why the data that the task has read makes approval necessary, or None. It is not
+            part of the subject, because the task may read more while the user is deciding.
         is_public: The task has read no private data, so notifications may quote the request.
     """
 
@@ -497,7 +498,7 @@ class Approval(Record):
         changed_ms: The time of the latest change.
         why: The reason for a withdrawal.
         objection, is_public: As in `Question`.
-        always: The scope of the "always" rule written along with the answer.
+        always: What the "always allow" rule covers, if the user created one when answering.
     """
 
     BYTES_MAX: ClassVar = RECORD_BYTES_MAX

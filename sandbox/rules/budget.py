@@ -119,9 +119,9 @@ class SpendPolicy:
     """The budget of one agent.
 
     Attributes:
-        daily: per UTC day, including reservations.
-        per_action: per call; None: only the daily cap applies.
-        rails: the allowed rails. Inference needs none.
+        daily: the spending limit per UTC day, including amounts reserved for calls in progress.
+        per_action: the spending limit per call, or None if only the daily limit applies.
+        rails: the allowed payment methods. Model calls do not need one.
         simulation: amounts are checked and counted, but nothing is paid.
     """
 

@@ -152,9 +152,13 @@ def covers(
 def covers_offline(places: Collection[str], arguments: Mapping[str, object], typed: str) -> bool:
     """Return whether the allowed destinations `places` cover a call to an offline MCP server.
 
-    `typed` is the user's own text, whose URLs the call may repeat. Nothing can leak through a
-    server without network access, so unlike `covers`, this ignores undeclared argument names, empty
-    list items and bare host names such as README.md. Rules from release 0.3 rely on this.
+    `places` comes from the owner's `call-tool SERVER/TOOL to DESTINATION` rules, which exempt calls
+    from approval. Every value in `arguments` must match one of them, except for free-text
+    arguments. Those may only contain URLs that appear in `typed`, the text that the user wrote.
+
+    An offline server has no network access through which to leak data, so this check is more
+    lenient than `covers`: it ignores undeclared argument names, empty list items, and words that
+    merely look like host names, such as README.md. Rules written for release 0.3 rely on this.
     """
     values: list[str] = []
     texts: list[str] = []

@@ -60,8 +60,9 @@ class Url:
     'https://api.example.com/v1?q=1'
 
     Attributes:
-        host: lower case, A-labels, no trailing dot; or an IP literal without brackets.
-        path: as it is sent, percent-encoded; starts with a slash.
+        host: a lowercase ASCII (Punycode) host name without a trailing dot, or an IP address
+            without brackets.
+        path: the percent-encoded path as it is sent, starting with a slash.
         query: without the question mark; empty if there is none.
     """
 
@@ -134,7 +135,7 @@ class EndpointRule:
 
     Attributes:
         host: as in `Url`, or `*.NAME` for all subdomains of NAME, excluding NAME itself.
-        path: a prefix in whole segments.
+        path: a path prefix that matches whole segments: `/a` covers `/a/b` but not `/ab`.
         is_private: non-public addresses (loopback, private, …) are also allowed.
         follows: redirects are followed; each hop is checked against all rules again.
         is_index: a package index. Its responses are streamed to native agents, at any size.

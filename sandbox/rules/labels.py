@@ -188,13 +188,16 @@ class Egress:
         reach: How far the call's effects extend, which determines when it needs approval.
         place: The destination, in the same syntax as a source.
         scopes: The `allow` entries that match the call. Approving with "always" adds the first.
-        is_tool: The destination is in `values` rather than in the scope.
-        is_reading: The call is a GET or a read-only tool, so a user-typed value can exempt it.
+        is_tool: Whether this is a tool call, whose destination is in `values` rather than in
+            `scopes`.
+        is_reading: Whether the call is a GET or uses a read-only tool. Such a call may skip
+            approval if the user typed its destination.
         values: Anything that may determine the destination: a URL and headers, or tool arguments.
         texts: The tool's text arguments.
-        leaves: Both values and texts, with their argument names.
+        leaves: The tool's individual argument values, including text, each with its argument name.
         arguments_json: The tool's complete arguments.
-        is_provisional: The tool has no pinned schema yet, so `values` lacks any undeclared names.
+        is_provisional: Whether the tool's schema has not been pinned yet. If so, the node cannot
+            tell which argument names are undeclared, and `values` omits them.
     """
 
     reach: Reach
@@ -233,9 +236,12 @@ class Flow:
     Attributes:
         source: The result's label, before `trusted` and `public` are applied.
         exit: Where the arguments go.
-        reads: The agent store whose label the task inherits, or empty.
-        writes: The agent store that inherits the task's label, or empty.
-        carrier: Any other origin whose label comes with the result.
+        reads: The name of the agent's data store that the call reads, or empty. The task inherits
+            that store's label.
+        writes: The name of the agent's data store that the call writes, or empty. That store
+            inherits the task's label.
+        carrier: The kind of result, if it has a label of its own: conversation history, a reply or
+            a subtask's result.
     """
 
     source: Label = CLEAN

@@ -27,7 +27,8 @@ class Objection(Record):
     Attributes:
         outside: The untrusted sources that the task has read.
         private: The private sources whose data the call could leak.
-        is_steered: The untrusted sources alone would require approval.
+        is_steered: Whether the call would need approval even without private data, because
+            untrusted input may have influenced it.
         place: The call's destination, in the same syntax as a source.
         values: The distinct tool arguments that may be destinations.
         is_reading: The call is a GET or a read-only tool.

@@ -428,7 +428,8 @@ class SecretBinding:
     Attributes:
         endpoint: one host without `*`; http only if given explicitly.
         agent: the only agent that uses it, or None for all agents of this node.
-        format: printable ASCII around one `{}` (the value) or `{base64}` (the value so encoded).
+        format: the template for the header value, in printable ASCII. It contains one placeholder:
+            `{}` for the secret, or `{base64}` for its base64 encoding.
     """
 
     name: str

@@ -55,10 +55,11 @@ class Quota:
 
 
 class NodeQuotas:
-    """Charge received logs and entries to per-node quotas.
+    """Limits how many journal logs and bytes each other node can store on this one.
 
-    An agent is charged to its node, and a delegated grant's holder to the first holder. Keys are
-    free to create, so a per-key quota would be ineffective.
+    Anyone could evade a per-key quota by creating more keys, so related authors share a quota. An
+    agent uses its node's quota, a node with a delegated grant uses that of the grant's original
+    holder, and the members of a fleet share a fixed number of quotas.
     """
 
     def __init__(self, store: JournalStore, policy: Policy, *, me: bytes, quota_mb: int) -> None:

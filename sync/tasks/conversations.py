@@ -182,7 +182,8 @@ class Conversation(NamedTuple):
     """The tasks from one caller to one agent that share a context id.
 
     Attributes:
-        account: the storage quota that it counts against, such as `account_of_peer` returns.
+        account: the name of the storage quota that the conversation counts against; see
+            `account_of_peer` for an example.
         peer: the other node.
     """
 

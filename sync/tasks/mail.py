@@ -61,7 +61,8 @@ class OutgoingMail:
 
     Attributes:
         is_used: Whether this node has a broker.
-        notify: Called with a peer for which `take` may have something after the commit.
+        notify: Called with a peer's key when there may be mail to send to it. Call `take` after the
+            transaction commits to get that mail.
         is_read: Returns whether the mailbox is drained, so that overdue tasks may expire.
     """
 

@@ -102,7 +102,8 @@ class Order(NamedTuple):
         conversation: The sender's key for the task's conversation.
         until_ms: The expiry time for its envelope.
         home: The member that the conversation is pinned to, if any.
-        is_behind: Whether it must wait for an earlier task to determine that member.
+        is_behind: Whether the task must wait until an earlier task in its conversation has been
+            assigned to a member.
         member: The node that it is tentatively assigned to.
     """
 

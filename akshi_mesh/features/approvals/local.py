@@ -450,7 +450,8 @@ class LocalApprovals:
             approves: True to approve, False to deny.
             subject: The hash that the vote is bound to, or None to use the stored request's.
             note: A message to the agent, which is escaped for display.
-            scope: The scope of the "always" rule written along with this vote, if any.
+            scope: What the "always allow" rule covers, if the user created one along with this
+                vote.
 
         Raises:
             NotFound: There is no such request.

@@ -476,8 +476,9 @@ class OperatorNotifier:
         lacks_long_tasks: Whether a peer's release rejects requests that last over a day.
             Such requests are not sent to it.
         reads_reasons: Whether a peer understands structured reasons. Otherwise it gets text.
-        offer, take_always: Return the "always allow" rules that a peer may accept, and queue its
-            acceptance of one.
+        offer, take_always: `offer` returns the "always allow" rules that a remote operator may
+            choose from, or None if they are not ready yet. `take_always` queues the operator's
+            choice.
         hold: Delays the notification for a request that a user can see in a chat.
     """
 

@@ -105,16 +105,18 @@ class ClientService:
     Args:
         database: the node's database.
         trust: resolves node names, and provides the clock for token expiry.
-        audit: gets a record before each change.
+        audit: the audit log, in which each change is recorded before it is made.
         config: the listener's configuration.
         me: this node's DID.
         agents: the names of this node's agents.
         push_key: encrypts the clients' webhooks.
         has_task: returns whether the task with this ID is still stored.
         release: cancels a client's tasks and transfers them to the owner.
-        settled_ms: a wall clock that follows jumps only after a delay.
-        serve: reports its URL, then serves clients until cancelled. It imports the gateways,
-            so it is only called if there are clients.
+        settled_ms: returns the wall-clock time, but reflects a sudden clock change only after a
+            delay.
+        serve: runs the server for API clients until cancelled, and reports its URL to
+            `nursery.start`. It is only called if there are clients, to avoid importing the
+            gateways.
     """
 
     def __init__(

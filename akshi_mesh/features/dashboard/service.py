@@ -45,7 +45,8 @@ class DashboardService:
     Args:
         config: Where to listen.
         starts: Whether the dashboard starts with the node.
-        serve: Runs the server until cancelled, and reports a `Served` once it has started.
+        serve: Runs the server until cancelled. Passes a `Served` to `task_status` once it has
+            started.
         pairings: The browsers that stay logged in.
         keep: Saves settings to [dashboard] and reloads the node's configuration.
     """

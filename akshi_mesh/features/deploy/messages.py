@@ -82,8 +82,9 @@ class DeployReport(Record):
         why: the reason for the state; for `running`, what is missing, such as ``no-model``.
         version: the installed version of the sender's agent, or empty.
         latest: the serial number of a newer request, if that is why this one was refused.
-        is_closed, caps, spend: what the sender still needs to use the agent: permission to send it
-            tasks, the capabilities for those tasks, and a budget.
+        is_closed, caps, spend: what the sender still lacks in order to use the agent. `is_closed`
+            is True if it may not send tasks to the agent; `caps` and `spend` are the capabilities
+            and the budget that those tasks need.
     """
 
     BYTES_MAX: ClassVar = 4_096

@@ -34,8 +34,10 @@ class HeldOrder(Record):
         approved: the hash of the approved request text.
         source: the path of the installed code; empty if it was removed.
         kept: the digests of the last two installed packages.
-        holder, daily: the deploy permission that was used, and the budget counted against it.
-        earlier, earlier_until_ms: the previous budget, which still counts for one more day.
+        holder, daily: the holder of the deploy permission that was used, and the agent's daily
+            budget, which counts against that permission's limit.
+        earlier, earlier_until_ms: the previous daily budget, and when it stops counting against the
+            limit (a day after it was changed).
     """
 
     peer: Annotated[bytes, 1]

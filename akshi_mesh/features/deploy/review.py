@@ -57,10 +57,11 @@ class Review:
     Attributes:
         budget: the new daily budget; empty to remove it, None to keep it.
         has_settings: True if the limits or schedule change.
-        after: everything that the agent requests or would have.
+        after: everything that the agent requests or would be allowed after the deployment.
         ceiling: the deploy permission that comes closest to covering `after`.
-        beyond: what exceeds that permission.
-        told: which of the package's own requests exceed it. This is safe to tell the sender.
+        beyond: descriptions of the ways in which `after` exceeds `ceiling`.
+        told: like `beyond`, but limited to what the package itself requests, and therefore safe to
+            report to the sender.
         private: other reasons to require approval, which only the owner sees.
     """
 

@@ -61,7 +61,8 @@ class RolloutTarget(Record):
 
     Attributes:
         history: the numbers of the agent releases assigned to the node, newest last.
-        ordered: the release number in its latest order, NO_ORDER or WITHDRAWAL.
+        ordered: the release number that the node was last asked to install. NO_ORDER if it has not
+            been asked yet, or WITHDRAWAL if it was asked to remove the agent.
         serial: the sequence number of its latest order.
         floor: a lower bound for the next serial. Only a user command raises it, so a sender that
             was restored from a backup never downgrades a target automatically.
@@ -94,7 +95,8 @@ class RolloutTag(Record):
     `history` lists the agent releases deployed to the tag. Nodes that get the tag later inherit it.
 
     Attributes:
-        forgotten: the latest nodes dropped by `deploy forget`, which are not added again.
+        forgotten: the nodes most recently removed with `deploy forget`. They do not become targets
+            again, even if they still have the tag.
     """
 
     agent: Annotated[str, 1]

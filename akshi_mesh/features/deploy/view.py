@@ -29,7 +29,8 @@ class DeploymentViews:
     Attributes:
         me: returns the arguments that identify this node in `trust add` on a peer.
         too_old: returns an error if a peer's release does not support deployments.
-        state_there: returns a remote agent's state if one newer than its report is known.
+        state_there: returns the state of an agent on a peer, if this node has newer information
+            than the peer's last deployment report; otherwise an empty string.
     """
 
     me: Callable[[bytes], str]

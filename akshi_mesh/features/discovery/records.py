@@ -122,7 +122,7 @@ class AddressRecords:
     """The address records of this node and of its trusted peers.
 
     Args:
-        is_on: `[discovery] peers`; without it, nothing is sent, stored or answered.
+        is_on: the `[discovery] peers` setting. If False, no records are sent, stored or served.
         key: the signing key of this node.
         author: signs messages with this key.
         network: the name of its network.

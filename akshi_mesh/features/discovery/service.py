@@ -57,7 +57,7 @@ class DiscoveryService:
     """Finds peers on the local network; start it with ``nursery.start_soon(discovery.run)``.
 
     Args:
-        config: [discovery].
+        config: the [discovery] section of the configuration.
         did: the DID of this node.
         network: the name of its network.
         reached_at: returns the addresses at which others reach this node.

@@ -47,7 +47,7 @@ class RegistrarRequest(Record):
     Attributes:
         login: the node's public login key for the broker.
         name: the requested name when joining; otherwise the name or DID to look up.
-        is_name_loose: the registrar may add a suffix if the name is taken.
+        is_name_loose: whether the registrar may add a suffix to `name` if it is already taken.
         after: the last key of the previous page.
         revocations: the sequence number of the node's revocation list.
     """

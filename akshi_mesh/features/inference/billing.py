@@ -56,9 +56,12 @@ class Billing:
     """Computes the cost of one route's responses.
 
     Attributes:
-        counted: token counts per agent, so that a budget refusal cannot leak another's prompts.
-        percent: the highest cost that the provider reported, relative to the route's prices.
-        asks_default_tier: the provider chose a more expensive tier, so requests must specify one.
+        counted: the provider's token counts for earlier prompts. They are kept per agent, so that a
+            budget refusal reveals nothing about another agent's prompts.
+        percent: the highest cost that the provider has reported, as a percentage of the cost
+            calculated from the route's prices.
+        asks_default_tier: whether requests must ask for the default service tier, because the
+            provider has previously chosen a more expensive one.
     """
 
     def __init__(self) -> None:

@@ -96,12 +96,13 @@ class ModelClients:
     """Handles prompts from API clients.
 
     Args:
-        ports: the node's ports, read at the first prompt, once all features have added theirs.
+        ports: the interfaces to the rest of the node. They are not read until the first prompt, by
+            which time every feature has registered its own.
         database: the node's database.
         me: this node's DID.
         models: returns the names of all routes.
         wall_ms: the wall clock.
-        risks: the risk table.
+        risks: the risk levels that determine which calls need approval.
     """
 
     def __init__(

@@ -119,7 +119,8 @@ class Exchange:
 
     Attributes:
         received: the response so far.
-        workarounds: the fields that the request drops or renames, plus RESPONSES or PLAIN.
+        workarounds: adjustments that make the provider accept the request: the names of fields to
+            drop or rename, and RESPONSES or PLAIN to switch to another request format.
     """
 
     def __init__(self, context: PromptContext, workarounds: Set[str], side: SideProcess) -> None:

@@ -55,9 +55,10 @@ def route_for(
     Args:
         spec: the configured route.
         prompt: the parsed prompt.
-        workarounds: the workarounds learned for this route.
+        workarounds: the request adjustments that this route's provider has turned out to need.
         counted: the provider's token counts for earlier requests.
-        percent: the highest cost that the provider reported, relative to the route's prices.
+        percent: the highest cost that the provider has reported, as a percentage of the cost
+            calculated from the route's prices.
     """
     passed = passed_to(spec, prompt, workarounds)
     original = prompt.original

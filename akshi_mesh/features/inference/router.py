@@ -215,7 +215,10 @@ class Router:
         return list(self.states)
 
     def routes_of(self, agent: str) -> list[RouteSpec]:
-        """Return the model routes that an agent uses by default, plus any that it has used."""
+        """Return the model routes that an agent uses by default, plus any that it has used.
+
+        If there are no such routes, return all configured routes.
+        """
         profile = self._profiles.get(agent)
         usual = [profile.prefer, profile.fallback] if profile else [self._default]
         used = [name for name in self.states if (agent, name) in self._breakers]

@@ -34,13 +34,14 @@ class RouteSpec:
         provider: the server's API protocol.
         timeout_s: the timeout for a whole response; infinite if not configured.
         silence_s: the idle timeout within a response, if configured.
-        is_guessed: `dialect` was inferred from the model name, so the node may correct it.
+        is_guessed: whether `dialect` was inferred from the model name, in which case the node may
+            switch to another.
         like: a known model that this one behaves like, or empty.
         local: whether the model runs on this machine, if configured.
-        is_elastic: `max_tokens` was not configured, so it is a default rather than a cap.
+        is_elastic: True if the owner did not configure `max_tokens`, so a prompt may ask for more.
         extra_body: fields to add to each request, as a JSON object.
-        keeps_temperature: use plain requests for Claude prompts that set a temperature, which
-            the dialect would drop.
+        keeps_temperature: whether Claude prompts that set a temperature bypass the `anthropic`
+            dialect, which would drop the temperature.
         cuts_embeddings: let Ollama truncate overlong embedding input instead of rejecting it.
         vectors: whether to use the model for semantic search, if configured.
         context_tokens, images: the context window and image support, if configured.

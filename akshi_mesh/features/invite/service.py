@@ -123,7 +123,7 @@ class InviteService:
     """Implements `invite` and `join`, and verifies invitations during handshakes.
 
     Args:
-        audit: gets a record before each change.
+        audit: the audit log, in which each change is recorded before it is made.
         me: this node's public key.
         network: the network name.
         may_share: returns whether joining may share a journal without asking the owner.

@@ -67,7 +67,8 @@ class KeeperPolicy:
     Implements the journal engine's `MemberPolicy`.
 
     Attributes:
-        read_until: the journals being read, and until when all their entries should be fetched.
+        read_until: maps each journal that is being read to the time until which all of its entries
+            should be fetched.
     """
 
     def __init__(self, trust: TrustedNodes, *, network: str) -> None:

@@ -92,8 +92,9 @@ def shared_notes(
         journal: the name of the journal.
         is_mesh: True if this node shares the journal.
         is_empty: True if the journal shows no entries.
-        refused: the refused authors, each with the node that must be trusted to admit it.
-        offering: the connected peers; True for those that share the journal.
+        refused: maps each author whose entries were refused to the node that must be trusted before
+            they can be accepted.
+        offering: maps each connected peer to whether it shares the journal with this node.
         me: the arguments that identify this node in `trust add` on a peer.
         name_of: returns the name of a node.
     """

@@ -44,14 +44,16 @@ class Mailbox:
     Args:
         take: handles a message, and returns whether to acknowledge it. Its second argument is True
             if no more messages are pending.
-        made: called when a missing mailbox was recreated, so the broker may have lost mail.
+        made: called after a missing mailbox is recreated, which means that mail may have been lost.
         found: called when mail starts working.
-        is_of_fleet: the fleet's registrar creates the stream and mailboxes on this broker.
+        is_of_fleet: whether the fleet's registrar, rather than this node, creates the stream and
+            mailboxes on this broker.
 
     Attributes:
         error: why mail is unavailable on this broker, or None.
         denial: the permission error that prevents fetching or acknowledging mail, or None.
-        tried: set once `error` is known.
+        tried: an event that is set after the first attempt to use the mailbox. Until then, `error`
+            is not meaningful.
     """
 
     def __init__(
@@ -206,7 +208,7 @@ class ReadWatch:
     """Tracks whether all mail at a broker has been read, for callers that must wait for that.
 
     Attributes:
-        is_wanted: a caller is waiting for `found_empty`.
+        is_wanted: whether a caller is waiting for all mail to be read; see `found_empty`.
     """
 
     def __init__(self) -> None:

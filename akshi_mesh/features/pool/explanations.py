@@ -87,7 +87,7 @@ def remedy(queue: OrderQueue, obstacle: Obstacle | None, *, grant: str, fill: st
 
     Args:
         queue: the task's queue.
-        obstacle: None if it is unknown.
+        obstacle: why no member takes the task, or None if the reason is unknown.
         grant: the command that a member runs to give this node permission.
         fill: the command that gives a node the tag.
     """

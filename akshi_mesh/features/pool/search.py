@@ -31,7 +31,7 @@ class MemberSearch:
 
     Attributes:
         linked: the peers that have a link now.
-        member_list: returns all nodes with a tag, absent ones too.
+        member_list: returns all nodes that have a given tag, including those that are offline.
         reach: returns once a node is linked, or raises DialFailed.
         start: runs a function in the background.
     """

@@ -285,8 +285,9 @@ class KeySource:
 
     Attributes:
         passphrase: prompts for the passphrase; None if prompting is not possible.
-        new_passphrase: likewise, for a new vault.
-        wants_passphrase: whether the node key has a passphrase, which a key file would bypass.
+        new_passphrase: prompts for a new vault's passphrase; None if prompting is not possible.
+        wants_passphrase: returns whether the node key is protected by a passphrase. If so, a new
+            vault uses one too, because a plain key file would bypass that protection.
         keyring: returns the system keyring, or None.
     """
 

@@ -102,7 +102,7 @@ class FleetLinks:
         trust: provides the trusted fleets and their known members.
         send: queues a message; False if the link is full.
         is_too_old: returns True if a peer is known to run a release without fleet support.
-        is_of_fleet: returns True if a broker has the accounts of this node's fleet.
+        is_of_fleet: returns whether a broker uses the NATS accounts of this node's fleet.
     """
 
     def __init__(

@@ -48,7 +48,7 @@ class TrustService(TrustManager):
     Args:
         home: the node's home directory.
         now_ms: the wall clock, for expiry.
-        stored_ms: the latest time that an earlier run stored.
+        stored_ms: the latest wall-clock time that the node saved before this start.
         network: returns the network name; only called to verify a signature.
         withdraw: withdraws a key's grants, and returns whether there were any.
         pass_on: stores a revocation (author, proof) for forwarding to all peers.

@@ -23,7 +23,7 @@ class Fit(NamedTuple):
 
     Attributes:
         share: The weighted fraction of the question's words in the passage, from 0 to 1.
-        proof: The approximate number of rare words that they have in common.
+        proof: The approximate number of rare words that the passage shares with the question.
     """
 
     share: float = 0.0

@@ -552,8 +552,9 @@ class DeadlockCheck:
     all of B's wait for A, no task can finish, so the wait that would close the cycle is refused.
 
     Args:
-        slots: returns an agent's number of slots.
-        blocks_others: returns whether a task holds a slot; other tasks cannot be in a cycle.
+        slots: returns how many tasks an agent can run at once.
+        blocks_others: returns whether a task keeps its agent's other tasks from running while it
+            waits. Only such a task can be part of a deadlock.
     """
 
     def __init__(

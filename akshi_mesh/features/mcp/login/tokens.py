@@ -90,7 +90,8 @@ class Login:
     """One agent's OAuth credentials for one server.
 
     Attributes:
-        edition: increments with each access token, so that concurrent 401s cause one refresh.
+        edition: a version number that increases with each new access token, so that concurrent HTTP
+            401 responses trigger only one refresh.
     """
 
     def __init__(self, logins: Logins, agent: str, spec: McpServerSpec) -> None:

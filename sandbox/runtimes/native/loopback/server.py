@@ -69,8 +69,8 @@ class WebResponse:
             the connection.
         late_headers: returns additional headers when the stream starts.
         sign: the keepalive for an idle stream; empty unless it consists of server-sent events.
-        holds_status: do not let a keepalive start the stream, and so fix its status code, unless
-            the client would otherwise time out.
+        holds_status: whether to delay keepalives before the first chunk until the client is about
+            to time out. Once a keepalive is sent, the HTTP status can no longer change.
     """
 
     status: int

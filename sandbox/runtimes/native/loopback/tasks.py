@@ -57,10 +57,12 @@ class ProgramTask:
         waits: call this when the task is waiting without a pending host call.
         is_taken: the agent has received the task.
         is_killed: the node has ended the task, though the agent may still be working on it.
-        is_marked: a retry of the task may not make new calls.
+        is_marked: whether a marker has been stored that forbids a retry of this task to make new
+            calls. A retry could otherwise repeat calls that were recorded under another task.
         is_resting: the agent does no work on the task until the node sends a reply.
         blocks: the whole process is blocked while this task waits.
-        carried: calls attributed to this task that may really belong to another.
+        carried: calls that arrived without a task ID and were recorded under this task, although
+            another task may have made them.
         last_prompt: only tracked in a workspace, where a process runs one task at a time.
     """
 
