@@ -94,6 +94,8 @@ class _Session:
         self._home = Path.home()
         self._own = self._home / ".akshi"
         self._unfinished = self._own / "unfinished"  # failed tasks, which the node's history omits
+        # Contains the latest task's id, until the next fetch.
+        self._unfetched = self._project / ".git" / "akshi-unfetched"
         self._agent: _AgentProcess | None = None
         self._takes: Json = {}  # the content types that the agent accepts
         self._settings = ModelSettings(source / "home", self._home)
@@ -101,15 +103,30 @@ class _Session:
     def answer(self, task: Task) -> list[Json]:
         """Handle `task`, and return the agent's text, plus a patch if any file has changed."""
         if KEY in task.metadata:  # sent by `task checkout` or `task push`
+            with suppress(OSError):
+                self._unfetched.unlink()
             done = answer_request(self._project, task.metadata[KEY], bundle_in(task))
             return list(git_parts(*done))
         task.progress("reads the message")  # so `task send --save` waits for the patch
-        self._record(None)  # the owner may have fetched what an interrupted turn left behind
+        self._record_leftovers(task)
         try:
             return self._run_turn(task)
         finally:
             if not task.is_cancelled:  # the node kills a client that is slow to cancel
                 self._record(task.text)
+
+    def _record_leftovers(self, task: Task) -> None:
+        """Commit what an interrupted turn left behind, because the owner may have fetched it.
+
+        A task that resumes with no fetch in between skips this. Otherwise its half-finished work
+        would have to be merged with every commit that the agent makes afterwards.
+        """
+        with suppress(OSError):
+            if self._unfetched.read_bytes() == task.id.encode():
+                return
+        self._record(None)
+        with suppress(OSError):
+            self._unfetched.write_bytes(task.id.encode())
 
     def _record(self, message: str | None) -> None:
         try:
