@@ -167,6 +167,6 @@ def test_an_agent_that_lacks_a_program_is_not_called_ready(node, at, monkeypatch
     monkeypatch.setenv("XDG_DATA_HOME", str(at / "other-data"))
     with world.running(node):
         done = node.must("agents", "add", "opencode", "--workspace", "shop", "--no-trial")
-    assert done.out == "opencode lacks ripgrep\n"
+    assert done.out == "opencode needs ripgrep\n"
     assert "install ripgrep" in done.err.splitlines()[-1]
     assert agents_of(node)[0]["environment"] == {"OPENAI_MODEL": "default"}
