@@ -14,9 +14,9 @@ import structlog
 import trio
 
 from akshi_mesh.api.shapes import CrashInfo
-from akshi_mesh.errors import OperatorError
+from akshi_mesh.errors import OperatorError, UsageError
 from akshi_mesh.process.crash import save_crash
-from akshi_mesh.process.home import Home
+from akshi_mesh.process.home import Home, HomeBusy
 from akshi_mesh.process.logs import redact
 from akshi_mesh.process.machine_clock import wall_ms
 from akshi_mesh.process.restart import Restart
@@ -94,6 +94,10 @@ class CrashHandler:
             cause = cause.exceptions[0]
         if cause is None or self._crash is not None:
             return
+        is_home_gone = isinstance(cause, UsageError) and not self._home.exists
+        is_home_taken = isinstance(cause, HomeBusy) and self._ready_at_s is not None
+        if is_home_gone or is_home_taken:
+            return  # The owner removed or replaced the home, so the node must stay stopped.
         if self._ready_at_s is None:
             # A user sees the errors of a first start. A restart is unattended, and the crash's
             # cause may persist for a while, so a failed start counts as another crash.
