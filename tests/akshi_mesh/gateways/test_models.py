@@ -376,7 +376,7 @@ def test_a_program_whose_token_is_taken_back_gets_no_answer_any_more(served: Ser
         ({"tools": [TOOL], "tool_choice": "always"}, "tool_choice"),
         ({"messages": []}, "1 to 16384 messages"),
         ({"messages": [{"role": "nobody", "content": "x"}]}, "role"),
-        ({"messages": [{"role": "user", "content": "x" * (9 << 20)}]}, "over 9437184 bytes"),
+        ({"messages": [{"role": "user", "content": "x" * (9 << 20)}]}, "exceeds 9437184 bytes"),
         ({"metadata": [0] * 270_000}, "over 262144 values"),
         (
             {
