@@ -42,6 +42,13 @@ WITH_FLEETS = [one for one in RELEASES if VERSIONS[one] != "0.1.0"]
 ECHO = '[[agents]]\nname = "echo"\nwasm_path = "echo.wasm"\n'
 
 
+def oldest_and_newest_in_ci(releases):
+    """Leave the releases in between to `make night`, so that a new one does not lengthen CI."""
+    oldest, *between, newest = [release for release in VERSIONS if release in releases]
+    nightly = [pytest.param(release, marks=pytest.mark.job("night")) for release in between]
+    return [oldest, *nightly, newest]
+
+
 @pytest.mark.parametrize("release", RELEASES)
 def test_tasks_and_entries_cross_before_and_after_the_peer_is_upgraded(release, tmp_path):
     new, old = new_node(tmp_path / "new"), new_node(tmp_path / "old", release)
@@ -76,7 +83,7 @@ def test_tasks_and_entries_cross_before_and_after_the_peer_is_upgraded(release, 
                 wait_for(lambda: new.post("deploy_status")[0]["targets"][0]["state"] == "waiting")
 
 
-@pytest.mark.parametrize("release", WITH_FLEETS)
+@pytest.mark.parametrize("release", oldest_and_newest_in_ci(WITH_FLEETS))
 @pytest.mark.parametrize("is_registrar_old", [True, False])
 def test_a_fleet_of_two_releases_deploys_and_uses_a_pool(release, is_registrar_old, tmp_path):
     new, old = new_node(tmp_path / "new"), new_node(tmp_path / "old", release)
@@ -94,7 +101,7 @@ def test_a_fleet_of_two_releases_deploys_and_uses_a_pool(release, is_registrar_o
             assert hq.calls("gpu-1/guest", ["journal.append", "note", "deployed"])
 
 
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", oldest_and_newest_in_ci(RELEASES))
 @pytest.mark.parametrize("member_dials", [True, False])
 def test_a_member_of_a_fleet_works_with_a_paired_release(release, member_dials, tmp_path):
     new, old = new_node(tmp_path / "new"), new_node(tmp_path / "old", release)

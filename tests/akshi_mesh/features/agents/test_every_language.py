@@ -154,6 +154,7 @@ def test_a_node_would_run_it_with_what_its_configuration_grants(built: Built) ->
     }
 
 
+@pytest.mark.job("night")
 def test_build_is_repeatable_where_the_tools_are(built: Built, tmp_path: Path) -> None:
     assert built.said["sha256"] == hashlib.sha256(built.component.read_bytes()).hexdigest()
     if built.language not in BUILDS_THE_SAME_TWICE:
