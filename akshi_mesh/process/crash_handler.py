@@ -111,6 +111,8 @@ class CrashHandler:
         why = " ".join(redact(f"{type(cause).__name__}: {cause}").split())[:REASON_CHARS_MAX]
         self._cause = cause
         self._crash = {"at_ms": wall_ms(), "why": why}
-        log.error("node.crashed", why=why, restarts=restart.is_wanted, exc_info=failure)
+        # Corruption is already diagnosed, and a traceback would bury the hint to run `fsck`.
+        traceback = None if isinstance(cause, DatabaseDamaged) else failure
+        log.error("node.crashed", why=why, restarts=restart.is_wanted, exc_info=traceback)
         save_crash(self._home, self._crash)
         self._arm_watchdog()

@@ -97,7 +97,7 @@ def test_interrupted_send_says_that_the_task_continues() -> None:
                 sender.send_signal(signal.SIGINT)
                 left = sender.stderr.read()
                 assert sender.wait(LIMIT_S) == 130
-            assert "goes on" in left
+            assert "is still running" in left
             cancel = left.rstrip().splitlines()[-1].partition("to cancel it: akshi-node ")[2]
             assert here.must(*shlex.split(cancel)).out.endswith("canceled\n")
 
