@@ -166,7 +166,7 @@ def system_calls(which):
     pairs = [*seccomp._FILES.items(), ("fcntl", seccomp._FCNTL)]
     pairs += zip(("open", "openat", "creat"), (one[0] for one in calls._CREATING), strict=True)
     for name, value in vars(calls).items():
-        if name in ("_MODES", "_ABOUT_SOMEONE"):
+        if name in ("_MODES", "_TAKING_PID"):
             pairs += [(call, pair) for call, (pair, _) in value.items()]
         elif name.isupper() and isinstance(value, dict):
             pairs += value.items()
