@@ -37,7 +37,7 @@ def test_a_program_gives_the_result_of_its_release(today, release, program):
     assert today[program] == GIVEN[release][program]
 
 
-def test_what_no_release_did_right_is_corrected(today):
-    """Both releases began a new task with the reply, and left the question waiting."""
-    others = today.keys() - {program for _, program in PROMISED}
-    assert {one: today[one] for one in others} == {"reply behind a cut answer": "book 4 in Porto"}
+def test_every_program_has_a_correct_recorded_result(today):
+    """Releases 0.2 and 0.3 began a new task with the reply, and left the question waiting."""
+    assert today.keys() == {program for _, program in PROMISED}
+    assert today["reply behind a cut answer"] == "book 4 in Porto"

@@ -212,7 +212,7 @@ def test_new_project_may_use_an_empty_directory(tmp_path: Path) -> None:
         ('name = 7\nlang = "python"', "expected exactly two keys"),
         ('name = "../a"\nlang = "python"', "is not a valid agent name"),
         ('name = "a"\nlang = "cobol"', "expected one of"),
-        ("# " + "x" * 5_000, "more than 4096 bytes"),
+        ("# " + "x" * 5_000, "larger than 4096 bytes"),
     ],
 )
 def test_invalid_manifest_is_refused(tmp_path: Path, manifest: str, why: str) -> None:
