@@ -130,7 +130,7 @@ async def test_reload_approves_exactly_one_component(start: ..., tmp_path: Path)
     await ready(world, "echo")
     agent, before = world.supervisor.agent("echo"), world.node.approved["echo"]
     shutil.copy(HOSTILE, file)
-    with pytest.raises(ModuleRefused, match="and not bafkanother"):
+    with pytest.raises(ModuleRefused, match=", not bafkanother"):
         await agent.reload(approved="bafkanother")
     assert world.node.approved["echo"] == before  # a name that fits no file approves nothing
     cid = wasm_cid(hashlib.sha256(file.read_bytes()).digest())
