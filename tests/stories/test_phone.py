@@ -171,7 +171,7 @@ def test_a_request_is_allowed_on_the_phone(ports, new_phone, tmp_path):
         stranger.get_by_role("link", name="Browsers").tap()
         sees(stranger, "Chat and approvals")
         stranger.get_by_role("button", name="Remove phone").tap()
-        sees(stranger, "phone is removed")
+        sees(stranger, "Removed phone")
         sees(phone, "This dashboard is locked")
         assert "notify set --ntfy URL" in node.must("dashboard", "remove", "tablet").err
         assert stranger.goto(url).status == 403
