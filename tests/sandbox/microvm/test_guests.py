@@ -205,7 +205,7 @@ async def test_a_hung_guest_is_ended_and_the_next_one_keeps_the_limit_of_memory(
     """
     clerk = clerk_with(nursery, Impatient(CACHE, allow_emulation=True))
     await clerk.start(native(folder, code, tier=3, memory_mb=96))
-    assert "the microVM failed: it hung" in (await interrupted(clerk, signal.SIGSTOP)).why
+    assert "the microVM failed: the guest hung" in (await interrupted(clerk, signal.SIGSTOP)).why
     failed = await clerk.run("eat")
     assert isinstance(failed, AttemptFailed)
     assert "more than 96 MiB" in failed.why
