@@ -29,7 +29,7 @@ from tests.promises.world import ALL_CAPABILITIES, agent
 from tests.sandbox.builtin.pdf_files import write_pdf
 from tests.strict_providers import TEXT, serving_providers
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.slow("night")
 
 ROOT = Path(__file__).parents[2]
 BARRIER = "WebAssembly is the only barrier"

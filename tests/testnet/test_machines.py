@@ -4,7 +4,7 @@ import pytest
 
 from tests.testnet.test_behind_nat import in_namespaces, needs_routers
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.slow("night")
 
 
 @needs_routers
