@@ -1,7 +1,7 @@
 """The permissions that a node gives to other nodes.
 
-A `Right` allows one kind of action: `a2a:GLOB` to send tasks to agents, or `journal:GLOB` to share
-journals.
+A `Right` allows one kind of action: `a2a:GLOB` to send tasks to agents, `journal:GLOB` to share
+journals, or `inference:GLOB` to call models directly.
 
 A `Scope` limits what that node's tasks may use here. It holds a daily budget and a set of
 capabilities, each optionally restricted to a target:
@@ -30,7 +30,7 @@ from identity.cbor import Length, Record
 from identity.errors import Malformed
 from identity.keys import Did
 
-ACTS: Final = ("a2a", "journal", "keeper")
+ACTS: Final = ("a2a", "journal", "keeper", "inference")
 TARGET_LENGTH_MAX: Final = 255
 SCOPE_CHARS_MAX: Final = 255
 CAPS_MAX: Final = 64  # per scope; every host call for a peer's task scans them
@@ -56,7 +56,7 @@ _TAG: Final = re.compile(r"[a-z0-9][a-z0-9_-]{0,31}")  # tags also appear in NAT
 
 @dataclass(frozen=True, slots=True, order=True)
 class Right:
-    """Permission to send tasks to agents, or to share journals, whose names match a glob.
+    """Permission to use the agents, journals or models whose names match a glob.
 
     A node with both `keeper:` and `journal:` stores a journal on behalf of a fleet's members.
     Matching is case-sensitive, and the only wildcard is `*`, for zero or more characters.

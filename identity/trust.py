@@ -184,6 +184,7 @@ class TrustStore:
             before.tags.union(tags),
             before.as_member and as_member,
             before.approves or approves,
+            rate=before.rate,
         )
         self._check_no_fleet(public_key, petname)
         holder = None if petname is None else self.by_petname(petname)
@@ -192,6 +193,14 @@ class TrustStore:
                 f"the name {petname!r} belongs to {holder.did}", hint="choose another --name"
             )
         return self._with({**self._trusted, public_key: after})
+
+    def with_rate(self, public_key: bytes, rate: str | None) -> "TrustStore":
+        """Return a copy in which a trusted node may call models at `rate`, such as "60/min".
+
+        None removes the limit. Raises Malformed if `rate` is invalid.
+        """
+        limited = replace(self._trusted[public_key], rate=rate)
+        return self._with({**self._trusted, public_key: limited})
 
     def without_right(self, public_key: bytes, right: Right) -> "TrustStore":
         """Return a copy with `right` removed from this node.
@@ -313,14 +322,16 @@ class TrustStore:
     def to_json(self) -> str:
         """Return the text of security/trust.json: sorted and indented by two spaces."""
         entries = [trusted_to_object(trusted) for trusted in self]
+        fleets = [fleet_to_object(self.fleets[key]) for key in sorted(self.fleets)]
+        tag_entries = [line for fleet in fleets for line in fleet["lines"]]
         document = {
-            "version": version_for(entries, has_fleets=bool(self.fleets)),
+            "version": version_for([*entries, *tag_entries], has_fleets=bool(fleets)),
             "trusted": entries,
             "revoked": sorted(str(Did(key)) for key in self.revoked),
             "accepted_forks": sorted(str(Did(key)) for key in self.accepted_forks),
         }
-        if self.fleets:
-            document["fleets"] = [fleet_to_object(self.fleets[key]) for key in sorted(self.fleets)]
+        if fleets:
+            document["fleets"] = fleets
         return json.dumps(document, indent=2) + "\n"
 
     @classmethod

@@ -18,6 +18,7 @@ ADDRESS_LENGTH_MAX: Final = 300  # fits a 253-character DNS name and a port
 TAGS_MAX: Final = 16  # per node
 EVERY_MEMBER: Final = "*"  # wildcard tag
 _PETNAME: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]*")
+_RATE: Final = re.compile(r"[1-9][0-9]{0,8}/(?:s|min|h|d)")
 # This only ensures that an address is safe to display. The transport parses it.
 _ADDRESS: Final = re.compile(r"(?:[a-z][a-z0-9]{0,15}://)?[A-Za-z0-9.:\[\]_%-]+")
 
@@ -36,6 +37,7 @@ class Trusted:
     tags: frozenset[str] = frozenset()  # local tags, which grant no permissions
     as_member: bool = False  # valid only while the node is a fleet member
     approves: bool = False  # the owner's own device, which may answer approval requests
+    rate: str | None = None  # how often it may call this node's models, such as "60/min"
 
     def __post_init__(self) -> None:
         if self.petname is not None and not is_petname(self.petname):
@@ -50,6 +52,9 @@ class Trusted:
             raise Malformed("trust", f"address {self.address[:80]!r}: expected host:port")
         if self.until_ms is not None and self.until_ms < 0:
             raise Malformed("trust", "the expiry time is before 1970")
+        if self.rate is not None and not _RATE.fullmatch(self.rate):
+            expected = "expected a count and a unit, such as 60/min (s, min, h, d)"
+            raise Malformed("trust", f"rate {self.rate[:80]!r}: {expected}")
         if self.tags:
             check_tags(self.tags)
 

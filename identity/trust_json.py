@@ -14,22 +14,29 @@ from identity.permissions import CapRight, DailySpend, Right, Scope
 from identity.trust_entries import Fleet, TagLine, Trusted, check_tags
 
 JSON_LENGTH_MAX: Final = 16 << 20  # about 50,000 peers; a larger file is rejected
-VERSION_MAX: Final = 3
+VERSION_MAX: Final = 4
 # The format version that introduced each field. Unlisted fields need the newest version.
 _FIRST_VERSIONS: Final = {
     **dict.fromkeys(("did", "petname", "address", "rights", "until_ms", "given_ms"), 1),
     **dict.fromkeys(("caps", "spend"), 1),
-    **dict.fromkeys(("tags", "as_member"), 2),
+    **dict.fromkeys(("tags", "as_member", "tag"), 2),
+    "approves": 3,
+    "rate": 4,
 }
+_INFERENCE_RIGHT_VERSION: Final = 4
 
 
 def version_for(entries: Iterable[Mapping[str, Any]], *, has_fleets: bool) -> int:
-    """Return the lowest trust.json format version that can hold `entries`.
+    """Return the lowest trust.json format version that can hold these node and tag entries.
 
     Writing the lowest version keeps the file readable by older releases.
     """
-    needed = [_FIRST_VERSIONS.get(field, VERSION_MAX) for entry in entries for field in entry]
-    return max([2 if has_fleets else 1, *needed])
+    needed = [2 if has_fleets else 1]
+    for entry in entries:
+        needed += [_FIRST_VERSIONS.get(field, VERSION_MAX) for field in entry]
+        if any(right.startswith("inference:") for right in entry.get("rights", ())):
+            needed.append(_INFERENCE_RIGHT_VERSION)
+    return max(needed)
 
 
 def trusted_to_object(trusted: Trusted) -> dict[str, Any]:
@@ -44,6 +51,7 @@ def trusted_to_object(trusted: Trusted) -> dict[str, Any]:
         "tags": sorted(trusted.tags) or None,
         "as_member": trusted.as_member or None,
         "approves": trusted.approves or None,
+        "rate": trusted.rate,
     }
     return _present(fields)
 
@@ -81,6 +89,7 @@ _FIELD_TYPES: Final = {
     "tags": list,
     "as_member": bool,
     "approves": bool,
+    "rate": str,
 }
 _FLEET_TYPES: Final = {"did": str, "lines": list, "name": str}
 _LINE_TYPES: Final = {"tag": str, "rights": list, "caps": list, "spend": str}
@@ -103,6 +112,7 @@ def trusted_from_object(value: object) -> Trusted:
         tags,
         entry.get("as_member", False),
         entry.get("approves", False),
+        rate=entry.get("rate"),
     )
 
 

@@ -69,7 +69,7 @@ class ApiOnly:
 ALLOW = Option(
     "--allow",
     metavar="RIGHT",
-    help="Permission to grant: a2a:AGENT, a2a:* or journal:NAME. Can be repeated.",
+    help="Permission to grant: a2a:AGENT, a2a:*, journal:NAME or inference:MODEL. Repeatable.",
 )
 CAPS = Option(
     "--cap",

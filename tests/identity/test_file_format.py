@@ -19,7 +19,7 @@ def test_a_format_up_to_the_newest_is_read() -> None:
 
 def test_a_trust_file_of_a_later_release_is_refused_whatever_it_holds() -> None:
     with pytest.raises(NewerFormat):
-        TrustStore.from_json(json.dumps({"version": 4, "groups": []}))
+        TrustStore.from_json(json.dumps({"version": 99, "groups": []}))
 
 
 def test_a_trust_file_with_a_device_that_approves_is_of_the_third_version() -> None:

@@ -123,7 +123,10 @@ def test_decode_returns_a_record_or_raises_its_error(data: bytes) -> None:
         ({4: [[b"ab", 10]]}, "count expects int -1 to 9"),
         ({5: ["a2a:b", "a2a:a"]}, "rights must list its items in order, without duplicates"),
         ({5: ["a2a:a", "a2a:a"]}, "rights must list its items in order, without duplicates"),
-        ({5: ["b2b:a"]}, "right 'b2b:a': expected one of a2a, journal, keeper before the colon"),
+        (
+            {5: ["b2b:a"]},
+            "right 'b2b:a': expected one of a2a, journal, keeper, inference before the colon",
+        ),
         ({6: [b"ab", 1]}, "sealed expects bytes"),
         ({6: b"\x00"}, "expected an array of 2 items"),
         ({7: None}, "expected an array of 2 items"),

@@ -111,6 +111,8 @@ def invite(
     if session.as_json:
         return
     _print_ways(made)
+    if any(right.startswith("inference:") for right in allow or ()):
+        output.note("the invitation shares a model, so the other node needs release 0.5 or later")
     needs.note_missing(name, cap or (), spend)
     output.note(f"works once, until {output.when(made.until_ms)}")
     output.hint(f"copy the invitation; {run_on('the other machine')} akshi-node join")
@@ -242,6 +244,9 @@ def _print_next_steps(joined: Joined) -> None:
         if act == "a2a":
             agent = shlex.quote(f"{joined.name or joined.did}/{target}")
             output.hint(f'akshi-node task send {agent} "hello"')
+        elif act == "inference":
+            model = shlex.quote(f"{joined.name or joined.did}/{target}")
+            output.hint(f"akshi-node models add {model}")
         elif target in joined.unshared:
             output.note(f"the journal {target!r} is private; to let the other node read it:")
             output.hint(f"akshi-node journal share {target} --with {joined.name or joined.did}")

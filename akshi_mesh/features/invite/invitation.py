@@ -3,6 +3,7 @@
 Spec: docs/spec/handshake.md.
 """
 
+from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Annotated, ClassVar, Final, Self
 
@@ -23,6 +24,7 @@ WAYS_MAX: Final = 3  # applies separately to brokers and to relaying peers
 RIGHTS_MAX: Final = 16
 BYTES_MAX: Final = 1_024  # a QR code holds twice as much
 NETWORK_LENGTH_MAX: Final = 64
+VERSION_MAX: Final = 2
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,6 +35,7 @@ class Invitation(Record):
         rights: what the joining node may do on the inviting one.
         brokers: brokers that also reach the inviting node.
         neighbours: peers that can relay to it; only set if it has no address or broker.
+        version: the format version; see `version_for`.
     """
 
     BYTES_MAX: ClassVar = BYTES_MAX
@@ -44,10 +47,20 @@ class Invitation(Record):
     rights: Annotated[tuple[Right, ...], 5, Length(0, RIGHTS_MAX)]
     brokers: Annotated[tuple[BrokerUrl, ...], 6, Length(0, WAYS_MAX), OPTIONAL] = ()
     neighbours: Annotated[tuple[Did, ...], 7, Length(0, WAYS_MAX), OPTIONAL] = ()
+    version: Annotated[int, 8, OPTIONAL] = 1
 
     def __post_init__(self) -> None:
         if not (self.addresses or self.brokers or self.neighbours):
             raise _invalid_invitation("it has no address, broker or relay for the inviting node")
+
+    def check(self) -> None:
+        if self.version > VERSION_MAX:
+            raise BadRequest(
+                f"the invitation was created by a later release (format {self.version})",
+                hint="upgrade akshi-node on this machine",
+            )
+        if self.version < version_for(self.rights):
+            raise _invalid_invitation(f"format {self.version} cannot hold its permissions")
 
     def __str__(self) -> str:
         return write_line(PREFIX, self)
@@ -63,6 +76,11 @@ class Invitation(Record):
             return read_line(PREFIX, cls, text)
         except Malformed as malformed:
             raise _invalid_invitation(malformed.why) from malformed
+
+
+def version_for(rights: Iterable[Right]) -> int:
+    """Return the lowest invitation format that can hold `rights`. Before 0.5, only 1 is read."""
+    return 2 if any(right.act == "inference" for right in rights) else 1
 
 
 def _invalid_invitation(why: str) -> BadRequest:

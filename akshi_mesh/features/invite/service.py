@@ -19,7 +19,13 @@ import structlog
 
 from akshi_mesh.api.errors import BadRequest, Denied, NotFound, PeerSilent
 from akshi_mesh.context.trusted_nodes import TrustedNodes
-from akshi_mesh.features.invite.invitation import ADDRESSES_MAX, RIGHTS_MAX, WAYS_MAX, Invitation
+from akshi_mesh.features.invite.invitation import (
+    ADDRESSES_MAX,
+    RIGHTS_MAX,
+    WAYS_MAX,
+    Invitation,
+    version_for,
+)
 from akshi_mesh.features.invite.operations import InvitationInfo, Joined, NewInvitation
 from akshi_mesh.features.invite.ways import Ways
 from akshi_mesh.process.disk_reserve import DiskReserve
@@ -300,7 +306,10 @@ class InviteService:
                 caps="\n".join(sorted(map(str, given))),
             )
         )
-        line = str(Invitation(self._me, secret, self._network, at, rights, brokers, neighbours))
+        version = version_for(rights)
+        line = str(
+            Invitation(self._me, secret, self._network, at, rights, brokers, neighbours, version)
+        )
         places = (*at, *(url.address for url in brokers))
         is_local = not neighbours and all(place.is_local for place in places)
         through = tuple(map(str, brokers or neighbours))
@@ -609,15 +618,16 @@ def _would_combine(known: Trusted, invitation: _Stored) -> bool:
     rights = frozenset(map(Right.parse, invitation.rights.split()))
     spend = DailySpend.parse(invitation.spend) if invitation.spend else None
     scope = Scope.of(map(CapRight.parse, invitation.capabilities), spend)
-    return (_has_other_agents(rights, known.rights) and not scope.covers(known.scope)) or (
-        _has_other_agents(known.rights, rights) and not known.scope.covers(scope)
-    )
+    invited = Trusted(known.public_key, rights=rights, scope=scope)
+    return _would_gain(invited, known) or _would_gain(known, invited)
 
 
-def _has_other_agents(rights: frozenset[Right], others: frozenset[Right]) -> bool:
-    """Return True if `rights` allow tasks to an agent that `others` do not allow."""
-    agents = (right.glob for right in rights if right.act == "a2a")
-    return any(not any(other.covers("a2a", glob) for other in others) for glob in agents)
+def _would_gain(entry: Trusted, other: Trusted) -> bool:
+    """Return whether an agent or model that only `entry` allows would gain from `other`'s scope."""
+    acts = {right.act for right in entry.rights if not other.covers(right.act, right.glob)}
+    if "a2a" in acts and not entry.scope.covers(other.scope):
+        return True
+    return "inference" in acts and not entry.scope.covers(Scope.of((), other.scope.spend))
 
 
 def _short(invitation: bytes) -> str:

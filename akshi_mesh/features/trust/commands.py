@@ -176,7 +176,8 @@ def _rights_there(session: Session, did: str) -> list[str]:
 def _uses(trusted: TrustedInfo) -> str:
     spend = [f"spend {trusted.spend}"] if trusted.spend else []
     caps = [cap for cap in trusted.caps if not (spend and cap == "spend")]
-    return ",".join([*caps, *spend]) or "-"
+    rate = [f"rate {trusted.rate}"] if trusted.rate else []
+    return ",".join([*caps, *spend, *rate]) or "-"
 
 
 def _state(trusted: TrustedInfo) -> str:

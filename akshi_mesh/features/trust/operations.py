@@ -20,6 +20,7 @@ class TrustedInfo:
         caps: the capabilities that local agents may use for its tasks.
         tags: a node's labels, a member's tags, or the tag that a fleet entry applies to.
         approves: whether it may answer approval requests for the owner.
+        rate: how often it may call this node's models, such as `60/min`.
     """
 
     did: str
@@ -33,6 +34,7 @@ class TrustedInfo:
     tags: tuple[str, ...] = ()
     kind: Literal["node", "fleet", "member"] = "node"
     approves: bool = False
+    rate: str | None = None
 
 
 operations = Operations("trust")
@@ -68,11 +70,16 @@ async def add(
     approves: Annotated[
         bool, "Mark as your own device, which may answer approval requests."
     ] = False,
+    rate: Annotated[
+        str | None,
+        Option(metavar="RATE", help="Limit its calls to your models: 60/min, or none."),
+    ] = None,
 ) -> TrustedInfo:
     """Trust a node, or give a trusted node more permissions.
 
     Without options, the node may connect and do nothing else. With --allow a2a:AGENT, it may send
-    tasks to that agent. For these tasks, the agent may only use what you allow with --cap.
+    tasks to that agent. For these tasks, the agent may only use what you allow with --cap. With
+    --allow inference:MODEL, it may call that model. A paid model also needs --spend.
 
     With --tag and a fleet's DID or name, all members with that tag get the permissions and share
     the --spend budget. For a trusted node, or with --address, --tag adds the node to @TAG.
@@ -89,6 +96,7 @@ async def add(
         spend=spend,
         tags=tags,
         approves=approves,
+        rate=rate,
     )
 
 

@@ -90,6 +90,7 @@ class TrustService(TrustManager):
         tags: Sequence[str] = (),
         as_member: bool = False,
         approves: bool = False,
+        rate: str | None = None,
     ) -> TrustedInfo:
         """Trust `did`, or extend its permissions. A trusted node's name is also accepted.
 
@@ -105,6 +106,11 @@ class TrustService(TrustManager):
         if self._is_fleet(public_key, is_likely=bool(tags) and address is None):
             if approves:
                 raise BadRequest(f"{did} is treated as a fleet; only a single node can approve")
+            if rate is not None:
+                raise BadRequest(
+                    f"{did} is treated as a fleet; --rate applies to a single node",
+                    hint="set client_rate under [router] in runtime.toml",
+                )
             if address is not None or until_ms is not None:
                 is_known = public_key in self.store.fleets
                 raise BadRequest(
@@ -114,21 +120,22 @@ class TrustService(TrustManager):
                     else "if it is a node, give --address, or trust it first without --tag",
                 )
             return self._add_lines(public_key, name, tags, allow, scope)
-        self.replace(
-            self.store.add(
-                public_key,
-                petname=name,
-                address=None if address is None else str(Address.parse(address)),
-                rights=[Right.parse(text) for text in allow],
-                until_ms=until_ms,
-                caps=scope.caps,
-                spend=scope.spend,
-                given_ms=self.now_ms(),
-                tags=check_tags(tags),
-                as_member=as_member,
-                approves=approves,
-            )
+        store = self.store.add(
+            public_key,
+            petname=name,
+            address=None if address is None else str(Address.parse(address)),
+            rights=[Right.parse(text) for text in allow],
+            until_ms=until_ms,
+            caps=scope.caps,
+            spend=scope.spend,
+            given_ms=self.now_ms(),
+            tags=check_tags(tags),
+            as_member=as_member,
+            approves=approves,
         )
+        if rate is not None:
+            store = store.with_rate(public_key, None if rate == "none" else rate)
+        self.replace(store)
         return self.info(public_key)
 
     def check_scope(self, caps: Sequence[str], spend: str | None) -> None:
@@ -314,6 +321,7 @@ class TrustService(TrustManager):
             "trusted" if self.has_entry(public_key) else "expired",
             tuple(sorted(trusted.tags)),
             approves=trusted.approves,
+            rate=trusted.rate,
         )
 
 
@@ -372,6 +380,7 @@ def _facts(trusted: Trusted) -> tuple[tuple[str, str], ...]:
         ("until_ms", _NO_END if trusted.until_ms is None else str(trusted.until_ms)),
         *([("tags", " ".join(sorted(trusted.tags)))] if trusted.tags else []),
         *([("approves", "yes")] if trusted.approves else []),
+        *([("rate", trusted.rate)] if trusted.rate else []),
     )
 
 

@@ -1,6 +1,7 @@
 """The line of an invitation: read as written, and never read if it is damaged."""
 
 import re
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -66,3 +67,12 @@ def test_example_of_the_specification() -> None:
     assert line == str(invitation)
     assert payload == initiation.encode().hex()
     assert message == (len(first).to_bytes(2, "big") + first).hex()
+
+
+def test_invitation_that_shares_a_model_needs_version_2() -> None:
+    shared = replace(LINE, rights=(Right("inference", "big"),), version=2)
+    assert Invitation.parse(str(shared)) == shared
+    with pytest.raises(BadRequest, match="format 1 cannot hold"):
+        Invitation.parse(str(replace(shared, version=1)))
+    with pytest.raises(BadRequest, match="later release"):
+        Invitation.parse(str(replace(shared, version=99)))
