@@ -10,7 +10,7 @@ from typing import Any
 
 import akshi
 
-from sandbox.builtin.documents.fault_reasons import DATABASE_BUSY
+from sandbox.builtin.documents.fault_reasons import DATABASE_BUSY, READ_AGAIN
 from sandbox.builtin.documents.folders import FORMAT, DirectoryListing, ListedName, State
 from sandbox.builtin.documents.index import FOLDER_SHIFT, TABLES, Settings, rows
 from sandbox.builtin.documents.passages import Passage
@@ -30,13 +30,18 @@ class IndexFull(Exception):
 
 
 def begin() -> bool:
-    """Acquire the write lock and create the tables. Return False if another task has the lock."""
+    """Acquire the write lock and create the tables. Return False if another task has the lock.
+
+    Anything that the caller read before this call may be out of date.
+    """
     try:
         # This table and `files` are the index of release 0.2.
         execute("DROP TABLE IF EXISTS passages")
     except akshi.Fault as fault:
         if fault.code == "unavailable" and fault.why == DATABASE_BUSY:
             return False
+        if fault.code == "unavailable" and fault.why.endswith(READ_AGAIN):
+            return begin()
         raise
     if not rows("SELECT 1 FROM sqlite_master WHERE name = 'settings'"):
         for statement in ("DROP TABLE IF EXISTS files", *TABLES):

@@ -1,8 +1,10 @@
 """Fault reasons that the documents agent has to tell apart.
 
 A fault crosses the agent ABI as a code and a reason, and these cases share their code with other
-errors. The host builds the reasons from these constants, so both sides always agree on them.
+errors. The host builds the reasons from these constants. The database process cannot import this
+package, so a test checks its use of READ_AGAIN.
 """
 
 DATABASE_BUSY = "another task of this agent is writing"
+READ_AGAIN = "; read again"  # ends the reason if the database may have changed since a read
 PERMISSION_DENIED = "may not be read by this node"

@@ -14,6 +14,7 @@ import trio.testing
 
 from sandbox.agents import databases as module
 from sandbox.agents.databases import Databases
+from sandbox.builtin.documents.fault_reasons import READ_AGAIN
 from sandbox.errors import ActFailed, ChangesLost, FaultCode
 from sandbox.rules.sql import read_statement
 from sandbox.runtimes.wasm.zygote import Zygote
@@ -102,7 +103,7 @@ async def test_write_after_a_stale_read_is_refused(home: DatabaseHome) -> None:
     assert await home.query(A, "SELECT count(*) FROM t") == [[0]]
     await home.execute(B, "INSERT INTO t VALUES (1, 1)")
     await home.end(B)
-    with pytest.raises(ActFailed, match="read again"):
+    with pytest.raises(ActFailed, match=f"{READ_AGAIN}$"):
         await home.execute(A, "INSERT INTO t VALUES (2, 0)")
     assert await home.query(A, "SELECT count(*) FROM t") == [[1]]
     await home.execute(A, "INSERT INTO t VALUES (2, 1)")
@@ -227,7 +228,7 @@ async def test_a_process_that_dies_in_the_commit_has_committed_or_not(
 async def test_reader_continues_with_a_new_process(home: DatabaseHome) -> None:
     await home.query(A, "SELECT count(*) FROM t")
     await home.kill_processes()
-    with pytest.raises(ActFailed, match="read again"):  # others may have written meanwhile
+    with pytest.raises(ActFailed, match=f"{READ_AGAIN}$"):  # others may have written meanwhile
         await home.execute(A, "INSERT INTO t VALUES (1, 1)")
     assert await home.query(A, "SELECT count(*) FROM t") == [[0]]
     await home.execute(A, "INSERT INTO t VALUES (1, 1)")

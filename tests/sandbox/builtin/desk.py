@@ -30,6 +30,7 @@ class Desk:
         self.embed, self.model = None, ""
         self.now_ms, self.tick_ms = 0, 1
         self.is_owner, self.is_busy = True, False
+        self.write_conflicts = []
         self.open()
 
     def open(self, file_bytes: int = 64 << 20) -> None:
@@ -112,6 +113,8 @@ class Desk:
     def _execute(self, sql, parameters):
         if self.is_busy:
             raise self.testing.Refusal("unavailable", "another task of this agent is writing")
+        if self.write_conflicts:
+            raise self.testing.Refusal("unavailable", self.write_conflicts.pop())
         if not self.sql.in_transaction:
             self.sql.begin()
         return self._sql(self.sql.execute, sql, parameters)

@@ -182,3 +182,13 @@ def test_indexing_is_postponed_while_another_task_holds_the_write_lock(desk):
     desk.is_busy = False
     desk.let_read()
     assert desk.read == {"a.txt"}
+
+
+def test_read_on_continues_if_background_indexing_commits_just_before_its_first_write(desk):
+    desk.write("a.txt", "The parrot is green.")
+    desk.write_conflicts = [
+        "another task of this agent has written since this one read; read again",
+        "its process exited after this task last read from it; read again",
+    ]
+    desk.ask("read on")
+    assert desk.read == {"a.txt"}
