@@ -51,7 +51,9 @@ WAYS = {
     "package indexes": "akshi_mesh/process/indexes.py akshi_mesh/process/installer_settings.py",
     "tools of MCP servers": "~mcp/endpoint.py ~mcp/http.py ~mcp/service.py",
     "payments": "~spend/service.py ~spend/webhook.py",
-    "prompts and embeddings": "~inference/exchange.py ~inference/router.py",
+    "prompts and embeddings": (
+        "~inference/connections.py ~inference/exchange.py ~inference/router.py"
+    ),
     "tasks, replies and files for other nodes": "~blob/service.py",
     "agents with a `url`": "~agents/running/on_cancel.py ~directory/service.py",
     "shared journals": "",  # the engine hands them to a link

@@ -14,7 +14,10 @@ is used. The client ignores environment settings and does not follow redirects. 
 include text from the server, which could echo a secret.
 """
 
+import fcntl
 import ssl
+import sys
+import termios
 import zlib
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, closing, contextmanager, nullcontext, suppress
@@ -108,6 +111,7 @@ class HttpClient:
         self._tls = tls or node_tls
         self._lookup = lookup or Resolver()
         self._idle: dict[tuple[str, bool, Proxy | None], list[HttpConnection]] = {}
+        self.idle_max = KEPT_MAX  # the size of the pool
         self.share = LoopShare()  # event loop budget for processing responses
 
     @asynccontextmanager
@@ -139,7 +143,7 @@ class HttpClient:
         except BaseException:  # after an interruption or an error, the connection cannot be reused
             connection.close()
             raise
-        if connection.is_reusable() and sum(map(len, self._idle.values())) < KEPT_MAX:
+        if connection.is_reusable() and sum(map(len, self._idle.values())) < self.idle_max:
             self._idle.setdefault(place, []).append(connection)
         else:
             connection.close()
@@ -200,9 +204,11 @@ class HttpClient:
     def close_idle(self, after_s: float) -> None:
         """Close connections that were idle for `after_s`, or that the server has closed."""
         for place, kept in list(self._idle.items()):
-            fresh = [connection for connection in kept if connection.is_fresh(after_s)]
+            fresh = []
             for connection in kept:
-                if connection not in fresh:
+                if connection.is_fresh(after_s):
+                    fresh.append(connection)
+                else:
                     connection.close()
             self._idle[place] = fresh
             if not fresh:
@@ -223,6 +229,7 @@ class HttpConnection:
         self._idle_since_s = trio.current_time()
         self._context = RequestContext()
         self._timeout_s: float | None = None
+        self._is_silent_since_reuse = False
 
     async def secured(self, url: Url, tls: Callable[[], ssl.SSLContext]) -> "HttpConnection":
         """Return a connection to `url` over this connection's stream, adding TLS for https."""
@@ -350,8 +357,31 @@ class HttpConnection:
     async def _receive(self) -> None:
         self._context.check()
         with _failures(self._timeout_s):
-            self._h11.receive_data(bytes(await self._stream.receive_some(READ_BYTES)))
+            data = bytes(await self._stream.receive_some(READ_BYTES))
+            self._h11.receive_data(data)
+        if data:
+            self._is_silent_since_reuse = False
         self._context.check()
+
+    @property
+    def may_be_stale(self) -> bool:
+        """Whether the connection came from the pool, and the server has sent nothing since."""
+        return self._is_silent_since_reuse
+
+    def was_closed_before_request(self) -> bool:
+        """Return whether the server provably closed the connection before it had the whole request.
+
+        A TCP FIN acknowledges everything that its sender has received, so bytes that remain
+        unacknowledged had not arrived by then. A reset proves nothing. This only works on Linux.
+        """
+        _, has_clean_eof = self._h11.trailing_data
+        if not has_clean_eof or sys.platform != "linux":
+            return False
+        try:
+            unacknowledged = fcntl.ioctl(self._socket.fileno(), termios.TIOCOUTQ, bytes(4))
+        except OSError:
+            return False
+        return any(unacknowledged)
 
     def is_reusable(self) -> bool:
         """Prepare for another request; return False if the connection cannot be reused."""
@@ -360,6 +390,7 @@ class HttpConnection:
         if not is_whole or self._h11.trailing_data[0]:
             return False
         self._h11.start_next_cycle()
+        self._is_silent_since_reuse = True
         self._idle_since_s = trio.current_time()
         return True
 

@@ -14,7 +14,7 @@ import json
 import math
 import re
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable, Mapping, Set
-from contextlib import asynccontextmanager, closing, suppress
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, Final, Self, TypeVar
@@ -30,7 +30,7 @@ from akshi_mesh.features.inference.side.frames import SideFrame
 from akshi_mesh.features.inference.side_process import START_S, Line, SideProcess, SideProcessLost
 from akshi_mesh.features.inference.text_stream import TextStream
 from akshi_mesh.features.inference.timeouts import SILENCE_S, Timeouts
-from akshi_mesh.http.client import HttpClient, HttpResponse, RequestContext
+from akshi_mesh.http.client import HttpClient, HttpConnection, HttpResponse, RequestContext
 from akshi_mesh.process.machine_clock import wall_ms
 from sandbox.capabilities.inference import Prompt, Route, Table
 from sandbox.errors import (
@@ -71,6 +71,9 @@ ResultT = TypeVar("ResultT")
 REFUSAL_BYTES_MAX: Final = 16 << 10
 STREAM_BYTES_MAX: Final = 8 << 20  # the minimum size allowed for a response
 TOKEN_BYTES: Final = 400  # size allowed per output token; an OpenAI event is about 350 bytes
+# How long to wait for the end of the HTTP body after the final event, so that the connection can be
+# reused. Servers send both together, and a longer wait would cost more than a new handshake.
+DRAIN_S: Final = 0.05
 HTTP_OK: Final = 200
 HTTP_BAD_REQUEST: Final = 400
 NO_SUCH_PATH: Final = {404, 405}
@@ -92,6 +95,7 @@ class PromptContext:
         listener: receives the text as it arrives.
         passage: the caller's original request, which is passed through instead of `prompt`.
         has_marks: whether to add cache breakpoints to `prompt`.
+        client: the route's HTTP client.
         counted: the provider's token counts for this agent's earlier requests.
         asks_default_tier: whether to request the default service tier, unless the caller set one.
     """
@@ -108,6 +112,7 @@ class PromptContext:
     has_marks: bool = False
     counted: CountedPrompts = field(default_factory=CountedPrompts)
     asks_default_tier: bool = False
+    client: HttpClient = field(kw_only=True)
 
 
 class _OverReservation(Exception):
@@ -236,8 +241,9 @@ class Exchange:
         data = await self._written(body)
         self.timeouts.begin(len(data))
         connect_s = min(self._spec.timeout_s, SILENCE_S)
-        with closing(HttpClient()) as client:
-            async with client.connection(url, is_private=True, timeout_s=connect_s) as connection:
+        client = context.client
+        async with client.connection(url, is_private=True, timeout_s=connect_s) as connection:
+            try:
                 response = await connection.ask(
                     "POST",
                     url,
@@ -246,9 +252,23 @@ class Exchange:
                     context=context.sent,
                     bytes_max=max(STREAM_BYTES_MAX, TOKEN_BYTES * context.route.max_tokens),
                 )
-                if response.status != HTTP_OK:
-                    raise ProviderRefused(await refusal_in(response))
-                yield _Body(response, self.timeouts)
+            except RequestFailed:
+                if self._may_resend(connection):
+                    context.sent.has_left = False
+                    client.close()  # the other idle connections are probably stale too
+                raise
+            if response.status != HTTP_OK:
+                raise ProviderRefused(await refusal_in(response))
+            yield _Body(response, self.timeouts)
+            if client.idle_max:
+                with suppress(RequestFailed), trio.move_on_after(DRAIN_S):
+                    async for _ in response:
+                        pass
+
+    def _may_resend(self, connection: HttpConnection) -> bool:
+        """Return whether a request failed on a stale connection, and cannot have been billed."""
+        is_free = self._spec.is_local and self._spec.price is None
+        return connection.may_be_stale and (is_free or connection.was_closed_before_request())
 
     async def _written(self, body: Table) -> bytes:
         """Serialize the final request body. Raises _OverReservation if it is too large."""

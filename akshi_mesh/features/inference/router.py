@@ -26,6 +26,7 @@ import trio
 
 from akshi_mesh.features.inference.billing import Billing
 from akshi_mesh.features.inference.config import RouteProfile
+from akshi_mesh.features.inference.connections import ProviderConnections
 from akshi_mesh.features.inference.encoder import VECTORS, EncoderRoute
 from akshi_mesh.features.inference.exchange import NO_SUCH_PATH, Exchange, PromptContext
 from akshi_mesh.features.inference.limits import lower_limit, route_for
@@ -169,13 +170,15 @@ class RouteState:
 class Router:
     """Routes prompts to models (the node's `ModelPort`).
 
-    If any route has a dialect, the caller must also run `side.run`.
+    If any route has a dialect, the caller must also run `side.run`. Connections are reused while
+    `connections.run` is running.
     """
 
     def __init__(
         self, spec: RouterSpec, secrets: SecretsPort, side: SideProcess | None = None
     ) -> None:
         self.side = side or SideProcess()
+        self.connections = ProviderConnections()
         self.states: dict[str, RouteState] = {}
         self.encoder: EncoderRoute | None = None
         self._secrets = secrets
@@ -191,7 +194,11 @@ class Router:
         self._profiles = profiles
         self._default = spec.default_route
         self.states = {route.name: self._state_for(route) for route in spec.routes}
-        self.side.need({route.dialect for route in spec.routes} - {PLAIN})
+        self.preload_dialects()
+
+    def preload_dialects(self) -> None:
+        """Have the helper process load the routes' dialects, or stop it if no route has one."""
+        self.side.need({state.spec.dialect for state in self.states.values()} - {PLAIN})
 
     def _state_for(self, spec: RouteSpec) -> RouteState:
         """Return the runtime state for a model route, starting afresh if its settings changed.
@@ -427,6 +434,7 @@ class Router:
             has_marks=has_marks,
             counted=state.billing.counted[agent],
             asks_default_tier=state.billing.asks_default_tier,
+            client=self.connections.client_for(spec),
         )
 
     async def _without_secrets(self, agent: str, spec: RouteSpec, text: str) -> str:

@@ -108,7 +108,7 @@ def build(node: "NodeContext") -> InferenceService:
         is_watched=lambda: bool(node.trust.store.fleets),
     )
     node.hooks.needs.append(needs.lacks)
-    node.runs += [router.side.run, clients.run, needs.run]
+    node.runs += [router.side.run, router.connections.run, clients.run, needs.run]
     node.hooks.vector_model.fill(lambda: router.vector_model)
     node.warnings.append(warnings)
     node.ports.models = router

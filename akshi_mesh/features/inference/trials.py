@@ -95,7 +95,15 @@ class Trials:
         The API key is `key`, or else the stored one.
         """
         spec, secrets = self._draft(table, key)
-        return (await self._ask_all([spec], secrets, None))[0]
+        if self.router is None:
+            return (await self._ask_all([spec], secrets, None))[0]
+        # Use the node's helper process, so that it is already running once the route is saved.
+        draft = Router(RouterSpec((spec,)), secrets)
+        draft.side = self.router.side
+        test = await self._ask(draft, spec)
+        if not test.ok:
+            self.router.preload_dialects()
+        return test
 
     async def offered(self, table: Mapping[str, Any], key: str | None) -> list[str]:
         """Return the models that an unsaved route's provider lists, or [] on any failure."""
