@@ -161,6 +161,7 @@ nav:
           - docs/spec/addresses.md
           - docs/spec/directory.md
           - docs/spec/relay.md
+          - docs/spec/streams.md
           - docs/spec/broker.md
           - docs/spec/iroh.md
           - docs/spec/mail.md

@@ -201,6 +201,8 @@ class NodeServices(NodeContext):
         )
         self.follow(lambda config: self.links.pass_on(allowed=config.mesh.relay))
         self.effects: TrustEffects = build_effects(self, self.trust, self._policy)
+        self.trust.listen(lambda _before, _after: self.links.streams.recheck())
+        self.follow(lambda _config: self.links.streams.recheck(), after_agents=True)
 
     def _build_agents(
         self,

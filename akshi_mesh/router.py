@@ -268,6 +268,8 @@ class MessageRouter:
             with suppress(Malformed):
                 hello = unpack_hello(messages[0][1])
                 self._links.note_epoch(peer, hello.epoch)
+                has_streams = Feature.STREAMS.wire_name in hello.features
+                self._links.streams.note_hello(peer, is_supported=has_streams)
                 if Feature.WINDOWS.wire_name in hello.features:
                     is_wide = Feature.WIDE_CIRCUITS.wire_name in hello.features
                     self._links.widen(peer, has_wide_circuits=is_wide)

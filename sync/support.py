@@ -51,6 +51,7 @@ class Feature(Enum):
     DEVICES = ("devices", "continue the conversation of another device")
     REASONS = ("reasons", "read the reason of an approval request as fields")
     CHOICES = ("choices", "choose among the rules that an approval request offers")
+    STREAMS = ("streams", "share its models, or forward a port")
 
     def __init__(self, wire_name: str, ability: str) -> None:
         self.wire_name = wire_name

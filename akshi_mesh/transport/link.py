@@ -53,6 +53,7 @@ AWAKE_S: Final = 5.0  # ping timeout after this machine resumes from suspend
 RECORD_S: Final = 10.0  # the time in which a record must arrive completely
 WRITE_S: Final = 10.0  # the time after which a peer that reads nothing is dropped
 LIFE_S: Final = 24 * 3600.0
+LIFE_WITH_STREAMS_S: Final = 7 * LIFE_S  # streams end with their link, so its renewal waits
 BYE_S: Final = 0.2
 NOW_AGAIN_S: Final = 0.000_1  # messages within this time share a record
 # Bytes delivered per call. Other tasks run between calls, so that credit can be sent.
@@ -176,7 +177,7 @@ class Link:
             self._sends_bye = send_bye
             self._scope.cancel()
 
-    def tick(self, now: float) -> None:
+    def tick(self, now: float, *, has_streams: bool = False) -> None:
         """Send a ping if necessary, and close a dead or old link. Call it about once a second."""
         silent_s = now - self._received_at
         if self._write_began is not None and now - self._write_began >= WRITE_S:
@@ -185,7 +186,7 @@ class Link:
             self._break(f"a record did not end within {RECORD_S:.0f} s", send_bye=True)
         elif silent_s >= SILENT_S:
             self._break(f"silent for {SILENT_S:.0f} s")
-        elif now - self._began >= LIFE_S:
+        elif now - self._began >= (LIFE_WITH_STREAMS_S if has_streams else LIFE_S):
             self.close("closed after 24 h; reconnecting")
         elif not self._pinged and (silent_s >= PING_AFTER_S or now >= self._measure_at):
             self._ping(now)

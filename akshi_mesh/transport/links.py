@@ -79,7 +79,8 @@ from akshi_mesh.transport.reconnect_policy import (
 from akshi_mesh.transport.refusal_policy import RefusalPolicy
 from akshi_mesh.transport.relay import NARROW_FLIGHT_BYTES, WIDE_BYTES_MAX, Relay, RelayStream
 from akshi_mesh.transport.stalls import Stalls
-from akshi_mesh.transport.wire import ADDRESS, HELLO, RELAY, SYNC
+from akshi_mesh.transport.streams.multiplexer import Multiplexer
+from akshi_mesh.transport.wire import ADDRESS, HELLO, RELAY, STREAM, SYNC
 from identity.keys import Did, SigningKey
 from sandbox.pacing.rate import LoopShare
 from sandbox.pacing.signal import Signal
@@ -163,6 +164,7 @@ class Links:
     Attributes:
         may_dial: returns True if a key is trusted, or may prove in the handshake that it is.
         hint_if_moved: returns the hint for a previously connected peer that is now unreachable.
+        streams: opens and accepts byte streams inside the links.
     """
 
     def __init__(
@@ -212,6 +214,7 @@ class Links:
         self._relay = self._make_relay(key.public_key, passes_on=passes_on)
         self._dialer = self._make_dialer(key, random, started_ms=wall_ms())
         self.brokers = self._dialer.brokers
+        self.streams = self._make_multiplexer()
         self._first_brokers: Sequence[BrokerUrl] = ()  # until `run` begins
         self._nursery: trio.Nursery | None = None
         self._relay_is_first = False  # alternates: see `_on_room`
@@ -236,6 +239,17 @@ class Links:
             entropy=secrets.token_bytes,
             sponsor_of=self._sponsor_of,
         )
+
+    def _make_multiplexer(self) -> Multiplexer:
+        streams = Multiplexer(
+            send=self.send,
+            reach=self.reach,
+            start=self._start,
+            sponsor_of=self._sponsor_of,
+            on_bug=self._sink.link_bug,
+        )
+        self.demand.reasons.append(streams.has_streams)
+        return streams
 
     def _make_dialer(self, key: SigningKey, random: JitterSource, *, started_ms: int) -> Dialer:
         me = key.public_key
@@ -640,21 +654,23 @@ class Links:
     async def _deliver(self, number: int, messages: list[tuple[int, bytes]]) -> Messages | None:
         """Dispatch messages received on link `number`, and return any that are not handled yet.
 
-        Relayed traffic goes to the `Relay`, and everything else to the `LinkSink`.
+        Relayed traffic goes to the `Relay`, stream frames to the `Multiplexer`, and everything else
+        to the `LinkSink`.
         """
         live = self._live[number]
         if any(itertools.starmap(_is_use, messages)):
             live.used_at = trio.current_time()
         if messages[0][0] >= SYNC:
-            relayed = [body for kind, body in messages if kind == RELAY]
-            if relayed and live.is_direct:
-                try:
-                    for body in relayed:
+            try:
+                for kind, body in messages:
+                    if kind == RELAY and live.is_direct:
                         self._relay.take(live.peer, body)
-                except MalformedRecord as failure:
-                    live.link.close(str(failure))
-                    return None
-            messages = [message for message in messages if message[0] != RELAY]
+                    elif kind == STREAM and self._current.get(live.peer) is live:
+                        self.streams.handle_message(live.peer, body)
+            except MalformedRecord as failure:
+                live.link.close(str(failure))
+                return None
+            messages = [message for message in messages if message[0] not in (RELAY, STREAM)]
         return await self._sink.messages(live.peer, messages) if messages else None
 
     async def _tick(self) -> None:
@@ -668,10 +684,11 @@ class Links:
                 self.probe()
             for live in list(self._live.values()):
                 if self._is_trusted(live.peer):
-                    live.link.tick(now)
+                    live.link.tick(now, has_streams=self.streams.has_streams(live.peer))
                     self._upgrade_if_due(live, now)
                 else:
                     self._close(live, "it is no longer trusted")
+            self.streams.recheck()
             self._end_stranded()
             self._end_unused(now)
 
@@ -714,6 +731,7 @@ class Links:
         if self._current.get(peer) is live:
             del self._current[peer]
             self._down_since[peer] = trio.current_time()
+            self.streams.link_down(peer, why)
             self._sink.link_down(peer, why)
             if live.is_direct:
                 self._relay.lost(peer)
@@ -731,7 +749,7 @@ class Links:
         self._start(admit)
 
     def _upgrade_if_due(self, live: _LiveLink, now: float) -> None:
-        if live.is_direct or now < live.upgrade_at:
+        if live.is_direct or now < live.upgrade_at or self.streams.has_streams(live.peer):
             return
         # An address may still be in its cooldown from an earlier dial.
         if addresses := self._addresses.to_dial(live.peer, now):
@@ -751,6 +769,7 @@ class Links:
 
         This node's own messages and relayed traffic take turns at going first.
         """
+        self.streams.link_room(peer)
         self._relay_is_first = not self._relay_is_first
         if self._relay_is_first:
             self._relay.has_room(peer)
@@ -796,6 +815,7 @@ class Links:
                 self._failures.pop(peer, None)
                 self._down_since.pop(peer, None)
                 self.demand.discard(peer)
+                self.streams.link_up(peer)
                 try:
                     self._sink.link_up(peer)
                 except Exception as bug:

@@ -54,6 +54,7 @@ SYNC: Final = 0x30  # deterministic CBOR
 RELAY: Final = 0x31  # a part of a relayed connection; internal to this package
 ADDRESS: Final = 0x32  # deterministic CBOR map: a signed address record, or a query
 BLOB: Final = 0x33  # deterministic CBOR map: a blob chunk, or a request for one
+STREAM: Final = 0x38  # a frame of a byte stream; see `streams/`
 
 KEY_BYTES: Final = 32
 TAG_BYTES: Final = 16
@@ -80,6 +81,9 @@ SYNC_LANE: Final = 1
 WINDOW_BYTES: Final = 65_536
 WIDE_WINDOW_BYTES: Final = 2 << 20  # 20 MB/s at a round trip of 100 ms
 QUEUE_BYTES_MAX: Final = 65_536  # per lane; about one full record
+# Streams have their own quota in the sync lane's queue. Otherwise a download would keep that queue
+# full, and other messages would be rejected for as long as it lasts.
+STREAM_QUEUE_BYTES_MAX: Final = 66_000  # four full frames
 # Credit is piggybacked on other messages, and only sent alone once it reaches this size, because an
 # extra packet costs a tenth of a short task. The remaining window still fits the largest message,
 # so a sender cannot deadlock.
@@ -310,7 +314,9 @@ class SendQueue:
         self._is_draining = False  # sync is paused until the path has drained
         self._transport: deque[bytes] = deque(maxlen=_PONGS_MAX)
         self._queues: tuple[deque[bytes], ...] = tuple(deque() for _ in range(LANES))
-        self._queued = [0] * LANES  # bytes in each queue
+        self._queued = [0] * LANES  # bytes in each queue, not counting stream frames
+        self._stream_bytes = 0
+        self._refused_stream = False
         self._in_flight = [0] * LANES  # sent bytes for which there is no credit yet
         self._flight_max = [WINDOW_BYTES] * LANES
         self._handled = [0] * LANES  # received bytes for which the peer has no new credit yet
@@ -327,18 +333,28 @@ class SendQueue:
     @property
     def is_unconfirmed(self) -> bool:
         """Whether any application message is still queued or unacknowledged."""
-        return any(self._in_flight) or any(self._queued)
+        return any(self._in_flight) or any(self._queues)
 
     def put(self, message_type: int, body: bytes) -> bool:
         """Queue an application message. Return False if the queue for its type is full."""
         lane = lane_of(message_type)
         message = pack(message_type, body)
+        if message_type == STREAM:
+            return self._put_stream_frame(message)
         queued = self._queued[lane] + len(message)
         if queued > QUEUE_BYTES_MAX:
             self._refused = True
             return False
         self._queued[lane] = queued
         self._queues[lane].append(message)
+        return True
+
+    def _put_stream_frame(self, message: bytes) -> bool:
+        if self._stream_bytes + len(message) > STREAM_QUEUE_BYTES_MAX:
+            self._refused_stream = True
+            return False
+        self._stream_bytes += len(message)
+        self._queues[SYNC_LANE].append(message)
         return True
 
     def put_transport(self, message: bytes) -> None:
@@ -406,12 +422,16 @@ class SendQueue:
                 break
             room = limit = min(budget, self._flight_max[lane] - self._in_flight[lane])
             while queue and len(queue[0]) <= room:
-                room -= len(queue[0])
-                out.append(queue.popleft())
+                message = queue.popleft()
+                room -= len(message)
+                out.append(message)
+                if message[0] == STREAM:
+                    self._stream_bytes -= len(message)
+                else:
+                    self._queued[lane] -= len(message)
             spent = limit - room
             budget -= spent
             self._in_flight[lane] += spent
-            self._queued[lane] -= spent
         # Add credit if a record is sent anyway, or if enough bytes were handled.
         for lane, handled in enumerate(self._handled):
             is_due = out or handled >= CREDIT_THRESHOLD_BYTES
@@ -424,17 +444,22 @@ class SendQueue:
     @property
     def has_refused(self) -> bool:
         """Return whether `put` has rejected a message since `has_room_again` last returned True."""
-        return self._refused
+        return self._refused or self._refused_stream
 
     def has_room_again(self) -> bool:
         """Return whether to tell senders to resume after `put` rejected a message.
 
-        This returns True once, when both send queues have drained to half of their capacity.
+        This returns True once, when both send queues have drained to half of their capacity. For a
+        rejected stream frame, only the quota of streams counts.
         """
+        has_room = False
         if self._refused and max(self._queued) <= QUEUE_BYTES_MAX // 2:
             self._refused = False
-            return True
-        return False
+            has_room = True
+        if self._refused_stream and self._stream_bytes <= STREAM_QUEUE_BYTES_MAX // 2:
+            self._refused_stream = False
+            has_room = True
+        return has_room
 
 
 class ReceiveQueue:

@@ -45,6 +45,8 @@ async def no_secret(*_: object) -> None:
 class End:
     """A node without agents, and its only link; it stands in for `Links`, too."""
 
+    streams = SimpleNamespace(note_hello=lambda *_, **__: None)
+
     def __init__(self, key: SigningKey) -> None:
         node = Node(key)
         self.me, self.mesh, self.database = key.public_key, node.mesh, node.database

@@ -1,0 +1,91 @@
+"""Copy bytes in both directions between a socket and a stream, preserving half-close and resets."""
+
+import socket
+import struct
+from contextlib import suppress
+from typing import Final
+
+import trio
+
+from akshi_mesh.transport.streams.stream import READ_BYTES, LinkStream
+
+DRAIN_S: Final = 5.0  # after a stream fails, the time for the socket to take what had arrived
+_NO_LINGER: Final = struct.pack("ii", 1, 0)
+
+
+async def splice(stream: trio.abc.HalfCloseableStream, connected: trio.socket.SocketType) -> None:
+    """Copy until both directions have ended or either side fails, and then close both sides.
+
+    Connection errors are not raised. A `LinkStream` has the reason in its `failure` attribute,
+    which is set before the socket closes.
+    """
+    await _Splice(stream, connected).run()
+
+
+def abort(connected: trio.socket.SocketType) -> None:
+    """Close a TCP connection with RST, so that a truncated response does not look complete."""
+    with suppress(OSError):
+        connected.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _NO_LINGER)
+    connected.close()
+
+
+class _Splice:
+    def __init__(
+        self, stream: trio.abc.HalfCloseableStream, connected: trio.socket.SocketType
+    ) -> None:
+        self._stream = stream
+        self._socket = connected
+        self._scope = trio.CancelScope()
+        self._has_socket_failed = False
+        self._is_delivered = False  # the socket has taken all of the stream's data
+        self._delivery_ended = trio.Event()
+
+    async def run(self) -> None:
+        try:
+            with self._scope:
+                async with trio.open_nursery() as nursery:
+                    if isinstance(self._stream, LinkStream):
+                        nursery.start_soon(self._stop_after, self._stream.failed)
+                    nursery.start_soon(self._copy_to_socket)
+                    await self._copy_to_stream()
+                    await self._delivery_ended.wait()
+                    self._scope.cancel()
+        finally:
+            if self._is_delivered:
+                self._socket.close()
+            else:
+                abort(self._socket)
+            await trio.aclose_forcefully(self._stream)
+
+    async def _stop_after(self, failed: trio.Event) -> None:
+        await failed.wait()
+        with trio.move_on_after(DRAIN_S):
+            await self._delivery_ended.wait()
+        self._scope.cancel()
+
+    async def _copy_to_stream(self) -> None:
+        try:
+            while data := await self._socket.recv(READ_BYTES):
+                await self._stream.send_all(data)
+            # The kernel reports a reset only once. If a write got it, this EOF is not a real one.
+            if not self._has_socket_failed:
+                await self._stream.send_eof()
+        except (OSError, trio.ClosedResourceError):
+            self._scope.cancel()
+        except trio.BrokenResourceError:
+            pass  # the other direction still delivers what has arrived
+
+    async def _copy_to_socket(self) -> None:
+        try:
+            while data := await self._stream.receive_some(READ_BYTES):
+                unsent = memoryview(data)
+                while unsent:
+                    unsent = unsent[await self._socket.send(unsent) :]
+            self._socket.shutdown(socket.SHUT_WR)
+            self._is_delivered = True
+        except OSError:
+            # Keep reading: a server may have responded before it stopped accepting the request.
+            self._has_socket_failed = True
+        except (trio.BrokenResourceError, trio.ClosedResourceError):
+            self._scope.cancel()
+        self._delivery_ended.set()
