@@ -7,7 +7,7 @@ in the file.
 import math
 import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import asdict, dataclass, replace
 from typing import Annotated, Any, ClassVar, Final
 
 from akshi_mesh.config.labels import check_sources, read_labels
@@ -18,6 +18,8 @@ from sandbox.agent_spec import (
     A2A_SERVER,
     ALLOWED_MAX,
     ENV_MAX,
+    FUEL_MAX,
+    MEMORY_MB_MAX,
     NATIVE_MEMORY_MB,
     NATIVE_WALL_CLOCK_S,
     PYTHON_MEMORY_MB,
@@ -73,6 +75,14 @@ AGENT_KEYS: Final[Mapping[str, tuple[str, ...]]] = {
     "peers_allowed": ("peers", "allowed"),
     "filesystem_allowed": ("filesystem", "allowed"),
 }
+
+
+@dataclass(frozen=True, slots=True)
+class DefaultLimits:
+    """An agent's `default_limits`, which apply unless [agents.limits] has the same key."""
+
+    memory_mb: Annotated[int, Between(1, MEMORY_MB_MAX)] | None = None
+    fuel: Annotated[int, Between(1, FUEL_MAX)] | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -229,11 +239,12 @@ def _read_agent(
     if server is None:
         _note_missing_sections(section, granted)
     secrets += [] if spec is None else _secrets_of_servers(spec)
-    return None if spec is None else _with_defaults(spec, section.table("limits")), secrets
+    chosen = section.table("default_limits").read(DefaultLimits) or DefaultLimits()
+    return None if spec is None else _with_defaults(spec, section.table("limits"), chosen), secrets
 
 
-def _with_defaults(spec: AgentSpec, limits: Section) -> AgentSpec:
-    """Fill in the limits that are not configured, using the defaults for this kind of agent."""
+def _with_defaults(spec: AgentSpec, limits: Section, chosen: DefaultLimits) -> AgentSpec:
+    """Fill in the limits that are not configured, from `chosen` or for this kind of agent."""
     memory_mb = spec.memory_mb
     wall_clock_s = spec.wall_clock_s
     if spec.source and "memory_mb" not in limits:
@@ -245,6 +256,7 @@ def _with_defaults(spec: AgentSpec, limits: Section) -> AgentSpec:
     own = BUILTINS[spec.builtin].limits if spec.builtin in BUILTINS else ()
     if spec.workspace:
         own = (("memory_mb", WORKSPACE_MEMORY_MB), ("wall_clock_s", WORKSPACE_WALL_CLOCK_S))
+    own += tuple((key, value) for key, value in asdict(chosen).items() if value is not None)
     defaults: dict[str, Any] = {"memory_mb": memory_mb, "wall_clock_s": wall_clock_s}
     return replace(spec, **defaults | {key: value for key, value in own if key not in limits})
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from enum import IntEnum
 from typing import Self
 
-_REQUEST = struct.Struct("<IIQII")
+_REQUEST = struct.Struct("<IIQIIQ")
 _REPORT = struct.Struct("<IIi")
 REQUEST_BYTES = _REQUEST.size
 REPORT_BYTES = _REPORT.size
@@ -47,10 +47,16 @@ class SpawnRequest:
     memory_bytes: int
     template: int = 0  # for FORK: the template's number
     features: int = 0  # for WORK and COMPILE: see `settings.bits_of`
+    growth_bytes: int = 0  # see `WasmEngine`
 
     def pack(self) -> bytes:
         return _REQUEST.pack(
-            self.purpose, self.number, self.memory_bytes, self.template, self.features
+            self.purpose,
+            self.number,
+            self.memory_bytes,
+            self.template,
+            self.features,
+            self.growth_bytes,
         )
 
     @classmethod

@@ -24,7 +24,6 @@ from sandbox.worker.compose import complete
 WARNING_CHARS_MAX: Final = 300
 FUNCTIONS_MAX: Final = 5  # stack frames to show for a trap, innermost first
 PAGES_A_MIB: Final = 16
-_SHARED_GROWTH_BYTES: Final = 64 << 20  # the most that `memory_mb` allows
 _MEMORY: Final = re.compile(r"memory minimum size of (\d+) pages exceeds")
 # A line of a wasm backtrace.
 _FRAME: Final = re.compile(r"^ +\d+: +0x[0-9a-f]+ - (?:<unknown>!)?(.{1,200})", re.M)
@@ -37,6 +36,7 @@ class WasmEngine:
         shares_memory: Map each instance's initial memory copy-on-write from the component's file.
         has_threads: Compile on all cores, which the normal jail forbids.
         features: The names from `settings.FEATURES` to enable.
+        growth_bytes: The address space to reserve for each memory to grow into; 0 for the default.
     """
 
     def __init__(
@@ -45,6 +45,7 @@ class WasmEngine:
         shares_memory: bool = False,
         has_threads: bool = False,
         features: frozenset[str] = frozenset(),
+        growth_bytes: int = 0,
     ) -> None:
         self._features = features
         configuration = wasmtime.Config()
@@ -55,7 +56,9 @@ class WasmEngine:
         if libc.MACOS:  # use signals for traps, since a fork does not inherit Mach ports
             configuration.macos_use_mach_ports = False
         if shares_memory:  # a memory that outgrows its reservation is copied, and shares no page
-            configuration.memory_reservation_for_growth = _SHARED_GROWTH_BYTES
+            growth_bytes = max(growth_bytes, settings.SMALL_MEMORY_BYTES)
+        if growth_bytes:
+            configuration.memory_reservation_for_growth = growth_bytes
         self.engine = wasmtime.Engine(configuration)
         self._linker = component.Linker(self.engine)
         self._attempt: _GuestRun | None = None

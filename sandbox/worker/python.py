@@ -7,7 +7,6 @@ the file, and each task gets copy-on-write pages.
 import importlib
 import os
 from collections.abc import Callable
-from functools import cached_property
 from typing import Final
 
 from wasmtime import component
@@ -40,11 +39,16 @@ class PythonRuntime:
         self.descriptors: frozenset[int] = frozenset()
         self._loaded: component.Component | None = None
         self._file: tuple[int, int] | None = None
+        self._growth_bytes = 0
+        self._engines: dict[int, WasmEngine] = {}  # by `growth_bytes`
 
-    @cached_property
+    @property
     def engine(self) -> WasmEngine:
         """The runtime's engine. It must be created before entering the jail."""
-        return WasmEngine(shares_memory=True)
+        growth_bytes = self._growth_bytes
+        if growth_bytes not in self._engines:
+            self._engines[growth_bytes] = WasmEngine(shares_memory=True, growth_bytes=growth_bytes)
+        return self._engines[growth_bytes]
 
     def compiler(self, threads: int) -> Callable[[bytes], bytes]:
         """Return a function that compiles a runtime. Call in the child, before confinement."""
@@ -59,15 +63,19 @@ class PythonRuntime:
 
         return compile_
 
-    def use(self, code: int) -> None:
+    def use(self, code: int, growth_bytes: int = 0) -> None:
         """Load the machine code in the file `code`, unless it is loaded already.
+
+        A different `growth_bytes` needs another `WasmEngine`, so the code is loaded again.
 
         Raises:
             WasmtimeError, ContractBroken: not made by this engine.
         """
         info = os.fstat(code)
-        if self._file == (info.st_dev, info.st_ino):
+        if self._file == (info.st_dev, info.st_ino) and self._growth_bytes == growth_bytes:
             return
+        self._file = None  # in case loading fails
+        self._growth_bytes = growth_bytes
         if (calls := seccomp.table()) is not None:
             huge_pages.gather_file(calls, code)
         engine = self.engine.engine

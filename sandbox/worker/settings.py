@@ -35,6 +35,10 @@ ENGINE: Final[tuple[tuple[str, bool | int], ...]] = (
     ("max_wasm_stack", 512 << 10),
 )
 
+# Wasmtime copies a memory whenever it outgrows its reserved address space. That is too slow for a
+# memory above this size, so its worker reserves the whole limit. The machine code is the same.
+SMALL_MEMORY_BYTES: Final = 64 << 20
+
 # Limits for compiling a Python agent's modules. CPU time is limited separately.
 BUNDLE_FUEL = 1 << 62
 BUNDLE_MEMORY_BYTES = 512 << 20

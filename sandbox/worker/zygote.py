@@ -123,7 +123,7 @@ class ZygoteProcess:
         if request.purpose in _IN_PYTHON:
             code, *payloads = payloads
             try:
-                self._python.use(code)
+                self._python.use(code, request.growth_bytes)
             except (OSError, WasmtimeError, ContractBroken):
                 self._report(ChildEvent.REFUSED, request.number, errno.ENOEXEC)
                 return
@@ -162,8 +162,10 @@ class ZygoteProcess:
     def _run_child(
         self, request: SpawnRequest, parameters: child.ChildParameters, requests: socket.socket
     ) -> NoReturn:
-        if request.features:  # only this child has such an engine
-            engine = WasmEngine(features=settings.features_of(request.features))
+        if request.purpose not in _IN_PYTHON and (request.features or request.growth_bytes):
+            # Only this child has such an engine.
+            features = settings.features_of(request.features)
+            engine = WasmEngine(features=features, growth_bytes=request.growth_bytes)
             self._load = engine.load
             self._compile = engine.compile
         match request.purpose:

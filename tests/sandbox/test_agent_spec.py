@@ -38,7 +38,7 @@ def test_agent_has_no_rights_by_default() -> None:
                 "a\n",
             )
         ),
-        *(("memory_mb", value) for value in (0, 65, -1)),
+        *(("memory_mb", value) for value in (0, 2049, -1)),
         *(("fuel", value) for value in (0, 2**63)),
         *(("wall_clock_s", value) for value in (0, float("nan"), float("inf"), 86_401)),
         *(("workers", value) for value in (0, 9)),

@@ -17,7 +17,7 @@ from akshi_mesh.features.secrets import operations as secrets_operations
 from akshi_mesh.process.config_change import config_file
 from akshi_mesh.process.home import Home
 from identity.trust import Capability
-from sandbox.agent_spec import MEMORY_MB_MAX, AgentSpec
+from sandbox.agent_spec import PYTHON_MEMORY_MB, AgentSpec
 from sandbox.capabilities import DECLARATIONS
 from sandbox.errors import MalformedInput
 from sandbox.rules.budget import Money
@@ -112,7 +112,7 @@ def spec_of(name: str, source: str, allowed: Allowed) -> AgentSpec:
         peers_allowed=allowed.get(Capability.A2A, ()),
         filesystem_allowed=allowed.get(Capability.FILESYSTEM, ()),
         endpoints=tuple(map(EndpointRule.parse, allowed.get(Capability.HTTP_FETCH, ()))),
-        memory_mb=MEMORY_MB_MAX,  # the output of many compilers also needs this much
+        memory_mb=PYTHON_MEMORY_MB,  # the output of many compilers also needs this much
     )
 
 
@@ -137,7 +137,7 @@ def entry(name: str, source: str, allowed: Allowed, **native: Any) -> dict[str, 
     is_compiled = source.endswith(COMPILED) and "command" not in native
     section = {"name": name, "wasm_path" if is_compiled else "source": source, **native}
     if is_compiled:  # use the default for `source`, which many compiled components also need
-        section["limits"] = {"memory_mb": MEMORY_MB_MAX}
+        section["limits"] = {"memory_mb": PYTHON_MEMORY_MB}
     if allowed:
         section["capabilities"] = {granted.value: True for granted in allowed}
     for capability, targets in allowed.items():

@@ -19,6 +19,7 @@ from akshi_mesh.api.readiness import Lack
 from akshi_mesh.api.shapes import AgentInfo, Done
 from akshi_mesh.features.agents.cid import file_cid
 from akshi_mesh.features.agents.labels.store import LABELS_SCHEMA, LabelStore
+from akshi_mesh.features.agents.limits import with_new_limits
 from akshi_mesh.features.agents.operations import HELD, AgentBuild, AgentCaps, LogLine, PackedAgent
 from akshi_mesh.features.agents.packages.files import AgentFiles, files_offline
 from akshi_mesh.features.agents.packages.records import TABLE as RECORDS
@@ -437,7 +438,7 @@ class AgentService(StoppedAgents):
             raise BadRequest(
                 "expected the absolute path of a file or directory with the agent's code"
             )
-        spec = spec_of(name, source, read_allowed(allow))
+        spec = with_new_limits(spec_of(name, source, read_allowed(allow)))
         import trio
 
         await self.approve_code(spec, await trio.to_thread.run_sync(file_cid, spec))

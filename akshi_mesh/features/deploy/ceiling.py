@@ -7,7 +7,7 @@ from typing import Annotated, Final
 from akshi_mesh.api.errors import BadRequest
 from identity.cbor import OPTIONAL, Length, Record
 from identity.trust import Capability, matches
-from sandbox.agent_spec import ALLOWED_MAX, FUEL_DEFAULT, MEMORY_MB_MAX
+from sandbox.agent_spec import ALLOWED_MAX, FUEL_DEFAULT, PACKAGE_MEMORY_MB
 from sandbox.capabilities.a2a import AgentPattern
 from sandbox.rules.budget import Money
 from sandbox.rules.endpoint import EndpointRule
@@ -15,7 +15,7 @@ from sandbox.rules.names import NAME_PATTERN
 
 # The resource limits that any deployed agent may have. A deploy permission can raise them.
 LIMITS_FREE: Final = {
-    "memory_mb": MEMORY_MB_MAX,
+    "memory_mb": PACKAGE_MEMORY_MB,
     "fuel": FUEL_DEFAULT,
     "wall_clock_s": 30,
     "workers": 1,

@@ -85,6 +85,7 @@ _AS_RELEASED: Final = "@0.1.0"  # a code ID suffix that selects the 0.1.0 SDK
 _MAC_BYTES: Final = 32
 # A string may fill the guest's memory. We hold it twice as bytes, and once as 4-byte characters.
 _TEXT_COPIES: Final = 6
+_TEXT_BYTES_MAX: Final = 64 << 20  # no host call accepts a longer string
 _OVERHEAD_BYTES: Final = 64 << 20  # for wasmtime and the interpreter
 _ZYGOTE_PAUSE_S: Final = 0.05  # roughly the zygote's startup time
 
@@ -286,12 +287,14 @@ async def start_worker(
         InvalidAgent, StartFailed, JailMissing: See `Runtime.start`.
         ZygoteLost: The zygote exited. Try again.
     """
+    is_large = limits.memory_bytes > settings.SMALL_MEMORY_BYTES
     worker = await zygote.fork(
         purpose,
         [file.descriptor for file in (code, bundle) if file],
         memory_bytes=worker_bytes(limits),
         accepted=FROM_WORKER,
         features=features,
+        growth_bytes=limits.memory_bytes if is_large else 0,
     )
     try:
         if purpose is Purpose.PYTHON_TEMPLATE:
@@ -324,7 +327,8 @@ async def start_worker(
 
 def worker_bytes(limits: AttemptLimits) -> int:
     """Return the worst-case memory that a worker needs, excluding its code."""
-    return (limits.memories + _TEXT_COPIES) * limits.memory_bytes + _OVERHEAD_BYTES
+    text_bytes = min(limits.memory_bytes, _TEXT_BYTES_MAX)
+    return limits.memories * limits.memory_bytes + _TEXT_COPIES * text_bytes + _OVERHEAD_BYTES
 
 
 class CodeCache:

@@ -248,6 +248,7 @@ class Zygote:
         accepted: frozenset[FrameKind] = frozenset(),
         template: WorkerProcess | None = None,
         features: frozenset[str] = frozenset(),
+        growth_bytes: int = 0,
     ) -> WorkerProcess:
         """Start a jailed child process.
 
@@ -258,6 +259,7 @@ class Zygote:
             accepted: The frame types that it may send.
             template: For FORK, the process to fork from.
             features: The optional WebAssembly features to enable.
+            growth_bytes: The address space to reserve for each guest memory; 0 for the default.
 
         Raises:
             StartFailed: No process could be started.
@@ -270,7 +272,9 @@ class Zygote:
         self._next_number = (self._next_number + 1) % (1 << 32)
         self._pending[number] = pending
         parent = template.number if template else 0
-        request = SpawnRequest(purpose, number, memory_bytes, parent, bits_of(features))
+        request = SpawnRequest(
+            purpose, number, memory_bytes, parent, bits_of(features), growth_bytes
+        )
         try:
             await self._send(request.pack(), descriptors)
         except BaseException:

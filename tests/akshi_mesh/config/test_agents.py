@@ -278,7 +278,7 @@ def test_a_native_program_has_a_folder_and_other_limits() -> None:
         ('tier = "2"', "'tier' expects 1 or 2 or 3"),
         ('tier = 2\ncommand = [""]', "the name of the program is empty"),
         ('tier = 2\ncommand = ["python"]\nwasm_path = "x.wasm"', "mutually exclusive"),
-        ("[agents.limits]\nmemory_mb = 512", "expected 1 to 64"),
+        ("[agents.limits]\nmemory_mb = 4096", "expected 1 to 2048"),
     ],
 )
 def test_a_command_never_runs_by_mistake(text: str, part: str) -> None:

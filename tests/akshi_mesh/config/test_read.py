@@ -167,8 +167,8 @@ queue = 8
         ("[[agents]]\nwasm_path = 'a'\n", "runtime.toml line 1: [[agents]] needs 'name'"),
         ("[[agents]]\n", "runtime.toml line 1: [[agents]] needs 'name'"),
         (
-            AGENT + "[agents.limits]\nmemory_mb = 65\n",
-            "runtime.toml line 5: limits.memory_mb: expected 1 to 64, not 65",
+            AGENT + "[agents.limits]\nmemory_mb = 2049\n",
+            "runtime.toml line 5: limits.memory_mb: expected 1 to 2048, not 2049",
         ),
         (
             AGENT + "[agents.limits]\nwall_clock_s = nan\n",

@@ -43,9 +43,9 @@ from akshi_mesh.features.agents.authoring.requirements import (
     read_requirements,
     read_text,
 )
+from akshi_mesh.features.agents.limits import NEW_MEMORY_MB
 from akshi_mesh.presentation.escape import escape_text
 from akshi_mesh.process.folders import replacing_folder
-from sandbox.agent_spec import PYTHON_MEMORY_MB
 from sandbox.errors import InvalidAgent
 from sandbox.runtimes.files import read_file, walk_folder
 from sandbox.runtimes.native.folder import ProgramFolder
@@ -386,7 +386,7 @@ def try_imports(libraries: Path, lines: Iterable[str]) -> list[str]:
         except (InvalidAgent, host.Failed) as failure:
             why = failure.why if isinstance(failure, InvalidAgent) else str(failure)
             if "unreachable" in why:  # the runtime traps like this when it runs out of memory
-                why = f"they need over {PYTHON_MEMORY_MB} MiB of memory"
+                why = f"they need over {NEW_MEMORY_MB} MiB of memory"
             raise UsageError(f"could not load the libraries into an agent: {why}") from failure
     return refused.splitlines()
 

@@ -22,6 +22,7 @@ import trio
 
 from akshi_mesh.cli import output
 from akshi_mesh.errors import CommandFailed, UsageError
+from akshi_mesh.features.agents.limits import with_new_limits
 from akshi_mesh.features.agents.rights import spec_of
 from akshi_mesh.presentation.escape import escape_text
 from akshi_mesh.process.home import shared_cache
@@ -123,7 +124,7 @@ class JailedAgents:
         return trio.from_thread.run(self._run, path, task, trio_token=self._token)
 
     async def _run(self, path: str, task: str) -> str:
-        spec = replace(spec_of("tested", path, {}), renews_fuel=True)
+        spec = replace(with_new_limits(spec_of("tested", path, {})), renews_fuel=True)
         if path not in self._images:
             self._images[path] = await self._runtime.prepare(spec)
         limits = limits_of(spec)

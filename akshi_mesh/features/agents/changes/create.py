@@ -19,6 +19,7 @@ from akshi_mesh.features.agents.changes.install import run_new
 from akshi_mesh.features.agents.changes.local import EditedNode
 from akshi_mesh.features.agents.changes.rights import add_labels, set_approval_timeout
 from akshi_mesh.features.agents.cid import file_cid
+from akshi_mesh.features.agents.limits import with_new_limits, write_new_limits
 from akshi_mesh.features.agents.operations import AgentWishes, InstalledAgent, NativeStart
 from akshi_mesh.features.agents.rights import (
     from_here,
@@ -118,6 +119,9 @@ def from_file(
         native = terms.native.settings
     edit = node.edit()
     spec = with_agent(edit, name, source, allowed, **native)
+    if spec.source and not native:
+        write_new_limits(edit, name)
+        spec = with_new_limits(spec)
     if terms.budget is not None:
         edit.set((*edit.agent(name), "spend", "daily"), read_budget(terms.budget))
     if terms.defaults:

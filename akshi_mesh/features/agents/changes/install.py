@@ -29,6 +29,7 @@ from akshi_mesh.features.agents.changes.rights import (
     set_budget,
 )
 from akshi_mesh.features.agents.cid import file_cid
+from akshi_mesh.features.agents.limits import write_new_limits
 from akshi_mesh.features.agents.operations import (
     HELD,
     HELD_AT_START,
@@ -53,7 +54,7 @@ from akshi_mesh.features.agents.rights import (
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.process.config_change import commit, undo
 from identity.errors import AkshiError
-from sandbox.agent_spec import FUEL_DEFAULT, MEMORY_MB_MAX, AgentSpec
+from sandbox.agent_spec import FUEL_DEFAULT, PACKAGE_MEMORY_MB, AgentSpec
 from sandbox.errors import InvalidAgent, JailMissing
 
 READY_S: Final = 120.0  # time for the first worker to start; the test run already compiled it
@@ -89,6 +90,8 @@ def add(
         refuse_inheritance(node, name, store.source_of(package))
     node.forget(name)  # drop the state of any earlier agent with this name
     edit.append(("agents",), entry(name, package.manifest.main or name, {}))
+    if not terms.deployer and not package.manifest.main.endswith(COMPILED):
+        write_new_limits(edit, name)
     return _install(node, edit, name, package, terms, old=None)
 
 
@@ -214,7 +217,7 @@ def _drop_settings(edit: ConfigEdit, name: str, before: Manifest) -> None:
         if edit.get((*agent, "limits", key)) != value:
             continue
         if key == "memory_mb":  # a component's default would be lower
-            edit.set((*agent, "limits", key), MEMORY_MB_MAX)
+            edit.set((*agent, "limits", key), PACKAGE_MEMORY_MB)
         else:
             edit.remove((*agent, "limits", key))
     if edit.get((*agent, "schedule")) == table_of(before.schedule):
@@ -277,7 +280,7 @@ def _write_version(edit: ConfigEdit, name: str, to: AgentVersion, old: AgentSpec
         and path.suffix == COMPILED
         and not edit.get((*agent, "limits", "memory_mb"))
     ):
-        edit.set((*agent, "limits", "memory_mb"), MEMORY_MB_MAX)
+        edit.set((*agent, "limits", "memory_mb"), PACKAGE_MEMORY_MB)
 
 
 def _switch(

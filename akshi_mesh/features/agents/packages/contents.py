@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from akshi_mesh.api.errors import BadRequest
+from akshi_mesh.features.agents.limits import NEW_LIMITS
 from akshi_mesh.features.agents.packages.format import (
     DESCRIPTION_CHARS_MAX,
     Manifest,
@@ -23,7 +24,7 @@ from akshi_mesh.features.agents.packages.format import (
     listed,
 )
 from identity.trust import Capability
-from sandbox.agent_spec import MEMORY_MB_MAX, VERSION_PATTERN, AgentSpec
+from sandbox.agent_spec import PACKAGE_MEMORY_MB, VERSION_PATTERN, AgentSpec
 from sandbox.formats.plain_text import replace_unprintable
 from sandbox.runtimes.files import WASM_BYTES_MAX, read_file
 from sandbox.runtimes.python.source import LIBRARIES, MAIN_NAMES, NATIVE, read_source
@@ -32,7 +33,7 @@ LOCK: Final = "requirements.lock"
 VERSION_DEFAULT: Final = "0.0.0"
 _PACKED: Final = frozenset(
     {"name", "source", "wasm_path", "wasm_cid", "tier", "version", "description"}
-    | {"capabilities", "endpoints", "peers", "spend", "limits", "schedule"}
+    | {"capabilities", "endpoints", "peers", "spend", "limits", "default_limits", "schedule"}
 )
 _NOT_PACKED: Final = {
     "filesystem": "its directories",
@@ -144,7 +145,7 @@ def manifest_of(
     files = listed(contents.files)
     limits = {key: math.ceil(value) for key, value in written.get("limits", {}).items()}
     limits.pop("database_mb", None)  # disk usage is up to each node's owner
-    if limits.get("memory_mb") == MEMORY_MB_MAX:  # already the default for packaged agents
+    if limits.get("memory_mb", 0) >= PACKAGE_MEMORY_MB:  # a packaged agent gets that much anyway
         del limits["memory_mb"]
     schedule = written.get("schedule", {})
     return Manifest(
@@ -162,6 +163,10 @@ def not_packed(spec: AgentSpec, written: Mapping[str, Any]) -> tuple[str, ...]:
         found.append("its schedule, which is triggered by a local journal")
     if "database_mb" in written.get("limits", {}):
         found.append("the size of its database")
+    if written.get("limits", {}).get("memory_mb", 0) > PACKAGE_MEMORY_MB:
+        found.append(f"memory_mb = {spec.memory_mb}")
+    if written.get("default_limits", NEW_LIMITS) != NEW_LIMITS:  # `agents add` writes those again
+        found.append("its default_limits")
     if spec.spend and len(written.get("spend", {})) > 1:
         found.append("everything in [agents.spend] except the daily budget")
     return tuple(found)

@@ -19,7 +19,7 @@ from identity.trust import Capability
 from sandbox.agent_spec import (
     ALLOWED_MAX,
     FUEL_MAX,
-    MEMORY_MB_MAX,
+    PACKAGE_MEMORY_MB,
     QUEUE_MAX,
     SERVER_NAME,
     SERVERS_MAX,
@@ -63,7 +63,7 @@ class PackedFile(Record):
 class WantedLimits(Record):
     """The keys of [agents.limits] that differ from the default."""
 
-    memory_mb: Annotated[int | None, 1, Between(1, MEMORY_MB_MAX)] = None
+    memory_mb: Annotated[int | None, 1, Between(1, PACKAGE_MEMORY_MB)] = None
     fuel: Annotated[int | None, 2, Between(1, FUEL_MAX)] = None
     wall_clock_s: Annotated[int | None, 3, Between(1, int(WALL_CLOCK_S_MAX))] = None
     workers: Annotated[int | None, 4, Between(1, WORKERS_MAX)] = None

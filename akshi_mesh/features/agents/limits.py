@@ -1,0 +1,33 @@
+"""The limits that commands write for a new Python agent.
+
+The defaults of runtime.toml cannot change, and are too low for everyday data. Commands write
+`default_limits` rather than [agents.limits] for two reasons: an explicit `fuel` does not reset on
+progress, and scripts append their own [agents.limits] table, which TOML allows only once.
+"""
+
+from dataclasses import replace
+from typing import TYPE_CHECKING, Final
+
+from sandbox.agent_spec import AgentSpec
+
+if TYPE_CHECKING:
+    from akshi_mesh.config.edit import ConfigEdit
+
+# Holds the largest attachment several times over. Only memory in use counts, and a machine with
+# 1 GiB has room for the node and two tasks that use all of it.
+NEW_MEMORY_MB: Final = 256
+# About 12 s of one core, which is within the default `wall_clock_s`.
+NEW_FUEL: Final = 50_000_000_000
+NEW_LIMITS: Final = {"memory_mb": NEW_MEMORY_MB, "fuel": NEW_FUEL}
+
+
+def write_new_limits(edit: "ConfigEdit", name: str) -> None:
+    """Write the limits for the new Python agent `name`."""
+    edit.set((*edit.agent(name), "default_limits"), NEW_LIMITS, inline=True)
+
+
+def with_new_limits(spec: AgentSpec) -> AgentSpec:
+    """Return `spec` with the limits that `agents add` gives such an agent."""
+    if not spec.source:
+        return spec
+    return replace(spec, memory_mb=NEW_MEMORY_MB, fuel=NEW_FUEL, renews_fuel=True)
