@@ -42,6 +42,7 @@ for _number in (signal.SIGHUP, signal.SIGQUIT):
 
 # Hundreds of nodes are started: each would compile all modules anew, and so would each pytest.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
+os.environ.pop("OLLAMA_HOST", None)
 sys.dont_write_bytecode = False
 
 # A pytest that a test starts would load the plugins of all our tools, which takes seconds.

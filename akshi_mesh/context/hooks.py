@@ -280,6 +280,8 @@ class HomeHooks:
         # The secrets and proxy settings of a stopped node, for commands that make requests.
         self.secrets: Hook[[StoppedNode], SecretsPort] = Hook()
         self.use_proxy: Hook[[Config, SecretsPort], None] = Hook(lambda _config, _secrets: None)
+        # Returns a notice if the environment names a proxy that the node does not use.
+        self.unused_proxy: Hook[[Config], str | None] = Hook(lambda _config: None)
         # The agents whose code is not approved in the database at this path.
         self.agent_problems: Hook[[Path, Sequence[AgentSpec]], Mapping[str, AgentProblem]] = Hook()
         # Writes portable versions of `security/` files for a backup, and returns their names.

@@ -66,6 +66,10 @@ _WITH_BODY = frozenset({"PATCH", "POST", "PUT"})
 Headers = Sequence[tuple[str, str]]
 
 
+class CertificateRejected(RequestFailed):
+    """The server's TLS certificate could not be verified."""
+
+
 class _NoTunnel(RequestFailed):
     """The proxy could not connect to one address. Another address may still work."""
 
@@ -598,4 +602,6 @@ def _failures(timeout_s: float | None) -> Iterator[None]:
     except h11.ProtocolError as failure:
         raise RequestFailed(_NO_ANSWER) from failure
     except (trio.BrokenResourceError, trio.ClosedResourceError, OSError) as failure:
+        if isinstance(failure.__cause__, ssl.SSLCertVerificationError):
+            raise CertificateRejected(cause_of(failure)) from failure
         raise RequestFailed(cause_of(failure)) from failure

@@ -25,6 +25,7 @@ class TokenCounts:
         written: The input tokens that were written to the cache.
         stated_micro_usd: The cost that the provider reported, or 0.
         tier: The `service_tier` that the provider reported, or empty.
+        geo: The `inference_geo` that Anthropic reported, such as "us", or empty.
     """
 
     tokens_in: int | None = None
@@ -33,6 +34,7 @@ class TokenCounts:
     written: int = 0
     stated_micro_usd: int = 0
     tier: str = ""
+    geo: str = ""
 
     def feed(self, event: dict[str, Any], *, has_text: bool) -> None:
         """Update the counts from `event`. If `has_text`, an output count of 0 means unknown."""
@@ -43,6 +45,8 @@ class TokenCounts:
             self.stated_micro_usd = max(self.stated_micro_usd, _stated_micro_usd(usage))
             if isinstance(tier := _table(holder).get("service_tier"), str):
                 self.tier = tier
+            if isinstance(geo := usage.get("inference_geo"), str):
+                self.geo = geo
             if "input_tokens_details" in usage:
                 self._feed_openai(usage, "input", "output")
             elif usage.keys() & {"prompt_tokens", "completion_tokens", "total_tokens"}:

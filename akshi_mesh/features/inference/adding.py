@@ -22,12 +22,15 @@ from akshi_mesh.features.inference.config import RouteProfile, RouterConfig
 from akshi_mesh.features.inference.operations import AddedRoute, RouteTest
 from akshi_mesh.features.inference.proposals import price_notes
 from akshi_mesh.features.inference.providers import PROVIDERS
+from akshi_mesh.features.inference.routes import is_loopback
 from akshi_mesh.features.inference.trials import Trials, read_route
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.features.secrets import operations as secrets_operations
+from akshi_mesh.http.proxy import proxy_for
 from akshi_mesh.process.config_change import changing, reloading, undone_on_failure
 from identity.errors import AkshiError
 from sandbox.rules.budget import Money
+from sandbox.rules.endpoint import Url
 
 ROUTES: Final = ("router", "routes")
 DEFAULT: Final = ("router", "default_route")
@@ -111,7 +114,7 @@ class RouteEditor:
             url = read_route(route, None).url
             raise CommandFailed(
                 f"{route['model']} at {url}: {test.why}; nothing was changed",
-                hint=_HINTS.get(test.status or 0, "--no-test adds the model without a test prompt"),
+                hint=_hint(test, url),
             )
         return test
 
@@ -119,6 +122,19 @@ class RouteEditor:
         if self.is_running:
             with reloading():
                 await self.call(node_operations.reload)
+
+
+def _hint(test: RouteTest, url: Url) -> str:
+    """Return the most likely fix for a failed test prompt to `url`."""
+    if test.unreachable == "certificate":
+        return "if a private CA signed it, set SSL_CERT_FILE=ca.pem for this command and the node"
+    if not test.unreachable:
+        return _HINTS.get(test.status or 0, "--no-test adds the model without a test prompt")
+    if is_loopback(url):
+        return "start the model server, or pass its address with --url"
+    if proxy_for(url) is not None:
+        return "check the address, and the settings under [proxy] in runtime.toml"
+    return "check the address; if this network needs a proxy, set url under [proxy] in runtime.toml"
 
 
 def _is_flat(table: object) -> bool:

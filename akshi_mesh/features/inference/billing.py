@@ -13,6 +13,7 @@ from akshi_mesh.features.inference.routes import RouteSpec
 from sandbox.capabilities.inference import Route
 from sandbox.formats.request_size import RequestSize
 from sandbox.models.provider_usage import TokenCounts
+from sandbox.models.restrictions import GEO, GEO_PERCENT
 from sandbox.rules.budget import MICRO_MAX, Money
 
 log = structlog.get_logger()
@@ -24,6 +25,7 @@ COUNTS_MAX: Final = 256  # per agent and route; the oldest are evicted
 USUAL_PERCENT: Final = 100
 # Service tier prices as a percentage of the base price: the highest for any model in genai-prices.
 _TIER_PERCENTS: Final = {"priority": 250, "fast": 250, "ultrafast": 600}
+_NO_REGION: Final = {"", "global", "not_available"}
 
 
 class CountedPrompts:
@@ -62,12 +64,19 @@ class Billing:
             calculated from the route's prices.
         asks_default_tier: whether requests must ask for the default service tier, because the
             provider has previously chosen a more expensive one.
+        has_default_region: whether the provider chose a region that costs extra.
     """
 
     def __init__(self) -> None:
         self.counted = defaultdict[str, CountedPrompts](CountedPrompts)
         self.percent = USUAL_PERCENT
         self.asks_default_tier = False
+        self.has_default_region = False
+
+    @property
+    def reserved_percent(self) -> int:
+        """The percentage of the route's prices to reserve for a request."""
+        return max(self.percent, GEO_PERCENT) if self.has_default_region else self.percent
 
     def cost(self, spec: RouteSpec, route: Route, counts: TokenCounts) -> Money | None:
         """Return the cost of a model's response, or None if the model is free.
@@ -85,7 +94,7 @@ class Billing:
                 cached=counts.cached,
                 written=counts.written,
             )
-            cost = scaled(cost, route.price_percent)
+            cost = scaled(cost, self._geo_percent(spec, route, counts.geo))
             self._note_price(route.name, stated, cost.micro)
             of_tier = scaled(cost, self._tier_percent(spec, counts.tier))
             stated = stated or of_tier.micro
@@ -95,6 +104,17 @@ class Billing:
             log.warning("inference.over_ceiling", model=route.name, cost=str(reported))
         # Cap the cost, so that one bogus response cannot exhaust every budget.
         return Money(min(micro, PLAUSIBLE_FACTOR * route.ceiling.micro, MICRO_MAX), cost.currency)
+
+    def _geo_percent(self, spec: RouteSpec, route: Route, geo: str) -> int:
+        """Return the price of inference in the region `geo`, as a percentage of the route's prices.
+
+        An Anthropic workspace can default to a region, so later requests reserve the surcharge too.
+        If the route configures a region, its prices already include the surcharge.
+        """
+        if geo in _NO_REGION or GEO in route.restrictions or GEO in json.loads(spec.extra_body):
+            return route.price_percent
+        self.has_default_region = True
+        return GEO_PERCENT
 
     def _tier_percent(self, spec: RouteSpec, tier: str) -> int:
         """Return the price of the provider's service `tier`, as a percentage of the route's prices.

@@ -1,4 +1,4 @@
-"""Check whether the local Ollama forwards a model's prompts to another host.
+"""Detect an Ollama that runs elsewhere, or that forwards a model's prompts to another host.
 
 A copy of a cloud model can have any name, so only `remote_host` in the model list is reliable.
 """
@@ -6,6 +6,7 @@ A copy of a cloud model can have any name, so only `remote_host` in the model li
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
+from urllib.parse import urlsplit
 
 import trio
 
@@ -20,6 +21,27 @@ if TYPE_CHECKING:
 PORT: Final = 11_434
 ANSWER_S: Final = 3.0  # Ollama reads the list from its disk
 HOST_CHARS_MAX: Final = 100
+_THIS_MACHINE: Final = {"", "localhost", "127.0.0.1", "0.0.0.0", "::"}  # noqa: S104 - only compared
+
+
+def unused_host(value: str) -> str | None:
+    """Return a notice if this value of OLLAMA_HOST is not the address that `models add` uses."""
+    value = value.strip().strip("\"'")
+    if not value:
+        return None
+    try:
+        parts = urlsplit(value if "://" in value else f"//{value}")
+        port = parts.port or {"http": 80, "https": 443}.get(parts.scheme, PORT)
+    except ValueError:
+        return "OLLAMA_HOST is set, but is not used; to use another server, add --url URL"
+    host = parts.hostname or ""
+    if host in _THIS_MACHINE:
+        if port == PORT:
+            return None
+        host = "127.0.0.1"
+    host = f"[{host}]" if ":" in host else host
+    url = f"{parts.scheme or 'http'}://{host}:{port}{parts.path}"
+    return f"OLLAMA_HOST is set, but is not used; to use that server, add --url {url}"
 
 
 async def remote_host(provider: str, base_url: Url, model: str) -> str | None:

@@ -79,7 +79,10 @@ class RouteInfo:
 
 @dataclass(frozen=True, slots=True)
 class RouteTest:
-    """The result of a test prompt. On failure, `why` and the HTTP `status` give the cause."""
+    """The result of a test prompt. On failure, `why` and the HTTP `status` give the cause.
+
+    If the provider was not reached, `unreachable` is "certificate" or "connection".
+    """
 
     name: str
     ok: bool
@@ -90,6 +93,7 @@ class RouteTest:
     cost: str | None = None
     why: str = ""
     status: int | None = None
+    unreachable: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,9 +14,12 @@ import click
 from akshi_mesh.cli import output
 from akshi_mesh.cli.passphrase import ask_value
 from akshi_mesh.cli.session import Session
-from akshi_mesh.errors import UsageError
-from akshi_mesh.features.inference import operations
+from akshi_mesh.context.hooks import home_hooks
+from akshi_mesh.errors import OperatorError, UsageError
+from akshi_mesh.features.inference import ollama, operations
 from akshi_mesh.features.inference.operations import AddedRoute, ProposedRoute
+from akshi_mesh.features.inference.routes import is_loopback
+from sandbox.rules.endpoint import Url
 
 CHOICES_SHOWN: Final = 20
 PIPE_WAIT_S: Final = 2.0  # how long to wait for an optional key on stdin
@@ -51,6 +54,7 @@ def add(session: Session, new: NewRoute) -> None:
     if proposed.is_taken and not new.replace:
         name = proposed.route["name"]
         raise UsageError(f"model {name} already exists; add --name OTHER, or --replace")
+    _note_environment(session, new, Url.parse(proposed.route["base_url"]))
     key = _key(new, proposed)
     if not new.model:
         proposed = propose(_chosen_model(session, proposed.route, key))
@@ -61,6 +65,17 @@ def add(session: Session, new: NewRoute) -> None:
         route["api_key"] = f"${{{new.key_env}}}"
     how = {"default": new.default, "replace": new.replace, "test": not new.no_test}
     _print_added(session, session.call(operations.add, route, key, **how))
+
+
+def _note_environment(session: Session, new: NewRoute, url: Url) -> None:
+    """Point out environment variables that the user may expect to apply to a model at `url`."""
+    is_default_ollama = new.provider.lower() == "ollama" and new.url is None
+    if is_default_ollama and (notice := ollama.unused_host(os.environ.get("OLLAMA_HOST", ""))):
+        output.note(notice)
+    if not is_loopback(url):
+        with suppress(OperatorError):  # adding the route reports an invalid configuration
+            if notice := home_hooks().unused_proxy(session.last_config()):
+                output.note(notice)
 
 
 def _key(new: NewRoute, proposed: ProposedRoute) -> str | None:

@@ -37,7 +37,7 @@ from akshi_mesh.features.inference.side_process import SideProcess, SideProcessL
 from akshi_mesh.features.inference.text_stream import TextStream, before_stops, in_utf8
 from akshi_mesh.features.inference.timeouts import SILENCE_S
 from akshi_mesh.features.inference.traits import RouteTraits
-from akshi_mesh.http.client import RequestContext
+from akshi_mesh.http.client import CertificateRejected, RequestContext
 from akshi_mesh.http.fetcher import without_secrets
 from sandbox.capabilities.inference import (
     TOKENS_USUAL,
@@ -97,6 +97,14 @@ HTTP_SERVER_ERROR: Final = 500
 # The prompt itself is invalid, usually because it is too long. Other prompts may still work.
 _WRONG_PROMPT: Final = {400, 413, 422}
 _TRY_AGAIN: Final = {429, 503, 529}  # 529: Anthropic is overloaded
+
+
+class ProviderUnreachable(ActFailed):
+    """No connection to a provider could be made. `cause` is "certificate" or "connection"."""
+
+    def __init__(self, why: str, failure: RequestFailed) -> None:
+        super().__init__(FaultCode.UNAVAILABLE, why)
+        self.cause = "certificate" if isinstance(failure, CertificateRejected) else "connection"
 
 
 class Breaker:
@@ -277,7 +285,7 @@ class Router:
         if prompt.embed and state.spec.embeddings_url is None:
             raise ActFailed(FaultCode.INVALID, f"model {name} does not support embeddings")
         counted = state.billing.counted.get(agent)
-        percent = state.billing.percent
+        percent = state.billing.reserved_percent
         return route_for(
             state.spec, prompt, workarounds=state.workarounds, counted=counted, percent=percent
         )
@@ -511,7 +519,9 @@ class _Attempts:
                     is_own = isinstance(failure, SideProcessLost)
                     why = failure.why if is_own else "its provider cannot be reached"
                     await self._report_failure(why, "" if is_own else failure.why)
-                    raise ActFailed(FaultCode.UNAVAILABLE, f"model {name}: {why}") from failure
+                    if is_own:
+                        raise ActFailed(FaultCode.UNAVAILABLE, f"model {name}: {why}") from failure
+                    raise ProviderUnreachable(f"model {name}: {why}", failure) from failure
             else:
                 return self._complete(exchange)
             await trio.sleep(pause_s)

@@ -21,7 +21,12 @@ from akshi_mesh.features.inference.listing import get_json
 from akshi_mesh.features.inference.operations import RouteInfo, RouteTest
 from akshi_mesh.features.inference.proposals import NO_PRICES
 from akshi_mesh.features.inference.providers import PROVIDERS, plain_name
-from akshi_mesh.features.inference.router import HTTP_LOADING, LOADING_PAUSE_S, Router
+from akshi_mesh.features.inference.router import (
+    HTTP_LOADING,
+    LOADING_PAUSE_S,
+    ProviderUnreachable,
+    Router,
+)
 from akshi_mesh.features.inference.routes import RouterSpec, RouteSpec
 from akshi_mesh.features.inference.side_process import SideProcess
 from sandbox.capabilities.inference import read_prompt
@@ -176,6 +181,7 @@ class Trials:
                 seconds=round(trio.current_time() - began_s, 2),
                 why=state.problem if state and state.problem else failure.why,
                 status=failure.provider.status if isinstance(failure, ModelRefused) else None,
+                unreachable=failure.cause if isinstance(failure, ProviderUnreachable) else "",
             )
         is_empty = not answer.get("text", "vectors").strip()
         return RouteTest(

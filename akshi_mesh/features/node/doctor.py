@@ -120,6 +120,8 @@ def _findings(session: Session) -> "Iterator[Finding]":
         yield check_config(config)
         yield from network_checks.certificate_findings(config)
         yield from home_hooks().model_findings(config)
+        if notice := home_hooks().unused_proxy(config):
+            yield {"what": "proxy", "ok": True, "why": notice, "remedy": ""}
         yield from _labels(session, config)
     yield from _isolation(config)
     yield from check_advisories(session.home, config)

@@ -11,8 +11,15 @@ if TYPE_CHECKING:
 
 
 def fill(hooks: HomeHooks) -> None:
-    """Register the proxy hook."""
+    """Register the proxy hooks."""
     hooks.use_proxy.fill(_use_proxy)
+    hooks.unused_proxy.fill(_unused_proxy)
+
+
+def _unused_proxy(config: Config) -> str | None:
+    from akshi_mesh.features.proxy.environment import unused_proxy
+
+    return unused_proxy(config)
 
 
 def _use_proxy(config: Config, secrets: SecretsPort) -> None:

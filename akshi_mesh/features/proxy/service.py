@@ -3,11 +3,16 @@
 from functools import partial
 from typing import Final
 
+import structlog
+
 from akshi_mesh.config.model import Config
 from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.features.proxy.config import SECRETS_USER, ProxyConfig
+from akshi_mesh.features.proxy.environment import unused_proxy
 from akshi_mesh.http.proxy import Proxy, use_proxy
 from sandbox.ports import SecretsPort
+
+log = structlog.get_logger()
 
 TABLES: Final[tuple[str, ...]] = ()
 
@@ -17,6 +22,8 @@ def build(node: NodeContext) -> None:
     use = partial(use_config, node.secrets)
     use(node.config)
     node.follow(use)
+    if notice := unused_proxy(node.config):
+        log.info("proxy.unused", why=notice)
 
 
 def use_config(secrets: SecretsPort, config: Config) -> None:

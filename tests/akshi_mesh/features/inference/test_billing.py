@@ -318,3 +318,22 @@ def test_only_the_latest_counts_are_kept():
     assert [counted.excess("plain", size) for size in sizes[:3]] == [30, 0, 30]
     counted.note("plain", sizes[0], 70)
     assert counted.excess("plain", sizes[0]) == 0
+
+
+@pytest.mark.parametrize(
+    ("geo", "settings", "cost"),
+    [
+        ("us", (), 110),
+        ("global", (), 100),
+        ("not_available", (), 100),
+        ("us", ('extra_body = { inference_geo = "us" }',), 100),
+    ],
+)
+async def test_default_region_surcharge_is_booked_and_then_reserved(geo, settings, cost):
+    events = message(input_tokens=0, output_tokens=100, inference_geo=geo)
+    prices = ('price_in = "0.00USD"', 'price_out = "1.00USD"')
+    async with provider(lambda _: events, "anthropic", "m", *prices, *settings) as far:
+        for _ in range(2):
+            await far.ask("messages", {"messages": [HI], "max_tokens": 100})
+            assert far.cost.micro == cost
+    assert far.route.ceiling.micro == cost
