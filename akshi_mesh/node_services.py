@@ -236,6 +236,7 @@ class NodeServices(NodeContext):
         self._agent_host.attempts.labels = labels.attach(self, self._policy.mesh_journals)
         self._services["agents"] = self._agent_host.service
         self.supervisor = self._agent_host.supervisor
+        self.precompile = self._agent_host.precompile
         self._policy.task_slots = self.supervisor.task_slots
         self.hooks.capacity_of.fill(self.supervisor.capacity)
 

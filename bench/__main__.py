@@ -20,6 +20,7 @@ from bench import (
     anywhere,
     distance,
     documents,
+    first_answer,
     fleet,
     mailboxes,
     pools,
@@ -81,6 +82,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
                 *scale.promises(options.long),
                 *mailboxes.promises(options.long),
                 *documents.promises(options.long),
+                *first_answer.promises(),
             )
         wanted = set(options.only or [promise.key for promise in promises])
         if unknown := wanted - {promise.key for promise in promises}:

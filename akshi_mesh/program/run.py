@@ -163,6 +163,9 @@ def _run_locked(
     if crashes:
         config = options.config()  # the file may have changed during the delay
     note_other_config(session)
+    # A user who starts an empty node at a terminal is about to add an agent. Scripts and services
+    # often start nodes that never run Python.
+    precompile = sys.stderr.isatty() and not config.agents and not hold
     output.detach()
     session.home.remember_config(config.source)
     with logging_to(session.home.log_path) if detach else nullcontext() as log:
@@ -178,6 +181,7 @@ def _run_locked(
             ready=ready,
             restart=Restart(refusal, after_crash=detach, crashes=crashes),
             hold=hold,
+            precompile=precompile,
         )
 
 

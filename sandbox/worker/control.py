@@ -7,6 +7,8 @@ from dataclasses import dataclass
 from enum import IntEnum
 from typing import Self
 
+from sandbox.kernel import machine_memory
+
 _REQUEST = struct.Struct("<IIQIIQ")
 _REPORT = struct.Struct("<IIi")
 REQUEST_BYTES = _REQUEST.size
@@ -15,12 +17,16 @@ REPORT_BYTES = _REPORT.size
 JAILS = 1
 HAS_TEMPLATES = 2
 _THREADS_MAX = 32
+# The memory that a machine needs to compile the Python runtime, including the node and the system.
+COMPILING_MACHINE_BYTES = 768 << 20
+_THREAD_BYTES = 64 << 20  # in addition, for each thread
 
 
 def compiler_threads() -> int:
-    """Return the number of threads that compile the Python runtime."""
+    """Return the number of threads that compile the Python runtime, given cores and memory."""
     cores = len(os.sched_getaffinity(0)) if sys.platform == "linux" else os.cpu_count() or 1
-    return min(cores, _THREADS_MAX)
+    spare_bytes = machine_memory.total_bytes() - COMPILING_MACHINE_BYTES
+    return max(1, min(cores, spare_bytes // _THREAD_BYTES, _THREADS_MAX))
 
 
 class Purpose(IntEnum):

@@ -49,6 +49,7 @@ from sandbox.hostcall import (
     Ready,
     Run,
 )
+from sandbox.kernel import machine_memory
 from sandbox.runtimes.base import Exit, Image, StartFailed, Worker
 from sandbox.runtimes.files import WASM_BYTES_MAX, read_file
 from sandbox.runtimes.memfile import Memfile
@@ -64,7 +65,7 @@ from sandbox.runtimes.wasm.forks import FORKS_MAX, Template
 from sandbox.runtimes.wasm.kept import Code, CodePart, KeptCode
 from sandbox.runtimes.wasm.zygote import WorkerProcess, Zygote
 from sandbox.worker import settings
-from sandbox.worker.control import Purpose, compiler_threads
+from sandbox.worker.control import COMPILING_MACHINE_BYTES, Purpose, compiler_threads
 
 log = structlog.get_logger()
 
@@ -503,21 +504,35 @@ class Compiler:
         """
         runtime = code.parts["runtime"]
         machine_code = await self._python_runtime(runtime)
-
-        async def bundle(part: CodePart, cache: CodeCache) -> bytes:
-            async def compile_() -> bytes:
-                order = await trio.to_thread.run_sync(part.read)
-                purpose = Purpose.PYTHON_COMPILE
-                return await self._compile(order, machine_code, path=path, purpose=purpose)
-
-            digest = hashlib.sha256(runtime.digest + part.digest).digest()
-            return await self._cached(digest, compile_, cache=cache)
-
-        sdk = await bundle(code.parts["sdk"], self._shared)
-        own = await bundle(code.parts["own"], self._cache)
+        sdk = await self._bundle(runtime, code.parts["sdk"], self._shared, path)
+        own = await self._bundle(runtime, code.parts["own"], self._cache, path)
         return machine_code, await Memfile.written(b"\n".join((sdk, own)))
 
-    async def _python_runtime(self, runtime: CodePart) -> Memfile:
+    def should_precompile(self) -> bool:
+        """Return whether the Python runtime is uncached, and there is memory to spare. Blocks."""
+        has_room = machine_memory.total_bytes() >= COMPILING_MACHINE_BYTES
+        return has_room and not self._shared.has(runtime_digest())
+
+    async def precompile(self) -> None:
+        """Compile the Python runtime and SDK before an agent needs them. Raises as `compiled`."""
+        parts = await trio.to_thread.run_sync(_shared_parts)
+        await self._python_runtime(parts["runtime"], in_background=True)
+        await self._bundle(parts["runtime"], parts["sdk"], self._shared, RUNTIME)
+
+    async def _bundle(
+        self, runtime: CodePart, modules: CodePart, cache: CodeCache, path: Path
+    ) -> bytes:
+        """Return the bytecode of `modules` for a runtime that is already loaded."""
+
+        async def compile_() -> bytes:
+            order = await trio.to_thread.run_sync(modules.read)
+            loaded = self._pythons[runtime.digest]
+            return await self._compile(order, loaded, path=path, purpose=Purpose.PYTHON_COMPILE)
+
+        digest = hashlib.sha256(runtime.digest + modules.digest).digest()
+        return await self._cached(digest, compile_, cache=cache)
+
+    async def _python_runtime(self, runtime: CodePart, *, in_background: bool = False) -> Memfile:
         """Return the machine code of a Python runtime, which is compiled once on a machine."""
 
         async def compile_() -> bytes:
@@ -530,7 +545,9 @@ class Compiler:
                     self._with_progress(runtime),
                     self._shared.lock_if_missing(runtime.digest),
                 ):
-                    code = await self._cached(runtime.digest, compile_, cache=self._shared)
+                    code = await self._cached(
+                        runtime.digest, compile_, cache=self._shared, in_background=in_background
+                    )
                 self._pythons[runtime.digest] = await Memfile.written(code)
             return self._pythons[runtime.digest]
 
@@ -564,9 +581,11 @@ class Compiler:
         make: Callable[[], Awaitable[bytes]],
         *,
         cache: CodeCache | None = None,
+        in_background: bool = False,
     ) -> bytes:
         cache = cache or self._cache
-        async with self._one_at_a_time:
+        # Components must not wait for a compilation that no agent has asked for.
+        async with contextlib.nullcontext() if in_background else self._one_at_a_time:
             code = await trio.to_thread.run_sync(cache.recall, digest)
             if code is None:
                 code = await make()
@@ -643,12 +662,15 @@ def _read_code(agent: AgentSpec) -> Code:
         wasm, digest = _read_wasm(Path(agent.wasm_path))
         return Code(wasm_cid(digest), {"wasm": CodePart(digest, lambda: wasm)})
     source = agent_source(agent)
-    parts = {
+    return Code(source.cid, _shared_parts() | {"own": CodePart.of(source.order)})
+
+
+def _shared_parts() -> dict[str, CodePart]:
+    """Return the code that all Python agents have in common."""
+    return {
         "runtime": CodePart.in_file(RUNTIME, runtime_digest()),
         "sdk": CodePart.of(sdk_source().order),
-        "own": CodePart.of(source.order),
     }
-    return Code(source.cid, parts)
 
 
 def _read_kept(kept: KeptCode, agent: AgentSpec, code_id: str) -> Code:

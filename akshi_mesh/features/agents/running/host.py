@@ -12,6 +12,7 @@ from pathlib import Path
 from secrets import token_bytes
 from typing import Protocol
 
+import structlog
 import trio
 
 from akshi_mesh.compat.kept_defaults import KeptDefaults
@@ -47,7 +48,7 @@ from sandbox.agents.readers import Readers
 from sandbox.agents.supervisor import Supervisor
 from sandbox.agents.task_context import HostContext
 from sandbox.audit import AuditEvent
-from sandbox.errors import JailMissing, UnknownAgent
+from sandbox.errors import JailMissing, SandboxError, UnknownAgent
 from sandbox.pacing.spans import Tracer
 from sandbox.ports import ApprovalPort, PermissionsPort, Ports
 from sandbox.runtimes.native.microvm import MicrovmHost
@@ -59,6 +60,8 @@ from sandbox.runtimes.wasm.zygote import Zygote
 from sync.errors import StorageUnavailable
 from sync.tasks.events import AgentReady, AgentRemoved
 from sync.tasks.running import Recordings
+
+log = structlog.get_logger()
 
 CACHE_KEY = b"akshi-mesh aot 1"
 
@@ -112,6 +115,7 @@ class AgentHost:
         self._node = node
         self._on_added = on_added
         self._kept = kept
+        self._refusal = refusal
         self._zygote = zygote
         self._start_zygote = start_zygote
         self._adding = trio.Lock()  # one agent at a time
@@ -147,6 +151,20 @@ class AgentHost:
         )
         self.service = self._service(refusal)
         self._fill_hooks()
+
+    async def precompile(self) -> None:
+        """Compile the Python runtime, so that the first Python agent does not wait for it."""
+        if self._refusal is not None:
+            return
+        try:
+            if not await trio.to_thread.run_sync(self._compiler.should_precompile):
+                return
+            async with self._adding:
+                if not self._zygote.is_running:
+                    await self._start_zygote()
+            await self._compiler.precompile()
+        except (SandboxError, OSError) as failure:  # the first Python agent tries again
+            log.info("python.not_precompiled", why=str(failure))
 
     def _open_databases(self, refusal: str | None, note_past: Callable[..., None]) -> Databases:
         def audit_error(agent: str, why: str) -> None:
@@ -268,7 +286,7 @@ class AgentHost:
         node = self._node
         shared = shared_cache(os.environ)
         cache_key = hashlib.blake2b(CACHE_KEY, key=node.key.seed, digest_size=32).digest()
-        compiler = Compiler(
+        compiler = self._compiler = Compiler(
             self._zygote, directory=node.home.cache_path / "aot", key=cache_key, shared=shared
         )
         native = NativeRuntime(
