@@ -377,7 +377,9 @@ class AgentBusy(SandboxError):
     """The agent's task queue is full. The task was not queued, so the caller may retry later."""
 
     def __init__(self, agent: str, *, queue: int) -> None:
-        super().__init__(f"agent {agent!r} is busy: {queue} tasks are queued")
+        super().__init__(
+            f"agent {agent!r} is busy: {queue} tasks are queued; raise queue in [agents.limits]"
+        )
         self.agent = agent
         self.queue = queue
 

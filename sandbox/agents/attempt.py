@@ -126,7 +126,11 @@ _EXPIRY_SLACK_S = 2.0  # lets an approval request report its own expiry first
 # Retries for storing a result. They take about an hour, during which the task keeps its worker.
 DISK_TRIES_MAX = 1_000
 _DISK_BACKOFF = Backoff(0.1, 4.0, jitter=0)
-_CALL_LIMIT = Fault(FaultCode.BUDGET_EXCEEDED, "this task reached the maximum number of calls")
+_CALL_LIMIT = Fault(
+    FaultCode.BUDGET_EXCEEDED,
+    f"this task reached the fixed limit of {CALLS_PER_TASK_MAX:,} calls or"
+    f" {KEPT_BYTES_MAX >> 20} MiB of recorded results; split the work into several tasks",
+)
 
 WHY_CHARS_MAX = 2_000  # length of a guest's error message, which goes into a signed result
 _CODES = {
@@ -907,7 +911,8 @@ class WorkerSession(Generic[CallerT]):
                 ):
                     return AttemptFailed("timeout", "the task expired before it had a result")
                 seconds = self.attempt.agent_context.spec.wall_clock_s
-                return AttemptFailed("timeout", f"no result and no progress within {seconds:g} s")
+                why = f"no result and no progress within {seconds:g} s"
+                return AttemptFailed("timeout", f"{why}; raise wall_clock_s in [agents.limits]")
 
 
 @dataclass(frozen=True, slots=True)

@@ -28,6 +28,7 @@ FILE_BYTES_MAX = 1 << 20
 ANSWER_BYTES_MAX = 1 << 20
 ENTRIES_SCANNED_MAX = 100_000  # names in one directory: about 100 ms in a thread
 
+_IN_CHUNKS = "use read_piece, or akshi.filesystem.open in Python"
 _KINDS = {stat.S_IFDIR: "directory", stat.S_IFLNK: "link"}
 
 
@@ -47,7 +48,7 @@ class Mount:
         with self._opened(path) as file:
             data = _read_at(file, 0, FILE_BYTES_MAX + 1)
         if len(data) > FILE_BYTES_MAX:
-            why = f"{path} is larger than {FILE_BYTES_MAX} bytes; read it in pieces"
+            why = f"{path} is larger than {FILE_BYTES_MAX} bytes; {_IN_CHUNKS}"
             raise ActFailed(FaultCode.INVALID, why)
         data = data if mask is None else mask.cover(data)
         try:
@@ -56,7 +57,8 @@ class Mount:
             answer = guest_json.write({"base64": base64.b64encode(data).decode()})
         if len(answer.encode()) > ANSWER_BYTES_MAX:
             raise ActFailed(
-                FaultCode.INVALID, f"{path} exceeds the 1 MiB response limit when encoded"
+                FaultCode.INVALID,
+                f"{path} exceeds the 1 MiB response limit when encoded; {_IN_CHUNKS}",
             )
         return answer
 

@@ -27,7 +27,7 @@ from sandbox.errors import ActFailed, FaultCode, MalformedInput
 from sandbox.formats import guest_json
 
 SQL_BYTES_MAX = 64 * 1024
-PARAMETERS_MAX = 250
+PARAMETERS_MAX = 1_000  # libraries size their batches for SQLite's traditional limit of 999
 VALUE_BYTES_MAX = 128 * 1024  # per value or row; instr() takes 45 ms at this size
 ANSWER_BYTES_MAX = 1 << 20
 COLUMNS_MAX = 100

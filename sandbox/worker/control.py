@@ -19,7 +19,7 @@ HAS_TEMPLATES = 2
 _THREADS_MAX = 32
 # The memory that a machine needs to compile the Python runtime, including the node and the system.
 COMPILING_MACHINE_BYTES = 768 << 20
-_THREAD_BYTES = 64 << 20  # in addition, for each thread
+_THREAD_BYTES = 64 << 20  # in addition, for each thread; about 20 MiB were measured
 
 
 def compiler_threads() -> int:

@@ -24,6 +24,9 @@ from sandbox.worker.compose import complete
 WARNING_CHARS_MAX: Final = 300
 FUNCTIONS_MAX: Final = 5  # stack frames to show for a trap, innermost first
 PAGES_A_MIB: Final = 16
+_OUT_OF_MEMORY: Final = "the agent ran out of memory; raise memory_mb in [agents.limits]"
+# The Python runtime's panic when it cannot allocate the result of a host call.
+_PYTHON_ALLOCATION_PANIC: Final = "PyObject pointer is null"
 _MEMORY: Final = re.compile(r"memory minimum size of (\d+) pages exceeds")
 # A line of a wasm backtrace.
 _FRAME: Final = re.compile(r"^ +\d+: +0x[0-9a-f]+ - (?:<unknown>!)?(.{1,200})", re.M)
@@ -215,7 +218,8 @@ class Guest:
             if attempt.ended is None:
                 fault = _fault(error, fuel_left=attempt.store.get_fuel())
                 if attempt.warned and fault.kind is FaultKind.TRAP:
-                    fault = Faulted(fault.kind, f"{attempt.warned}; {fault.why}")
+                    cause = attempt.warned.replace(_PYTHON_ALLOCATION_PANIC, _OUT_OF_MEMORY)
+                    fault = Faulted(fault.kind, f"{cause}; {fault.why}")
                 return fault
         if attempt.failure is not None:
             raise attempt.failure
@@ -235,7 +239,9 @@ def _fault(error: WasmtimeError | MemoryError, *, fuel_left: int) -> Faulted:
     # Component traps have no code, only a message, so also check the remaining fuel.
     if "all fuel consumed" in why:
         assert fuel_left == 0
-        return Faulted(FaultKind.OUT_OF_FUEL, "the fuel for one task is used up")
+        return Faulted(
+            FaultKind.OUT_OF_FUEL, "the fuel for one task is used up; raise fuel in [agents.limits]"
+        )
     if "call stack exhausted" in why:
         return Faulted(FaultKind.STACK_OVERFLOW, "call stack exhausted")
     if begins := _MEMORY.search(why):
@@ -244,7 +250,7 @@ def _fault(error: WasmtimeError | MemoryError, *, fuel_left: int) -> Faulted:
             FaultKind.TRAP, f"the agent needs {needed} MiB of memory to start: raise memory_mb"
         )
     if "realloc" in why:
-        return Faulted(FaultKind.TRAP, "the task, the source and its libraries exceed memory_mb")
+        return Faulted(FaultKind.TRAP, _OUT_OF_MEMORY)
     if "utf-8" in why.lower():
         return Faulted(FaultKind.MALFORMED_TEXT, why)
     named = [name for name in _FRAME.findall(str(error)) if "<wasm function" not in name]

@@ -22,6 +22,7 @@ from sandbox.errors import ActFailed, ChangesLost, FaultCode
 from sandbox.rules.sql import (
     ANSWER_BYTES_MAX,
     HIDDEN_TABLE,
+    VALUE_BYTES_MAX,
     SqlLimits,
     Statement,
     json_row,
@@ -190,11 +191,13 @@ class GuestSql:
                 size = self._limits.file_bytes >> 20
                 why = f"a database may hold {size} MiB; raise database_mb in [agents.limits]"
                 return ActFailed(FaultCode.BUDGET_EXCEEDED, why)
+            case apsw.TooBigError():
+                limit = f"a value or row has a fixed limit of {VALUE_BYTES_MAX >> 10} KiB"
+                return ActFailed(FaultCode.INVALID, f"{message}: {limit}; split it across rows")
             case (
                 apsw.SQLError()
                 | apsw.ConstraintError()
                 | apsw.MismatchError()
-                | apsw.TooBigError()
                 | apsw.RangeError()
                 | apsw.BindingsError()
             ):

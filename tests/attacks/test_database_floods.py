@@ -116,6 +116,15 @@ def test_trim_works_as_in_sqlite(guest: Guest) -> None:
     assert rows == [["a", "a", "a", "a", None, "a"]]
 
 
+def test_a_statement_takes_999_parameters(guest: Guest) -> None:
+    assert guest.asks(f"SELECT 998 IN ({','.join('?' * 999)})", *range(999)) == [[1]]
+
+
+def test_a_large_value_is_refused_with_its_limit(guest: Guest) -> None:
+    with pytest.raises(ActFailed, match="fixed limit of 128 KiB"):
+        guest.asks("SELECT length(?)", "x" * 200_000)
+
+
 def test_too_large_statements_and_answers(guest: Guest) -> None:
     for sql in (
         "SELECT zeroblob(300000)",
@@ -123,7 +132,7 @@ def test_too_large_statements_and_answers(guest: Guest) -> None:
         "SELECT " + "+".join(["1"] * 500),
         "SELECT " + ", ".join(["1"] * 101),
         " UNION ALL ".join(["SELECT 1"] * 60),
-        "SELECT ?251",
+        "SELECT ?1001",
         "CREATE TABLE w (" + ", ".join(f"c{n}" for n in range(101)) + ")",
     ):
         with pytest.raises(ActFailed) as refused:

@@ -49,7 +49,7 @@ time.sleep(20)
 async def test_pages_that_its_sockets_keep_count(nursery: trio.Nursery, folder: Path) -> None:
     clerk = Clerk(nursery, COMMAND)
     await clerk.start(native(folder, PIN))
-    why = "the program's processes used more than 256 MiB of memory"
+    why = "the program's processes used more than 256 MiB (memory_mb)"
     assert await clerk.run() == AttemptFailed("guest-error", why)
 
 
@@ -61,5 +61,5 @@ async def test_watches_of_epoll_count(
     """All programs of a user share one quota, so the node could not accept connections."""
     clerk = Clerk(nursery, COMMAND)
     await clerk.start(native(folder, WATCH.format(is_dumpable=is_dumpable)))
-    why = "the program's processes used more than 256 MiB of memory"
+    why = "the program's processes used more than 256 MiB (memory_mb)"
     assert await clerk.run() == AttemptFailed("guest-error", why)

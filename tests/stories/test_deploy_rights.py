@@ -92,6 +92,7 @@ def test_without_a_right_the_owner_sees_all_and_approves_and_both_logs_have_it(n
     assert section(bob, "asked")["capabilities"] == {"inference": True, "journal": True}
     assert section(bob, "asked")["spend"] == {"daily": "1.00USD"}
     assert section(bob, "asked")["limits"] == {"workers": 2, "fuel": 10**10}
+    assert "default_limits" not in section(bob, "asked")
     bob.must(*target.hint.split()[1:])
     assert ann.ask("bob/asked", "hi")["text"] == "version 1"
     shown = ann.must("deploy", "status", "asked")

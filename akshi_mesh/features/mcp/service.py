@@ -431,7 +431,9 @@ class McpService:
             watch.over.cancel()
             if not is_answered:
                 server.close()
-        late = f"{server.spec.name} did not respond within {server.spec.timeout_s:g} s"
+        late = (
+            f"{server.spec.name} did not respond within {server.spec.timeout_s:g} s (timeout_secs)"
+        )
         server.error = server.error if watch.why else late
         raise ActFailed(lost, watch.why or late)
 

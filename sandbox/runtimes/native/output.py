@@ -87,7 +87,7 @@ class ProgramOutput:
             why = self._log.last_line.removeprefix(DISK_LIMIT_PREFIX)
             return GuestReturned(ok=False, text=why, fuel_used=0)
         if code == EXIT_MEMORY:
-            why = f"the program's processes used more than {memory_mb} MiB of memory"
+            why = f"the program's processes used more than {memory_mb} MiB (memory_mb)"
         elif code - SIGNALLED in _SIGNALS:  # not every exit code above 128 is a signal
             why = f"the program was killed by {signal.Signals(code - SIGNALLED).name}"
         else:

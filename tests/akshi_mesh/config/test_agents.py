@@ -284,3 +284,13 @@ def test_a_native_program_has_a_folder_and_other_limits() -> None:
 def test_a_command_never_runs_by_mistake(text: str, part: str) -> None:
     problems = wrong(f'[[agents]]\nname = "clerk"\n{text}')
     assert any(part in problem for problem in problems), problems
+
+
+def test_default_limits_reset_on_progress_and_yield_to_explicit_limits():
+    text = '[[agents]]\nname = "a"\nsource = "a.py"\ndefault_limits = {memory_mb = 256, fuel = 7}\n'
+    (agent,) = read(text).agents
+    assert (agent.memory_mb, agent.fuel, agent.renews_fuel) == (256, 7, True)
+    (agent,) = read(text + "limits = {memory_mb = 2048, fuel = 9}").agents
+    assert (agent.memory_mb, agent.fuel, agent.renews_fuel) == (2048, 9, False)
+    assert "2048" in str(wrong(text.replace("256", "2049")))
+    assert "workers" in str(wrong(text.replace("memory_mb", "workers")))

@@ -397,7 +397,8 @@ async def test_log_lines_of_an_agent_are_limited(
 
 async def test_calls_and_bytes_of_a_task_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     node = FakeNode()
-    too_much = Fault(FaultCode.BUDGET_EXCEEDED, "this task reached the maximum number of calls")
+    too_much = attempts._CALL_LIMIT
+    assert too_much.code is FaultCode.BUDGET_EXCEEDED
     monkeypatch.setattr(attempts, "CALLS_PER_TASK_MAX", 2)
     call = guest(node)
     assert [await call(*APPEND) for _ in range(3)][2] == too_much

@@ -259,3 +259,12 @@ async def test_a_compiler_that_breaks_its_jail_is_named(
     with pytest.raises(InvalidAgent, match="SIGSYS"):
         await compiler(zygote, tmp_path).compiled(wasm)
     nursery.cancel_scope.cancel()
+
+
+async def test_a_component_runs_with_the_largest_memory_limit(zygote, tmp_path, wasm):
+    limits = AttemptLimits(fuel=1_000_000, memory_bytes=2 << 30)
+    compiled = await compiler(zygote, tmp_path).compiled(wasm)
+    async with await start_worker(zygote, compiled.code, limits) as worker:
+        compiled.close()
+        await worker.send(Run(limits, "hello"))
+        assert (await worker.receive()).text == "hello"

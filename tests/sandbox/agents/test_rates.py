@@ -49,7 +49,9 @@ async def test_a_call_counts_once(
 
     answers = [await append() for _ in range(4)]
     assert [isinstance(answer, Fault) for answer in answers] == [False, False, False, True]
-    assert answers[3] == Fault(FaultCode.RATE_LIMITED, "exceeded the rate limit of 3/h for journal")
+    assert answers[3] == Fault(
+        FaultCode.RATE_LIMITED, "exceeded the rate limit of 3/h for journal in [agents.rates]"
+    )
     assert len(node.state.staged) == 3
     other = await attempt.answer(Call.of_guest(next(numbers), "a2a.send", ("friend/reader", PARTS)))
     assert not isinstance(other, Fault)

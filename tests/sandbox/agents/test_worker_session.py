@@ -139,7 +139,13 @@ async def test_reason_of_a_lost_worker_is_reported() -> None:
 @pytest.mark.parametrize(
     ("ending", "outcome"),
     [
-        (Ending.TIMEOUT, AttemptFailed("timeout", "no result and no progress within 30 s")),
+        (
+            Ending.TIMEOUT,
+            AttemptFailed(
+                "timeout",
+                "no result and no progress within 30 s; raise wall_clock_s in [agents.limits]",
+            ),
+        ),
         (Ending.CANCELLED, AttemptCancelled()),
         (Ending.NODE_STOPS, AttemptInterrupted("the node is stopping")),
         (Ending.AGENT_STOPPED, AttemptFailed("agent-stopped", "the agent was stopped")),

@@ -390,7 +390,7 @@ async def test_the_memory_of_all_its_processes_counts(clerk: Clerk, folder: Path
         """
     await clerk.start(native(folder, code, memory_mb=128))
     failed = await clerk.run()
-    why = "the program's processes used more than 128 MiB of memory"
+    why = "the program's processes used more than 128 MiB (memory_mb)"
     assert failed == AttemptFailed("guest-error", why)
     assert not _running_in(folder)
 
@@ -449,7 +449,7 @@ async def test_kernel_memory_of_a_program_counts(nursery: trio.Nursery, folder: 
     clerk = Clerk(nursery, AS_USER if IS_ROOT else COMMAND)
     await clerk.start(native(folder, HOARD, memory_mb=48))
     assert isinstance(await clerk.run(" "), AttemptCompleted)
-    over = AttemptFailed("guest-error", "the program's processes used more than 48 MiB of memory")
+    over = AttemptFailed("guest-error", "the program's processes used more than 48 MiB (memory_mb)")
     for number, way in enumerate(re.findall(r"^def (\w+)\(\)", HOARD, re.MULTILINE), 2):
         assert await clerk.run(way, number) == over, way
 

@@ -4,6 +4,8 @@ from contextlib import closing
 
 import pytest
 
+from tests.sandbox.runtimes.python_world import Host
+
 pytestmark = pytest.mark.slow("processes")
 
 WORKS = """
@@ -21,7 +23,7 @@ def answer(task):
     return "done"
 """
 FUEL = 500_000_000  # for the start, and about ten turns
-USED_UP = "the fuel for one task is used up"
+USED_UP = "the fuel for one task is used up; raise fuel in [agents.limits]"
 
 
 @pytest.mark.parametrize(
@@ -43,3 +45,27 @@ async def test_an_image_works_again_after_its_process_has_ended(python):
         await python.zygote.wait_killed()
         assert not python.zygote.workers
     image.close()
+
+
+FILLS_MEMORY = """
+import akshi
+
+def answer(task):
+    kept = []
+    try:
+        while True:
+            kept.append(bytes(300_000))
+    except MemoryError:
+        del kept[-4:]
+    akshi.http.fetch("http://example.test/")
+"""
+
+
+async def test_a_result_that_does_not_fit_into_memory_names_the_setting(python):
+    class LargeHost(Host):
+        def _slow_answer(self, call):
+            return super()._slow_answer(call).replace("x", "x" * 900_000)
+
+    worker = await python.worker(FILLS_MEMORY)
+    with closing(worker):
+        assert "raise memory_mb" in await python.run(worker, host=LargeHost())

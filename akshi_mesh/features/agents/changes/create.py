@@ -32,7 +32,7 @@ from akshi_mesh.features.agents.rights import (
     with_agent,
 )
 from identity.trust import Capability
-from sandbox.builtin import BUILTINS, FOLDER
+from sandbox.builtin import ASSISTANT, BUILTINS, FOLDER
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -74,6 +74,8 @@ def from_builtin(
     daily = read_budget(budget) if budget else None
     directories = [right.partition(":")[2] for right in rights]
     add_builtin(edit, builtin, name=name, folders=directories, budget=daily)
+    if builtin == ASSISTANT:  # it holds photos and tool results; the others have their own limits
+        write_new_limits(edit, name)
     set_approval_timeout(edit, name, approval_s)
     if labels:
         add_labels(edit, name)

@@ -185,6 +185,8 @@ def _checked(call, function, *arguments):
 
 def _explained(bug: BaseException) -> str:
     """Log the traceback of an exception, and return its end, without our own functions."""
+    if isinstance(bug, MemoryError) and not bug.args:
+        bug.args = ("the agent ran out of memory; raise memory_mb in [agents.limits]",)
     trace = bug.__traceback__
     while trace and trace.tb_next and _is_ours(trace.tb_frame.f_code.co_filename):
         trace = trace.tb_next

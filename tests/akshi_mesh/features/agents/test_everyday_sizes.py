@@ -16,6 +16,7 @@ def answer(task):
         return str(sum(float(row["amount"]) for row in rows))
     if task.text == "pdf":
         return [akshi.files.part(bytes(range(250)) * 40_000, "report.pdf", "application/pdf")]
+    return str(len(bytes(int(task.text) << 20)) >> 20)
 """
 
 
@@ -44,3 +45,8 @@ def test_sums_a_column_of_a_20_mb_csv(node, tmp_path):
 def test_saves_a_10_mb_pdf(node, tmp_path):
     node.must("task", "send", "self/analyst", "pdf", "--save", str(tmp_path))
     assert (tmp_path / "report.pdf").read_bytes() == bytes(range(250)) * 40_000
+
+
+def test_running_out_of_memory_names_the_setting(node):
+    assert node.ask("self/analyst", "200")["text"] == "200"
+    assert "raise memory_mb" in node.ask("self/analyst", "256")["why"]

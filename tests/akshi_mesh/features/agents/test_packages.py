@@ -274,6 +274,19 @@ def test_a_program_adds_a_package_in_pieces_and_no_client_may(nodes):
             getattr(operations, name).admit(client)
 
 
+def test_memory_beyond_the_package_format_is_left_to_each_owner(nodes):
+    ann, bob = nodes
+    project(ann, "roomy")
+    with ann.process.config.open("a") as file:
+        file.write("[agents.limits]\nmemory_mb = 2048\n")
+    package = str(ann.home.parent / "roomy.akshi")
+    said = ann.must("agents", "pack", "roomy", "--out", package).err
+    assert "memory_mb = 2048" in " ".join(said.split())
+    bob.must("agents", "add", package, "--settings", "--no-trial")
+    assert "limits" not in section(bob, "roomy")
+    assert section(bob, "roomy")["default_limits"]["memory_mb"] == 256
+
+
 def test_limits_schedule_and_servers_travel_as_wishes_and_the_rest_is_named(nodes, tmp_path):
     ann, bob = nodes
     project(ann, "timed", f"filesystem:{tmp_path}")

@@ -185,7 +185,7 @@ async def test_a_call_that_takes_too_long_closes_its_server() -> None:
         with pytest.raises(ActFailed) as late:
             await world.call("sleep", '{"seconds":60}')
         assert late.value.code is FaultCode.UNKNOWN
-        assert late.value.why == "tools did not respond within 0.3 s"
+        assert late.value.why == "tools did not respond within 0.3 s (timeout_secs)"
         await wait_servers(0)
 
 
