@@ -66,6 +66,7 @@ nav:
           - Assistant and chat: docs/howto/assistant.md
           - Documents (RAG): docs/howto/documents.md
           - Coding agents: docs/howto/coding-agent.md
+          - Port forwarding: docs/howto/port-forwarding.md
           - MCP servers: docs/howto/mcp.md
           - Schedules: docs/howto/schedule.md
           - Dashboard and phone: docs/howto/dashboard.md

@@ -62,6 +62,7 @@ WAYS = {
         " akshi_mesh/gateways/clients.py akshi_mesh/gateways/listen.py"
         " akshi_mesh/gateways/mcp.py akshi_mesh/gateways/models.py ~mcp/assistant.py"
     ),
+    "forwarded ports": "~forward/listener.py",
     "push messages of A2A": "akshi_mesh/gateways/a2a/push.py",
     "approval requests": "~approvals/service.py",
     "notifications": "~notify/service.py",

@@ -37,6 +37,7 @@ if TYPE_CHECKING:
     from sandbox.models.traits import ModelTraits
     from sandbox.ports import SecretsPort
     from sandbox.rules.budget import Money, SpendPolicy
+    from sandbox.runtimes.native.process import ProgramProcess
     from sync.storage.database import Database
     from sync.tasks.label_bits import LabelBits
     from sync.tasks.views import TaskView
@@ -202,6 +203,10 @@ class NodeHooks:
         self.lan_hint: Hook[[], str] = Hook(str)
         # Called with the name and agent card of an agent that is an A2A server.
         self.card_seen: Hook[[str, Profile], None] = Hook(lambda _agent, _card: None)
+        # The workspace directory for an agent's name and a conversation's key. It may not exist.
+        self.workspace_of: Hook[[str, bytes], Path | None] = Hook(lambda _agent, _key: None)
+        # The running process that uses this workspace.
+        self.program_in: Hook[[Path], ProgramProcess | None] = Hook()
         # Stops the process that uses this workspace, and waits for it to exit.
         self.end_program_in: Hook[[Path], Awaitable[None]] = Hook()
         # Deletes the workspace of the conversation with this key. Returns False if it is in use.
@@ -231,6 +236,9 @@ class NodeHooks:
         self.secret_keeper: Hook[[], KeepSecret] = Hook()
         # The dashboard URL for notifications, or empty if it has no stable address.
         self.dashboard_url: Hook[[], str] = Hook(str)
+        # The dashboard's configured port, and whether a browser may have its cookie for a host.
+        self.dashboard_port: Hook[[], int | None] = Hook(lambda: None)
+        self.is_dashboard_host: Hook[[str], bool] = Hook(lambda _host: False)
         # Whether the node with this DID may answer approval requests (own device or operator).
         self.is_operator: Hook[[str], bool] = Hook(lambda _did: False)
         # Whether the peer has a pending approval request that this node may answer.

@@ -15,7 +15,14 @@ from sandbox.agent_spec import AgentSpec
 from sandbox.agents.attempt import limits_of
 from sandbox.errors import AgentUnavailable, InvalidAgent, JailMissing
 from sandbox.pacing.signal import Signal
-from sandbox.runtimes.base import Image, ImageWithProcess, Runtime, StartFailed, Worker
+from sandbox.runtimes.base import (
+    Image,
+    ImageWithProcess,
+    PinnableWorker,
+    Runtime,
+    StartFailed,
+    Worker,
+)
 
 RESTART_WINDOW_S = 600.0  # failures within this time are counted together
 BACKOFF_S_MAX = 300.0
@@ -209,8 +216,12 @@ class WorkerPool:
             self._want_fresh.notify()
             return
         self._warm.append(_Warm(lease.worker, lease.whose, served))
-        while len(self._warm) > self._spec.workers + IDLE_EXTRA:
-            _dismiss(self._warm.popleft().worker)
+        warm_max = self._spec.workers + IDLE_EXTRA
+        if len(self._warm) > warm_max:
+            evictable = [warm for warm in self._warm if not _is_pinned(warm.worker)]
+            for warm in evictable[:-warm_max]:
+                self._warm.remove(warm)
+                _dismiss(warm.worker)
 
     def close(self) -> None:
         """Kill idle workers and release the agent's prepared code. Busy workers keep running."""
@@ -278,6 +289,10 @@ class WorkerPool:
                 if image is self._image:
                     return worker
                 _dismiss(worker)  # its image was replaced in the meantime
+
+
+def _is_pinned(worker: object) -> bool:
+    return isinstance(worker, PinnableWorker) and worker.is_pinned
 
 
 def _dismiss(worker: Worker) -> None:

@@ -34,6 +34,15 @@ class Image(Protocol):
 
 
 @runtime_checkable
+class PinnableWorker(Protocol):
+    """A worker whose process can be in use between tasks, such as by a forwarded port."""
+
+    @property
+    def is_pinned(self) -> bool:
+        """Whether the pool must not evict this worker to make room for others."""
+
+
+@runtime_checkable
 class ImageWithProcess(Protocol):
     """An `Image` that keeps a process, from which its workers start faster."""
 

@@ -51,6 +51,14 @@ class DashboardConfig(ListenerConfig):
                 "socket", why="a socket is only used by a reverse proxy, so it needs public_url"
             )
 
+    def uses(self, host: str) -> bool:
+        """Return whether `host` is the dashboard's host name, or could be a generated one."""
+        if host.startswith("akshi-") and host.endswith(".localhost"):
+            return True
+        if self.public_url is not None:
+            return host == self.public_url.netloc_host
+        return host == (self.host or (None if self.is_local else gethostname().lower()))
+
     def lasting_url(self, port: int) -> Url | None:
         """Return the dashboard's stable URL, or None if it changes at each start.
 

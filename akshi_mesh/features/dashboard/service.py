@@ -213,6 +213,8 @@ def build(node: NodeContext) -> DashboardService:
     )
     node.follow(lambda new: service.change(new.section(DashboardConfig), starts=starts(new)))
     node.hooks.dashboard_url.fill(service.url)
+    node.hooks.dashboard_port.fill(lambda: node.config.section(DashboardConfig).port)
+    node.hooks.is_dashboard_host.fill(lambda host: node.config.section(DashboardConfig).uses(host))
     node.warnings.append(service.warnings)
     node.gateways.append(service.run)
     return service

@@ -89,7 +89,7 @@ def register(app: CommandGroup) -> None:
     app.headings = {
         "Tasks": "send reply get list watch cancel resume replay",
         "Conversations": "conversations turns forget",
-        "Coding agents": "checkout push",
+        "Coding agents": "checkout push forward",
     }
     command(app, "send")(send)
     command(app, "reply")(reply)
@@ -100,6 +100,7 @@ def register(app: CommandGroup) -> None:
     command(app, "turns")(turns)
     command(app, "checkout")(checkout)
     command(app, "push")(push)
+    command(app, "forward")(forward)
     command(app, "forget")(forget)
     operation_command(app, operations.cancel, _print_cancelled)
     command(app, "resume")(resume)
@@ -315,6 +316,31 @@ def push(
     remote = branches.Remote(session, target, conversation, timeout, device)
     remote.require_git_support()
     branches.push(session, remote, branch, is_forced=force)
+
+
+def forward(
+    session: Session,
+    target: Target,
+    port: Annotated[int, Argument("PORT", help="Port of the server in the agent's jail.")],
+    *,
+    conversation: Conversation,
+    device: Device = None,
+    local: Annotated[
+        int | None,
+        Option(metavar="PORT", help="Local port, or 0 for any. Default: the same port, if free."),
+    ] = None,
+) -> None:
+    """Open a coding agent's dev server on this machine.
+
+    Listens on localhost until you press Ctrl-C. The page runs in your browser, outside the sandbox.
+
+    Example: akshi-node task forward server/coder 5173 --conversation fix
+    """
+    from akshi_mesh.features.task.forward import forward_port
+
+    if "/" not in target:
+        raise _incomplete(session, target)
+    forward_port(session, target, _context_id(session, conversation, device), port, local)
 
 
 def forget(

@@ -317,6 +317,7 @@ def build(node: "NodeContext") -> WorkspaceService:
     )
     node.ports.workspaces = service
     node.hooks.erase_workspace.fill(service.forget)
+    node.hooks.workspace_of.fill(service.store.directory_of)
     node.runs.append(service.run)
     return service
 

@@ -82,6 +82,7 @@ _AGENT: Final = {
     "deploy-installing": "The deployment of {agent} {where} is being installed",
     "deploy-running": "The deployment of {agent} {where} is running",
     "deploy-stopped": "The deployment of {agent} {where} is installed but not running",
+    "forwarded": "A port of {agent} was forwarded {where}",
     "deploy-removed": "The deployment of {agent} {where} was removed",
     "deploy-withdrawn": "The deployment of {agent} {where} was cancelled",
     "deploy-failed": "The deployment of {agent} {where} did not start",

@@ -2,6 +2,7 @@
 
 import socket
 import struct
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
@@ -12,14 +13,22 @@ from akshi_mesh.transport.streams.stream import READ_BYTES, LinkStream
 DRAIN_S: Final = 5.0  # after a stream fails, the time for the socket to take what had arrived
 _NO_LINGER: Final = struct.pack("ii", 1, 0)
 
+# Inspects data from the socket. Returns what to forward now, or raises OSError to abort.
+Screen = Callable[[bytes], bytes]
 
-async def splice(stream: trio.abc.HalfCloseableStream, connected: trio.socket.SocketType) -> None:
+
+async def splice(
+    stream: trio.abc.HalfCloseableStream,
+    connected: trio.socket.SocketType,
+    *,
+    screen: Screen = bytes,
+) -> None:
     """Copy until both directions have ended or either side fails, and then close both sides.
 
     Connection errors are not raised. A `LinkStream` has the reason in its `failure` attribute,
     which is set before the socket closes.
     """
-    await _Splice(stream, connected).run()
+    await _Splice(stream, connected, screen).run()
 
 
 def abort(connected: trio.socket.SocketType) -> None:
@@ -31,10 +40,14 @@ def abort(connected: trio.socket.SocketType) -> None:
 
 class _Splice:
     def __init__(
-        self, stream: trio.abc.HalfCloseableStream, connected: trio.socket.SocketType
+        self,
+        stream: trio.abc.HalfCloseableStream,
+        connected: trio.socket.SocketType,
+        screen: Screen,
     ) -> None:
         self._stream = stream
         self._socket = connected
+        self._screen = screen
         self._scope = trio.CancelScope()
         self._has_socket_failed = False
         self._is_delivered = False  # the socket has taken all of the stream's data
@@ -66,7 +79,7 @@ class _Splice:
     async def _copy_to_stream(self) -> None:
         try:
             while data := await self._socket.recv(READ_BYTES):
-                await self._stream.send_all(data)
+                await self._stream.send_all(self._screen(data))
             # The kernel reports a reset only once. If a write got it, this EOF is not a real one.
             if not self._has_socket_failed:
                 await self._stream.send_eof()

@@ -23,8 +23,8 @@ needs it.
 import math
 import signal
 import socket
-from collections.abc import Callable
-from contextlib import closing
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -58,7 +58,7 @@ from sandbox.runtimes.native.loopback.a2a import A2AClient
 from sandbox.runtimes.native.loopback.a2a_link import A2ALink
 from sandbox.runtimes.native.loopback.calls import refusal
 from sandbox.runtimes.native.loopback.naming import TaskFinder
-from sandbox.runtimes.native.loopback.network import JailSockets, ProgramNetwork
+from sandbox.runtimes.native.loopback.network import LOOPBACK, JailSockets, ProgramNetwork
 from sandbox.runtimes.native.loopback.server import WebRequest, WebResponse
 from sandbox.runtimes.native.loopback.tasks import ProgramTask, TaskTable, text_of
 from sandbox.runtimes.native.output import AgentLines, ProgramLog, ProgramOutput
@@ -139,6 +139,8 @@ class ProgramProcess:
         self._share = LoopShare(takes_idle_time=lambda: len(self._table.tasks) > 1)
         self._network = ProgramNetwork(image.authority, self._respond, self._share)
         self._idle = trio.CancelScope()  # has a deadline between two tasks
+        self._sockets: JailSockets | None = None
+        self._keep_alives = 0
         self._is_read_only = False  # whether the workspace is mounted read-only
         self._has_exited = False  # the program exited on its own
 
@@ -201,6 +203,45 @@ class ProgramProcess:
         task.assignment.join_process(self._label)
         self._table.add(task)
         self._count_tasks()
+
+    async def connect(self, port: int) -> trio.socket.SocketType:
+        """Connect to a port in the jail. The caller sets the timeout and closes the socket.
+
+        Raises:
+            PermissionError: the node itself listens there, and would act for the agent.
+            OSError, trio.ClosedResourceError: nothing listens there, or the program has exited.
+        """
+        if port in self.image.endpoints.ports:
+            raise PermissionError
+        if self._sockets is None:
+            raise ConnectionRefusedError
+        connected = await self._network.new_socket(self._sockets)
+        try:
+            await connected.connect((LOOPBACK, port))
+            connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, True)
+        except BaseException:
+            connected.close()
+            raise
+        return connected
+
+    @property
+    def is_kept_alive(self) -> bool:
+        return self._keep_alives > 0
+
+    @contextmanager
+    def kept_alive(self) -> Iterator[None]:
+        """Suspend the idle timeout within the block."""
+        self._keep_alives += 1
+        self._idle.deadline = math.inf
+        try:
+            yield
+        finally:
+            self._keep_alives -= 1
+            self._start_idle_timer()
+
+    def _start_idle_timer(self) -> None:
+        if not (self._table.tasks or self.is_kept_alive):
+            self._idle.deadline = trio.current_time() + IDLE_S
 
     def cancel(self, task: ProgramTask) -> None:
         """Ask the program to end `task`."""
@@ -278,6 +319,7 @@ class ProgramProcess:
                     if self.is_killed:
                         return None
                     with closing(JailSockets(ours)) as sockets, self._idle:
+                        self._sockets = sockets
                         async with trio.open_nursery() as self._nursery:
                             self._nursery.start_soon(self._network.run, sockets)
                             if image.a2a_port:
@@ -349,8 +391,7 @@ class ProgramProcess:
             self._nursery.start_soon(_end_after_carried, task, outcome)
         else:
             task.end(outcome)
-        if not self._table.tasks:
-            self._idle.deadline = trio.current_time() + IDLE_S
+        self._start_idle_timer()
         self._count_tasks()
         self.kill_if_needless()
         self._on_room()

@@ -20,7 +20,7 @@ from sandbox.runtimes.native.loopback.certificates import Authority
 from sandbox.runtimes.native.loopback.endpoints import Endpoints, FindTraits
 from sandbox.runtimes.native.microvm import Microvm, MicrovmHost
 from sandbox.runtimes.native.output import AgentLines
-from sandbox.runtimes.native.process import Jailer
+from sandbox.runtimes.native.process import Jailer, ProgramProcess
 from sandbox.runtimes.native.program import COMMAND, NativeJail, probe, require
 from sandbox.runtimes.native.worker import NativeWorker, ProcessTable
 
@@ -147,6 +147,13 @@ class NativeRuntime:
         """Kill any program that is using `workspace`, and wait for it to exit."""
         if self._processes is not None:
             await self._processes.end_in(workspace)
+
+    def program_in(self, workspace: Path) -> ProgramProcess | None:
+        """Return the running program that is using `workspace`, if any."""
+        for process in self._processes.running if self._processes else ():
+            if process.workspace == workspace and process.pid and not process.is_killed:
+                return process
+        return None
 
     def kill_all(self) -> None:
         for process in self._processes.running if self._processes else ():

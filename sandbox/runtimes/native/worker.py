@@ -116,6 +116,10 @@ class NativeWorker:
         """The PID of the jail launcher that runs the agent's program, or 0 if there is none."""
         return 0 if self._process is None else self._process.pid
 
+    @property
+    def is_pinned(self) -> bool:
+        return self._process is not None and self._process.is_kept_alive
+
     def assign(self, assignment: Assignment) -> None:
         self._forget_task()
         self._assignment = assignment

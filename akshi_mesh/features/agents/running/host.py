@@ -304,6 +304,7 @@ class AgentHost:
         codes = TaskCodes(node.database, wasm, node.agents)
         node.early_runs += native.run, codes.run
         node.hooks.end_program_in.fill(native.end_in)
+        node.hooks.program_in.fill(native.program_in)
         return TieredRuntime(wasm, native), codes
 
     def _service(self, refusal: str | None) -> AgentService:

@@ -1,0 +1,162 @@
+"""Connect the owner's devices to ports in this node's jails."""
+
+from collections import Counter
+from collections.abc import AsyncIterator, Iterator, Mapping
+from contextlib import asynccontextmanager, contextmanager
+from dataclasses import dataclass
+from typing import Any, Final, NamedTuple, Self
+
+import trio
+
+from akshi_mesh.context.node_context import NodeContext
+from akshi_mesh.transport.streams.errors import StreamRefused, StreamReset
+from akshi_mesh.transport.streams.splice import splice
+from akshi_mesh.transport.streams.stream import LinkStream
+from identity.keys import Did
+from identity.trust import Capability
+from sandbox.audit import AuditEvent
+from sandbox.errors import AuditUnavailable
+from sandbox.rules.permissions import Use, permissions_of, refusal
+from sandbox.runtimes.native.process import ProgramProcess
+from sync.errors import StorageUnavailable
+from sync.tasks.conversations import received_key
+from sync.tasks.device_context import DeviceContext
+
+CONNECT_SERVICE: Final = "port"
+HOLD_SERVICE: Final = "port-hold"
+HELD: Final = b"\x01"
+PORTS: Final = range(1, 65_536)
+CONNECT_S: Final = 10.0  # on loopback, only a server with a full backlog takes this long
+NOT_RUNNING: Final = (
+    "the agent is not running in this conversation (its servers stop when it is reloaded or idle);"
+    " ask it to start the server"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class JailPort:
+    """A TCP port in the jail of a conversation, which is identified by its context id."""
+
+    agent: str
+    conversation: str
+    port: int
+
+    @classmethod
+    def parse(cls, request: Mapping[str, Any]) -> Self:
+        """Read the arguments of a stream. Raises StreamRefused."""
+        match request:
+            case {"agent": str(agent), "conversation": str(conversation), "port": port}:
+                if type(port) is int and port in PORTS:
+                    return cls(agent, conversation, port)
+        raise StreamRefused("expected an agent, a conversation and a port from 1 to 65535")
+
+    def context(self, peer: bytes) -> DeviceContext:
+        """Return the device that started the conversation, and its name, as `peer` means them."""
+        return DeviceContext.parse(self.conversation) or DeviceContext(peer, self.conversation)
+
+
+class JailConnection(NamedTuple):
+    socket: trio.socket.SocketType
+    jail_ended: trio.Event
+
+
+class JailPorts:
+    """Authorizes, audits and opens connections into jails."""
+
+    def __init__(self, node: NodeContext) -> None:
+        self._node = node
+        self._in_use: Counter[tuple[bytes, JailPort]] = Counter()
+
+    def check(self, stream: LinkStream) -> None:
+        """Raise StreamRefused unless the peer may use the port that its stream names."""
+        self._authorize(stream.peer, JailPort.parse(stream.request))
+
+    async def serve_connection(self, stream: LinkStream) -> None:
+        async with self.connect(stream.peer, JailPort.parse(stream.request)) as connection:
+            await splice(stream, connection.socket)
+
+    async def serve_hold(self, stream: LinkStream) -> None:
+        """Confirm that the port is open, and keep its jail running until the stream ends."""
+        async with self.connect(stream.peer, JailPort.parse(stream.request)) as connection:
+            connection.socket.close()
+            await stream.send_all(HELD)
+            await connection.jail_ended.wait()
+        raise StreamReset(NOT_RUNNING)
+
+    @asynccontextmanager
+    async def connect(self, peer: bytes, target: JailPort) -> AsyncIterator[JailConnection]:
+        """Connect on behalf of `peer`, and keep the jail running in the block.
+
+        Raises:
+            StreamRefused: the peer is not permitted, or nothing listens on the port.
+        """
+        self._authorize(peer, target)
+        process = self._find_process(peer, target)
+        with process.kept_alive():
+            try:
+                with trio.fail_after(CONNECT_S):
+                    connected = await process.connect(target.port)
+            except PermissionError:
+                why = f"port {target.port} in the jail belongs to the node; use another port"
+                raise StreamRefused(why) from None
+            except (OSError, trio.TooSlowError, trio.ClosedResourceError):
+                why = f"nothing accepts connections on 127.0.0.1:{target.port} in the jail"
+                raise StreamRefused(f"{why}; ask the agent to start the server") from None
+            with connected, self._audited(peer, target):
+                yield JailConnection(connected, process.ended)
+
+    def _authorize(self, peer: bytes, target: JailPort) -> None:
+        node = self._node
+        devices = {peer, target.context(peer).device} - {node.me}
+        if not all(map(node.trust.is_own_device, devices)):
+            raise StreamRefused("only the owner's devices may forward ports of their conversations")
+        is_remote = peer != node.me
+        if is_remote and not node.trust.covers(peer, "a2a", target.agent):
+            raise StreamRefused(f"this device lacks the permission a2a:{target.agent}")
+        spec = node.agents.get(target.agent)
+        if spec is None or not spec.workspace:
+            raise StreamRefused(f"the node has no coding agent named {target.agent!r}")
+        if is_remote:  # a dev server exposes the source code
+            read = Use(Capability.FILESYSTEM, spec.repository_name)
+            entry = node.trust.lookup(peer)
+            if entry is None or refusal([permissions_of(str(Did(peer)), entry.scope)], read):
+                raise StreamRefused(f"this device lacks the capability {read}")
+
+    def _find_process(self, peer: bytes, target: JailPort) -> ProgramProcess:
+        context = target.context(peer)
+        key = received_key(context.device, target.agent, context.name)
+        workspace = self._node.hooks.workspace_of(target.agent, key)
+        if workspace is None or not workspace.exists():
+            why = f"the conversation {context.name!r} has no workspace"
+            raise StreamRefused(f"{why}; check its name, and the device that started it")
+        process = self._node.hooks.program_in(workspace)
+        if process is None:
+            raise StreamRefused(NOT_RUNNING)
+        return process
+
+    @contextmanager
+    def _audited(self, peer: bytes, target: JailPort) -> Iterator[None]:
+        """Write one audit record for each period in which a device uses a port."""
+        use = (peer, target)
+        if use not in self._in_use:
+            note_forward(self._node, target, "to", peer)
+        self._in_use[use] += 1
+        try:
+            yield
+        finally:
+            self._in_use -= Counter([use])
+
+
+def note_forward(node: NodeContext, target: JailPort, direction: str, peer: bytes) -> None:
+    """Record that a port is forwarded "to" or "from" `peer`, or raise StreamRefused."""
+    try:
+        node.audit.note(
+            AuditEvent.AGENT,
+            subject=target.agent,
+            code="forwarded",
+            detail=f"port {target.port} of the conversation {target.conversation}",
+            agent=target.agent if direction == "to" else "",
+            facts=[(direction, str(Did(peer))), ("port", str(target.port))],
+        )
+    except (AuditUnavailable, StorageUnavailable) as failure:
+        raise StreamRefused("the audit log could not be written") from failure
