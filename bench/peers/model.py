@@ -13,7 +13,7 @@ from contextlib import closing, suppress
 
 URL_VARIABLE = "BENCH_MODEL_URL"  # Passes the model's URL to the contestants.
 TOKEN = "word "
-_HEAD = b"HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-type: text/event-stream\r\n\r\n"
+_HEAD = b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\ncontent-type: text/event-stream\r\n\r\n"
 
 
 def request_for(text: str) -> dict[str, object]:
@@ -32,27 +32,37 @@ def _event(delta: dict[str, str], finish: str | None = None, **more: object) -> 
     return f"data: {json.dumps({'choices': [choice], **more})}\n\n".encode()
 
 
+def _chunk(data: bytes) -> bytes:
+    return b"%x\r\n%b\r\n" % (len(data), data)
+
+
+async def _serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    """Answer requests until the client disconnects. Real providers also keep connections open."""
+    with closing(writer), suppress(OSError, EOFError, asyncio.CancelledError):
+        while True:
+            await _answer(reader, writer)
+
+
 async def _answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    with closing(writer), suppress(OSError, EOFError):
-        head = (await reader.readuntil(b"\r\n\r\n")).decode().lower()
-        size = int(head.partition("content-length:")[2].partition("\r")[0])
-        text = json.loads(await reader.readexactly(size))["messages"][-1]["content"]
-        match text.split():
-            case ["wait", seconds]:
-                await asyncio.sleep(float(seconds))
-                writer.write(_HEAD + _event({"content": text}))
-            case ["tokens", count, pause_s]:
-                writer.write(_HEAD)
-                for _ in range(int(count)):
-                    writer.write(_event({"content": TOKEN}))
-                    await asyncio.sleep(float(pause_s))
-        usage = {"prompt_tokens": 9, "completion_tokens": 1}
-        writer.write(_event({}, "stop", usage=usage) + b"data: [DONE]\n\n")
-        await writer.drain()
+    head = (await reader.readuntil(b"\r\n\r\n")).decode().lower()
+    size = int(head.partition("content-length:")[2].partition("\r")[0])
+    text = json.loads(await reader.readexactly(size))["messages"][-1]["content"]
+    match text.split():
+        case ["wait", seconds]:
+            await asyncio.sleep(float(seconds))
+            writer.write(_HEAD + _chunk(_event({"content": text})))
+        case ["tokens", count, pause_s]:
+            writer.write(_HEAD)
+            for _ in range(int(count)):
+                writer.write(_chunk(_event({"content": TOKEN})))
+                await asyncio.sleep(float(pause_s))
+    usage = {"prompt_tokens": 9, "completion_tokens": 1}
+    writer.write(_chunk(_event({}, "stop", usage=usage) + b"data: [DONE]\n\n") + _chunk(b""))
+    await writer.drain()
 
 
 async def main() -> None:
-    async with await asyncio.start_server(_answer, "127.0.0.1", 0, backlog=4_096) as server:
+    async with await asyncio.start_server(_serve, "127.0.0.1", 0, backlog=4_096) as server:
         print(f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}/v1", flush=True)
         await asyncio.to_thread(sys.stdin.read)
 
