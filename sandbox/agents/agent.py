@@ -85,6 +85,8 @@ AHEAD_S = 0.05  # their total expected run time, which other tasks may have to w
 _WEIGHT = 0.2
 
 OVERLAPPING_MAX = 2_048  # tasks per agent that wait in memory; excludes parked tasks
+BATCH_S = 0.2  # the longest delay of a result, for a task that took at least ten times as long
+BATCH_TASKS_MIN = 32
 
 
 def resident_bytes(pids: list[int]) -> int:
@@ -295,8 +297,11 @@ class Agent:
             raise AgentBusy(self.spec.name, queue=self.spec.queue)
         assert task.id not in self._admitted, "a task has only one attempt at a time"
         self._admitted[task.id] = False
+        began_s = trio.current_time()
         try:
             outcome = await self._attempts(task, is_begun=is_begun)
+            if isinstance(outcome, AttemptCompleted):
+                await self._join_result_batch(task.id, began_s)
         except AgentUnavailable:
             outcome = self._not_run(self._stopped_why)
         finally:
@@ -706,6 +711,18 @@ class Agent:
             lease_again=partial(self._lease_again, task),
             on_overlap=partial(self._overlap, task.id),
         )
+
+    async def _join_result_batch(self, task_id: bytes, began_s: float) -> None:
+        """Briefly delay a long task's result if many other tasks are in progress.
+
+        Results that are stored together share a commit, an fsync and a signed receipt, on both
+        nodes. Short tasks, and tasks that hold the agent's database, are never delayed.
+        """
+        now_s = trio.current_time()
+        is_crowded = task_id in self._overlapping and len(self._overlapping) >= BATCH_TASKS_MIN
+        if is_crowded and now_s - began_s >= 10 * BATCH_S and not self._turn.holds(task_id):
+            self._slots.give_back(task_id)
+            await trio.sleep(BATCH_S - now_s % BATCH_S)
 
     def _overlap(self, task_id: bytes) -> None:
         if task_id not in self._overlapping:

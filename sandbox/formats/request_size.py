@@ -7,7 +7,6 @@ A token is at least one byte, so each byte counts as a token. Each request in a 
 with the previous one, so we hash every prefix to look up the provider's exact count for it.
 """
 
-import hashlib
 import json
 from collections import deque
 from collections.abc import Iterable, Mapping
@@ -54,6 +53,8 @@ def size_of(
             not toward `RequestSize.prefixes`.
         has_many_values: Use a slower encoder that lets other threads run.
     """
+    import hashlib  # not in the zygote, where OpenSSL would add 15 mappings to every fork
+
     data = bytes_of(head, has_many_values=has_many_values)
     digest = hashlib.sha256(data)
     tokens = len(data)

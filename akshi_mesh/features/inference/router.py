@@ -88,6 +88,7 @@ LOADING_PAUSE_S: Final = 1.0  # retry delay while a local model is loading
 # Time spent on a model's responses before yielding to the event loop, which has its own cost. A
 # model cannot multiply this, because only agents control the number of prompts.
 STRETCH_MS: Final = 2.0
+IDLE_TIME_PROMPTS_MIN: Final = 16
 WORDS_CHARS_MAX: Final = 300
 NO_PROFILES: Final[Mapping[str, RouteProfile]] = {}
 HTTP_WRONG_KEY: Final = 401  # the message echoes part of the key, so it is never shown
@@ -391,7 +392,12 @@ class Router:
         Unlike the `prompt` method, this does not scan the prompt for secrets or use the circuit
         breaker.
         """
-        share = state.share = state.share or LoopShare(stretch_ms=STRETCH_MS)
+        # One response is held to its share of the event loop. Many concurrent prompts are the
+        # agents' own demand, so they may also use time that nothing else needs.
+        share = state.share = state.share or LoopShare(
+            stretch_ms=STRETCH_MS,
+            takes_idle_time=lambda: state.turns.borrowed_tokens > IDLE_TIME_PROMPTS_MIN,
+        )
         clean = partial(self._without_secrets, agent, state.spec)
         sent = RequestContext(allowed)
         halt = _Halt(allowed)

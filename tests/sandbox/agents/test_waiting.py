@@ -369,3 +369,28 @@ async def test_a_stop_is_to_hold_a_sleeper_that_is_not_parked_yet(autojump_clock
     world = await World(nursery, sleeps).begin(has_workers=True)
     assert await world.run(1) == ([""], 10)
     assert (world.parked, world.for_person) == ({}, {1: False})
+
+
+@pytest.mark.parametrize(
+    ("tasks", "seconds", "is_batched"), [(60, 3, True), (20, 3, False), (60, 1, False)]
+)
+async def test_results_are_batched_only_for_many_long_tasks(
+    autojump_clock, nursery, tasks, seconds, is_batched
+):
+    async def slow(process, _number):
+        return await process.call(*get(seconds))
+
+    world = await World(nursery, slow).begin()
+    delays = []
+
+    async def run(number):
+        await trio.sleep(number * 0.013)
+        due_s = trio.current_time() + seconds
+        assert isinstance(await world.supervisor.run_task(task(number)), AttemptCompleted)
+        delays.append(trio.current_time() - due_s)
+
+    async with trio.open_nursery() as running:
+        for number in range(tasks):
+            running.start_soon(run, number)
+    assert (max(delays) > 0.1) is is_batched
+    assert max(delays) < 0.201
