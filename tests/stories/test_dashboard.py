@@ -117,7 +117,7 @@ def lists(node, tag, *rows):
 
 def say(page, text):
     wait_idle(page)
-    expect(page.locator("#send")).to_be_enabled()
+    expect(page.locator("#send")).not_to_contain_text("Interrupt")
     page.get_by_label("Message").fill(text)
     page.keyboard.press("Enter")
 

@@ -110,7 +110,7 @@ def test_a_job_goes_on_after_a_crash_and_from_the_phone(ports, new_phone, tmp_pa
         assert f"read it first: {HOOK!r}" in work.laptop.type(checkout)
         arrived(work, 1, phone)
         phone.get_by_label("Message").fill("Keep fractions")
-        phone.get_by_role("button", name="Send").tap()
+        phone.get_by_role("button", name="Send", exact=True).tap()
         third = phone.locator(".diff ins", has_text=SUMS[2])
         expect(third).to_be_visible(timeout=TURN_S * 1_000)
         work.type_through("task checkout")

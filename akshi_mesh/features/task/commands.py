@@ -77,6 +77,10 @@ AtLeastOnce = Annotated[
         help="Reassign a pool task if its node is lost. The task may then run twice.",
     ),
 ]
+Interrupt = Annotated[
+    bool,
+    Option("--interrupt", help="Stop the conversation's running turn, and send this correction."),
+]
 Save = Annotated[Path | None, Option(metavar="DIR", help="Save the answer's files in DIR.")]
 IfExists = Annotated[
     answers.IfExists,
@@ -135,6 +139,7 @@ def send(
     ] = None,
     stream: Stream = None,
     at_least_once: AtLeastOnce = False,
+    interrupt: Interrupt = False,
 ) -> None:
     """Send a task to an agent and print its answer.
 
@@ -153,6 +158,12 @@ def send(
         more["is_lasting"] = True
     if at_least_once:
         more["at_least_once"] = True
+    if interrupt:
+        if not conversation:
+            raise UsageError(
+                "--interrupt needs --conversation", hint="akshi-node task conversations"
+            )
+        more["interrupt"] = True
     task = session.call(
         operations.send,
         target,

@@ -276,6 +276,7 @@ async def send(
     reference_task_ids: list[str] | None = None,
     given_id: str | None = None,
     at_least_once: bool = False,
+    interrupt: bool = False,
     wait_s: float = 0.0,
 ) -> TaskInfo:
     """Store a task and start delivering it.
@@ -299,6 +300,9 @@ async def send(
     `message_id` returns the same task regardless of the message.
 
     With `at_least_once`, a pool task is reassigned if its member is lost, so it may run twice.
+
+    With `interrupt`, the conversation's unfinished tasks are cancelled, and their messages are
+    repeated before this one, so that the agent knows what is being corrected.
     """
     return await tasks.send(
         caller,
@@ -314,6 +318,7 @@ async def send(
         references=reference_task_ids or (),
         given_id=given_id,
         at_least_once=at_least_once,
+        interrupt=interrupt,
         wait_s=wait_s,
     )
 

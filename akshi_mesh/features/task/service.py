@@ -28,6 +28,7 @@ from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.context.trusted_nodes import TrustedNodes, hint_for_name
 from akshi_mesh.features.task.config import TasksConfig
 from akshi_mesh.features.task.conversations import OwnConversations, info_of
+from akshi_mesh.features.task.correction import plan_correction
 from akshi_mesh.features.task.erasing import TaskEraser
 from akshi_mesh.features.task.forgetting import FORGET, ForgetService
 from akshi_mesh.features.task.forgetting import SCHEMA as FORGET_SCHEMA
@@ -157,6 +158,7 @@ class TaskService:
         references: Sequence[str] = (),
         given_id: str | None = None,
         at_least_once: bool = False,
+        interrupt: bool = False,
         wait_s: float = 0.0,
     ) -> TaskInfo:
         bounds = None if scope is None else read_scope(scope, None, self.trust.store)
@@ -164,20 +166,17 @@ class TaskService:
             bounds = caller.work if bounds is None else caller.work.intersection(bounds)
         await self._look_up(target)
         peer, agent = self._target(caller, target)
-        if tag := tag_of(peer):
-            self.require_pool(tag)
-        elif peer == self._me:
-            self._refuse_changed_agent(agent)
-        else:
-            self._require_trusted(peer)
+        self._require_available(peer, agent)
         if context_id is not None and caller.client is None:
             await self.kept.require_usable(peer, agent, context_id)
+        turns = await self._turns_to_correct(caller, target, context_id) if interrupt else ()
+        correction = plan_correction(turns, parts, message_id)
         now = self.clock()
         with self.tracer.span(f"send {agent}", SpanKind.PRODUCER, peer=node_of(peer)) as span:
             new_task = NewTask(
                 peer=peer,
                 agent=agent,
-                parts=_COMPACT.encode(parts),
+                parts=_COMPACT.encode(correction.parts),
                 chain=() if caller.client is None else self._client_chain(caller.client),
                 context_id=context_id,
                 message_id=message_id,
@@ -197,10 +196,36 @@ class TaskService:
                 raise task_id
             if span is not None:
                 span.is_kept = task_id not in self._traced  # drop the span of a duplicate send
-                self._traced.setdefault(task_id, str(span.context))
-                if len(self._traced) > TRACED_MAX:
-                    del self._traced[next(iter(self._traced))]
+                self._remember_trace(task_id, str(span.context))
+        self._cancel_unfinished(caller, correction.interrupted)  # not if the task was refused
         return await self._wait_ended(self.mesh.tasks.views.get(task_id, "sent"), wait_s)
+
+    def _require_available(self, peer: bytes, agent: str) -> None:
+        """Raise ControlError if it is already clear that the agent cannot get a task."""
+        if tag := tag_of(peer):
+            self.require_pool(tag)
+        elif peer == self._me:
+            self._refuse_changed_agent(agent)
+        else:
+            self._require_trusted(peer)
+
+    def _remember_trace(self, task_id: bytes, traceparent: str) -> None:
+        self._traced.setdefault(task_id, traceparent)
+        if len(self._traced) > TRACED_MAX:
+            del self._traced[next(iter(self._traced))]
+
+    async def _turns_to_correct(
+        self, caller: Caller, target: str, context_id: str | None
+    ) -> list[Turn]:
+        if not context_id:
+            raise BadRequest("to interrupt a turn, name its conversation")
+        return await self.turns(caller, target, context_id, limit=MESSAGES_MAX)
+
+    def _cancel_unfinished(self, caller: Caller, task_ids: Sequence[str]) -> None:
+        # Newest first, or a queued task would start when the one before it ends.
+        for task_id in reversed(task_ids):
+            if not self.view(caller, task_id).is_ended:
+                self.cancel(caller, task_id)
 
     def _submit(self, new_task: NewTask, now: Moment) -> bytes | Exception:
         """Store a new task and return its id, or return the exception if it is refused.

@@ -295,7 +295,7 @@ async def _written(view: View, task_id: str, mark: str) -> AsyncGenerator[bytes,
 
 
 async def send(view: View) -> Response:
-    """Submit the chat form as a new task, or as the reply to the agent's open question."""
+    """Submit the chat form as a new task, a correction, or the reply to an open question."""
     form = view.form
     target = _target(view)
     text = form.get("text", "").replace("\r\n", "\n")
@@ -324,6 +324,7 @@ async def send(view: View) -> Response:
             context_id=name,
             message_id=message_id,
             is_lasting=True,
+            interrupt=bool(form.get("interrupt")),
         )
     return view.go(path_of(target, name))
 

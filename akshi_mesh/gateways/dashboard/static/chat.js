@@ -214,8 +214,7 @@ field.addEventListener("keydown", (event) => {
   if (event.key !== "Enter" || event.shiftKey || event.altKey || event.isComposing) return;
   if (matchMedia("(pointer: coarse)").matches) return;
   event.preventDefault();
-  const send = document.querySelector("#send");
-  if (!send.disabled) composer.requestSubmit(send);
+  composer.requestSubmit(document.querySelector("#send"));
 });
 document.addEventListener("submit", submit);
 document.addEventListener("fresh", (event) => {

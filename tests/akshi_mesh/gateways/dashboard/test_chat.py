@@ -30,7 +30,7 @@ def node():
 
 def say(page, text):
     wait_idle(page)
-    expect(page.locator("#send")).to_be_enabled()
+    expect(page.locator("#send")).not_to_contain_text("Interrupt")
     page.get_by_label("Message").fill(text)
     page.get_by_label("Message").press("Enter")
     expect(page.get_by_label("Message")).to_have_value("")
@@ -130,6 +130,20 @@ def test_a_conversation_is_repeated_renamed_found_and_deleted(page, node):
     press(page, "Delete the conversation")
     expect(page.locator("#flash")).to_contain_text("Deleted the conversation")
     expect(page.get_by_role("link", name="Süßes")).to_have_count(0)
+
+
+def test_a_running_turn_is_corrected_on_a_phone(page, node):
+    page.set_viewport_size(PHONE)
+    page.goto(f"{home_of(page)}/chat/self/clerk")
+    say(page, "note coffee")
+    expect(page.locator(".request")).to_contain_text("coffee")
+    page.get_by_label("Message").fill("decaf")
+    assert list(find_problems(page)) == []
+    press(page, "Interrupt and send")
+    expect(page.locator("li.note")).to_contain_text("Cancel")
+    expect(page.locator(".request", has_text="decaf")).to_contain_text("coffee")
+    press(page, "Allow once")
+    expect(last_answer(page)).to_have_text("saved")
 
 
 def test_it_works_without_script(chromium, node):
