@@ -118,3 +118,9 @@ price_out = "0.01USD"
             yield route, server.sizes
         finally:
             server.shutdown()
+
+
+def tracker(folder: Path) -> Path:
+    """Write a stdio MCP server with the tool `close_issue` into `folder`; return its path."""
+    folder.mkdir()
+    return Path(shutil.copy(AGENT.with_name("tracker_server.py"), folder))

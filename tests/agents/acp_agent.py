@@ -6,6 +6,7 @@ wait          waits for a cancel, and then writes the file ~/cancelled
 recall        says how its session began, and all that it was told
 steps N SIZE  asks the node's model N times, with a history that grows to SIZE bytes
 think SIZE    asks it with the SIZE bytes of each such turn of its session; then as recall
+tool NAME     calls that tool of its first MCP server over stdio, and says the response
 retry         asks it until it answers
 stop REASON, refuse, fail WHY, die    end the turn in other ways
 
@@ -44,13 +45,15 @@ class Obedient:
             {"protocolVersion": protocol_version, "agentCapabilities": can}
         )
 
-    async def new_session(self, **_):
+    async def new_session(self, mcp_servers, **_):
+        self.servers = mcp_servers
         self.began = "new"
         self.session = f"s{len(list(Path.home().glob('told-*'))) + 1}"
         self.told.write_text("")
         return schema.NewSessionResponse(session_id=self.session)
 
-    async def resume_session(self, session_id, **_):
+    async def resume_session(self, session_id, mcp_servers=(), **_):
+        self.servers = mcp_servers
         self.began, self.session = "resume", session_id
         return schema.ResumeSessionResponse()
 
@@ -91,6 +94,14 @@ class Obedient:
             self.session, schema.ToolCallProgress(session_update="tool_call_update", **end)
         )
         await self.say(output.strip())
+
+    async def do_tool(self, name):
+        argv = (self.servers[0].command, *self.servers[0].args)
+        process = await asyncio.create_subprocess_exec(*argv, stdin=-1, stdout=-1)
+        call = {"jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": {"name": name}}
+        process.stdin.write(json.dumps(call).encode() + b"\n")
+        await self.say((await process.stdout.readline()).decode())
+        process.stdin.close()
 
     async def do_ask(self, title):
         options = [schema.PermissionOption(option_id=f"#{k}", name=k, kind=k) for k in KINDS]

@@ -22,7 +22,7 @@ from tests.akshi_mesh.gateways.dashboard.test_browser import (
     log_in,
     wait_idle,
 )
-from tests.coding import coder, git, model, repository, state_of
+from tests.coding import coder, git, model, repository, state_of, tracker
 from tests.promises.world import WAIT_S, directory, node, running, wait_until
 from tests.sandbox.runtimes.native_world import needs_jail
 
@@ -46,6 +46,7 @@ def both():
         shop, port = repository(at / "shop"), route.split("127.0.0.1:")[1].split("/")[0]
         agents = coder(at, settings="resume = true\n" + PAYS) + coder(at, "loader", SMALL)
         agents += coder(at, "careful", LABELLED.format(port=port))
+        agents += coder(at, "equipped")
         server, laptop = node(at, "server", route + agents), node(at, "laptop")
         before = state_of(shop)
         with running(server, laptop):
@@ -225,6 +226,32 @@ def test_a_cancel_arrives_and_the_session_goes_on(both):
         return talk.sh("ls ~/cancelled") == "/akshi/home/cancelled"
 
     assert arrives() or arrives() or arrives()
+
+
+def test_a_correction_replaces_the_running_and_queued_turns_once(both):
+    talk = Talk(both.laptop, "fix")
+    earlier = [talk.working("wait"), talk.send("sh touch never")]
+    send = ("task", "send", "server/coder", "recall", "--interrupt", "--timeout", "2m")
+    assert both.laptop.type(*send).code == 2
+    send += ("--conversation", "fix", "--id", "correction")
+    answer = both.laptop.must(*send).out
+    *_, first, queued, _, correction = json.JSONDecoder().raw_decode(answer)[0]["told"][-1]
+    assert (first, queued, correction) == ("wait", "sh touch never", "recall")
+    assert {talk.wait(task)["state"] for task in earlier} == {"TASK_STATE_CANCELED"}
+    assert both.laptop.must(*send).out == answer
+
+
+def test_an_existing_conversation_gets_a_new_mcp_server_through_the_gate(both):
+    talk = Talk(both.server, "tools", "self/equipped")
+    talk.sh("true")
+    options = ("--agent", "equipped", "--yes", "--env", "TRACKER_TOKEN=0123456789abcdef")
+    script = str(tracker(both.at / "tracker"))
+    both.server.must("mcp", "add", "tracker", *options, "--", "/usr/bin/python3", script)
+    task = talk.send("tool close_issue")
+    wait_until(lambda: "close_issue" in str(talk.call(approvals.list_)), "the approval request")
+    both.server.must("approvals", "approve", "--agent", "equipped", "--yes")
+    assert "closed with a token" in talk.wait(task)["text"]
+    assert "TRACKER_TOKEN" not in talk.sh("env")
 
 
 def test_conversations_run_side_by_side_and_the_tasks_of_one_in_order(both):

@@ -27,7 +27,7 @@ _MODULE: Final = Path(in_jail.__file__).with_name("akshi_agent.py")
 _ACP_CLIENT: Final = [
     _MODULE.with_name("acp") / f"akshi_{name}.py"
     for name in (
-        *("acp", "parts", "refusals", "settings", "steps"),
+        *("acp", "mcp", "parts", "refusals", "settings", "steps"),
         *("patch", "git", "snapshot", "branch"),
     )
 ]

@@ -79,7 +79,6 @@ def add(setup: ServerSetup, new: NewServer, read_recipe: Callable[[], Recipe]) -
     edit = ConfigEdit(setup.config_path)
     edit.check()
     agent = _agent(edit, new.agent)
-    _warn_of_coding_agent(edit, agent, setup.dialog)
     _take_old(edit, agent, new, setup.dialog)
     recipe = read_recipe()
     with ExitStack() as undo:
@@ -109,7 +108,6 @@ def give(setup: ServerSetup, agent: str, name: str, other: str) -> None:
     """Copy a server from `agent` to `other`, with the same access and tools but separate data."""
     edit = ConfigEdit(setup.config_path)
     table = edit.get(_known_key_path(edit, agent, name))
-    _warn_of_coding_agent(edit, other, setup.dialog)
     if _key_path_of(edit, other, name) is not None:
         raise UsageError(f"agent {other} already has a server {name}")
     prefix = _secret_prefix(agent, name)
@@ -439,14 +437,6 @@ def _users_of_tools(edit: ConfigEdit) -> list[str]:
 def _has_own_tools(agent: Mapping[str, Any]) -> bool:
     """Return whether `agent` is a coding agent that has no MCP servers configured."""
     return agent.get("protocol") == "acp" and not agent.get("mcp_servers")
-
-
-def _warn_of_coding_agent(edit: ConfigEdit, name: str, dialog: Dialog) -> None:
-    if _has_own_tools(edit.get(edit.agent(name))):
-        dialog.note(
-            f"{name} is a coding agent: it only gets these tools if its own settings list them",
-            hint="akshi-node agents add assistant",
-        )
 
 
 def _agent(edit: ConfigEdit, named: str | None) -> str:

@@ -9,6 +9,7 @@
 This module only translates. The gate authorizes each call under the current rules.
 """
 
+import json
 from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
 from dataclasses import replace
@@ -23,13 +24,19 @@ from sandbox.formats.a2a.card import CARD_PATHS
 from sandbox.models.openai import written_models
 from sandbox.models.traits import ModelTraits
 from sandbox.rules.endpoint import Url
+from sandbox.runtimes.native.in_jail.acp.akshi_mcp import url_hash
 from sandbox.runtimes.native.loopback.calls import HostCalls, json_response, refusal, web
 from sandbox.runtimes.native.loopback.last_prompt import LastPrompt
 from sandbox.runtimes.native.loopback.models import ask_model
 from sandbox.runtimes.native.loopback.peers import ask_peer, card_of
 from sandbox.runtimes.native.loopback.server import BODY_BYTES_MAX, WebRequest, WebResponse
 from sandbox.runtimes.native.loopback.tasks import HOST
-from sandbox.runtimes.native.loopback.tools import serve_tools, tools_of_node, tools_of_server
+from sandbox.runtimes.native.loopback.tools import (
+    serve_tools,
+    serve_tools_with_progress,
+    tools_of_node,
+    tools_of_server,
+)
 
 _NODE: Final = f"http://{HOST}"
 # These environment variables give model access to clients that do not trust the node's CA.
@@ -71,6 +78,11 @@ class Endpoints:
         listed = [rule.port for rule in agent.endpoints] + [url.port for url in urls.values()]
         self.ports = tuple(sorted({*_PORTS, *listed}))
         self.environment = {"AKSHI_MCP_URL": f"{_NODE}/mcp", "AKSHI_A2A_URL": f"{_NODE}/a2a"}
+        self._serve_tools = serve_tools
+        if agent.protocol == "acp":
+            self._serve_tools = serve_tools_with_progress
+            hashes = {server.name: url_hash(server.url or "") for server in agent.mcp_servers}
+            self.environment["AKSHI_MCP_SERVERS"] = json.dumps(hashes)
         for host in self._model_hosts:
             self.environment |= MODEL_HOSTS[host]
 
@@ -90,7 +102,7 @@ class Endpoints:
             if len(request.body) > BODY_BYTES_MAX:
                 raise MalformedInput(f"the request exceeds {BODY_BYTES_MAX} bytes")
             if server := self._servers.get(request.url.removesuffix("/")):
-                return await serve_tools(request, tools_of_server(server, calls))
+                return await self._serve_tools(request, tools_of_server(server, calls))
             return await web(request, calls, is_index=self._is_index(request))
         except MalformedInput as malformed:
             return refusal(Fault(FaultCode.INVALID, malformed.why))
@@ -112,9 +124,11 @@ class Endpoints:
         path = reduce(str.removesuffix, (*CARD_PATHS, "/"), request.path)
         match unquote(path).split("/")[1:]:
             case ["mcp"]:
-                return await serve_tools(request, tools_of_node(self._agent.capabilities, calls))
+                return await self._serve_tools(
+                    request, tools_of_node(self._agent.capabilities, calls)
+                )
             case ["mcp", server]:
-                return await serve_tools(request, tools_of_server(server, calls))
+                return await self._serve_tools(request, tools_of_server(server, calls))
             case ["a2a", node, agent] if request.method == "POST":
                 return await ask_peer(request, calls, f"{node}/{agent}")
             case ["a2a", node, agent]:

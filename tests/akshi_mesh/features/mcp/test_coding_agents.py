@@ -1,7 +1,5 @@
 """A coding agent uses its own tools, so it gets a server only by its name."""
 
-from types import SimpleNamespace
-
 import pytest
 
 from akshi_mesh.config.edit import ConfigEdit
@@ -26,11 +24,6 @@ def test_it_is_no_choice_for_a_new_server(edit_of):
     assert steps.needs_assistant(edit_of(CODER), None)
 
 
-def test_an_owner_who_names_it_is_warned_unless_it_has_a_server(edit_of):
-    edit, notes = edit_of(CODER + ASSISTANT), []
-    dialog = SimpleNamespace(note=lambda text, hint: notes.append(text))
-    assert steps._agent(edit, "coder") == "coder"
-    for name in ("coder", "assistant"):
-        steps._warn_of_coding_agent(edit, name, dialog)
-    steps._warn_of_coding_agent(edit_of(CODER + SERVER), "coder", dialog)
-    assert [note.partition(":")[0] for note in notes] == ["coder is a coding agent"]
+def test_it_is_chosen_by_name_or_if_it_already_has_a_server(edit_of):
+    assert steps._agent(edit_of(CODER + ASSISTANT), "coder") == "coder"
+    assert not steps.needs_assistant(edit_of(CODER + SERVER), None)

@@ -281,3 +281,26 @@ def test_any_message_gets_an_answer(params: object) -> None:
             nursery.cancel_scope.cancel()
 
     trio.run(ask)
+
+
+@pytest.mark.parametrize("is_coding", [True, False])
+async def test_only_a_coding_agent_gets_progress_during_a_slow_call(autojump_clock, is_coding):
+    async def slow_call(*_):
+        await trio.sleep(125)
+        return '{"content": []}'
+
+    settings = {"protocol": "acp", "workspace": "/srv/shop"} if is_coding else {}
+    endpoints = Endpoints(spec(mcp_servers=(SERVER,), tier=2, command=("a",), **settings), list)
+    assert "tools.example.org" not in str(endpoints.environment)
+    params = {"name": "read", "_meta": {"progressToken": 0}}
+    body = json.dumps({"jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": params})
+    accept = (("accept", "application/json, text/event-stream"),)
+    request = WebRequest("http", "akshi.internal", 80, "POST", "/mcp/files", accept, body.encode())
+    response = await endpoints.respond(request, AsyncMock(call=slow_call))
+    assert bool(response.events) == is_coding
+    if is_coding:
+        send = AsyncMock()
+        await send_stream(response.events, begin=AsyncMock(), send=send, sign=b"")
+        *notes, last = (json.loads(call.args[0].split(b"data:")[1]) for call in send.call_args_list)
+        assert [note["params"]["progress"] for note in notes] == list(range(1, 13))
+        assert last["result"] == {"content": []}

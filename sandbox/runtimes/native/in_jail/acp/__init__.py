@@ -7,9 +7,10 @@ at `akshi_acp.py`. Spec: docs/spec/acp.md.
     akshi_parts.py     converts between A2A parts and ACP content blocks
     akshi_steps.py     reports the agent's tool calls as task steps
     akshi_settings.py  writes the model's limits into the agent's configuration files
+    akshi_mcp.py       connects the agent to its MCP servers
     akshi_refusals.py  finds out why a model request failed
     akshi_snapshot.py  turns the working tree into commits
     akshi_patch.py     builds changes.patch
     akshi_branch.py    records each turn, and serves `task checkout` and `task push`
-    akshi_git.py       runs git and handles bundles; the only module also used outside the jail
+    akshi_git.py       runs git and handles bundles; also used outside the jail
 """

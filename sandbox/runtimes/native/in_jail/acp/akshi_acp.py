@@ -29,6 +29,7 @@ from typing import Any
 from akshi_agent import RefusedByNode, Task, serve
 from akshi_branch import TURNS, answer_request, record_turn, take_news
 from akshi_git import KEY, GitFailed
+from akshi_mcp import servers_to_connect, session_entries, settings_texts, with_long_timeouts
 from akshi_parts import Json, answer_parts, bundle_in, git_parts, prompt_blocks
 from akshi_patch import NoPatch, make_patch
 from akshi_refusals import RefusalWatch
@@ -58,8 +59,9 @@ _NO_IMAGES = (
     "The model does not accept images, so the agent gets only the file. If it does accept them, "
     "set `images = true` in its route."
 )
-# Without this capability, Codex includes its warnings in the answer.
-_CLIENT_CAPABILITIES: Json = {"session": {"notices": {}}}
+# Without `notices`, Codex includes its warnings in the answer. Without `terminal_output`, Claude
+# reports no exit codes.
+_CLIENT_CAPABILITIES: Json = {"session": {"notices": {}}, "_meta": {"terminal_output": True}}
 _RESUMED = (
     "Your work on the next message was interrupted, and the commands that were running were killed."
     " The files are as you left them. Check what is done, and finish the rest."
@@ -223,9 +225,11 @@ class _Session:
                 _copy(self._source / "home", self._home)
             self._own.mkdir(exist_ok=True)
         self._settings.write()
-        agent = _AgentProcess(self._argv)
+        settings = settings_texts(self._argv, self._source / "home", self._home, self._project)
+        servers = servers_to_connect(settings)
+        agent = _AgentProcess(*with_long_timeouts(self._argv, servers))
         try:
-            remembers = self._open(agent)
+            remembers = self._open(agent, servers)
         except AgentFailed:
             agent.end()
             raise
@@ -240,7 +244,7 @@ class _Session:
         end = f"\n\n{_NEW_CLONE}" if is_new else ""
         return agent, transcript and f"The conversation so far:\n\n{transcript[-chars_max:]}{end}"
 
-    def _open(self, agent: _AgentProcess) -> bool:
+    def _open(self, agent: _AgentProcess, servers: dict[str, str]) -> bool:
         """Resume the stored session and return True, or start a new one and return False."""
         # We offer no file or terminal access, because the agent has its own in the same jail.
         hello = agent.call(
@@ -254,7 +258,9 @@ class _Session:
         self._takes = _table(capabilities, "promptCapabilities")
         # Qwen Code silently drops links to files outside the project.
         self._takes["links"] = _text(_table(hello, "agentInfo"), "name") != "qwen-code"
-        where = {"cwd": str(self._project), "mcpServers": []}
+        has_http = bool(_table(capabilities, "mcpCapabilities").get("http"))
+        entries = session_entries(servers, has_http=has_http)
+        where = {"cwd": str(self._project), "mcpServers": entries}
         stored = self._own / "session"
         methods = {
             "session/resume": _table(capabilities, "sessionCapabilities").get("resume") is not None,
@@ -283,11 +289,11 @@ class _Session:
 class _AgentProcess:
     """The agent's process, spoken to in newline-delimited JSON-RPC over stdin and stdout."""
 
-    def __init__(self, argv: tuple[str, ...]) -> None:
+    def __init__(self, argv: tuple[str, ...], environment: dict[str, str]) -> None:
         pipe = subprocess.PIPE
         try:
             self._process = subprocess.Popen(
-                argv, stdin=pipe, stdout=pipe, stderr=pipe, start_new_session=True
+                argv, env=environment, stdin=pipe, stdout=pipe, stderr=pipe, start_new_session=True
             )
         except OSError as failure:
             raise AgentFailed(f"could not start the agent: {failure}") from None

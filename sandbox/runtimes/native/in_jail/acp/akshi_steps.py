@@ -31,6 +31,7 @@ _OUTPUTS = (
     ("rawOutput", "aggregated_output"),
     ("rawOutput", "formatted_output"),
     ("rawOutput", "error"),
+    ("_meta", "terminal_output", "data"),
     ("rawOutput",),
 )
 
@@ -52,7 +53,12 @@ class StepReporter:
             reported = {}
             self._calls[name] = {}
         call = self._calls.setdefault(name, {})
+        # Claude sends a command's output and its exit code in the `_meta` of different updates.
+        metas = [meta for meta in (call.get("_meta"), update.get("_meta")) if type(meta) is dict]
+        output = "".join(_text_at(meta, "terminal_output", "data") for meta in metas)
         call.update({key: value for key, value in update.items() if value is not None})
+        call["_meta"] = {key: value for meta in metas for key, value in meta.items()}
+        call["_meta"]["terminal_output"] = {"data": output[-TEXT_CHARS_MAX:]}
         step = step_of(call)
         if step != reported:
             with suppress(RefusedByNode):
