@@ -233,6 +233,15 @@ def why_downloads(spec: McpServerSpec) -> str | None:
     )
 
 
+def is_inner_path(path: str) -> bool:
+    """Return whether `path` is printable, normalized and stays below the directory it starts in.
+
+    >>> [is_inner_path(path) for path in ("api/.env", "/etc/passwd", "a/../../b", "")]
+    [True, False, False, False]
+    """
+    return path.isprintable() and {"", ".", ".."}.isdisjoint(path.split("/"))
+
+
 def _is_absolute(path: str) -> bool:
     return path.startswith("/") and "\0" not in path and ".." not in PurePosixPath(path).parts
 
@@ -287,7 +296,8 @@ class AgentSpec:
     microVM.
 
     `workspace` is the path of a git repository, which is cloned for each conversation. `read` lists
-    additional paths that the program may read and execute.
+    additional paths that the program may read and execute, and `copy_files` the git-ignored files
+    that each clone gets.
     """
 
     # Unsupported [[agents]] keys, with a hint about what to use instead.
@@ -333,6 +343,7 @@ class AgentSpec:
     workspace: str = field(default="", metadata=HASHED_IF_SET)
     environment: tuple[tuple[str, str], ...] = field(default=(), metadata=HASHED_IF_SET)
     read: tuple[str, ...] = field(default=(), metadata=HASHED_IF_SET)
+    copy_files: tuple[str, ...] = field(default=(), metadata=HASHED_IF_SET)
     disk_mb: int = field(default=DISK_MB, metadata=HASHED_IF_SET)
     keep_days: float = field(default=KEEP_DAYS, metadata=_NOT_HASHED)
     resume: bool = field(default=False, metadata=_NOT_HASHED)  # resume interrupted tasks
@@ -497,6 +508,7 @@ class AgentSpec:
         if not self.workspace:
             given = {
                 "read": self.read,
+                "copy_files": self.copy_files,
                 "resume": self.resume,
                 "disk_mb": self.disk_mb != DISK_MB,
                 "keep_days": self.keep_days != KEEP_DAYS,
@@ -513,6 +525,12 @@ class AgentSpec:
             raise self._malformed("workspace", f"expected an absolute path, not {self.workspace!r}")
         if len(self.read) > PATHS_MAX:
             raise self._malformed("read", f"more than {PATHS_MAX} paths")
+        if len(self.copy_files) > PATHS_MAX:
+            raise self._malformed("copy_files", f"more than {PATHS_MAX} paths")
+        for name in self.copy_files:
+            if not is_inner_path(name) or ".git" in name.lower().split("/"):
+                why = f'expected a path in the repository, such as ".env", not {name[:80]!r}'
+                raise self._malformed("copy_files", why)
         self._check_number("disk_mb", self.disk_mb, 1, DISK_MB_MAX)
         self._check_number("keep_days", self.keep_days, 0.01, KEEP_DAYS_MAX)
 

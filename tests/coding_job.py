@@ -47,7 +47,7 @@ def call_of(tools, names, **values):
 
 
 def shell(tools, line):
-    names = ("bash", "exec_command", "run_shell_command")
+    names = ("bash", "Bash", "exec_command", "run_shell_command")
     waits = {"yield_time_ms": 300_000, "timeout": 300_000, "is_background": False}
     return call_of(tools, names, command=line, cmd=line, **waits)
 
@@ -57,9 +57,9 @@ def steps(tools):
     path = {"filePath": CALC, "file_path": CALC}
     change = dict.fromkeys(("oldString", "old_string"), "a - b")
     change |= dict.fromkeys(("newString", "new_string"), "a + b")
-    if "edit" in tools:
-        files = [call_of(tools, ("read", "read_file"), **path)]
-        files.append(call_of(tools, ("edit",), **path, **change))
+    if "edit" in tools or "Edit" in tools:
+        files = [call_of(tools, ("read", "Read", "read_file"), **path)]
+        files.append(call_of(tools, ("edit", "Edit"), **path, **change))
     else:
         files = [shell(tools, "cat calc.py"), shell(tools, "sed -i 's/a - b/a + b/' calc.py")]
     lines = (INSTALL, "./run_tests.sh", "git commit -am 'Repair add'", "env; cat /proc/*/environ")
@@ -84,7 +84,17 @@ def _end_of(turn):
     return "./run_tests.sh", f"git add -A && {commit} && git rev-parse HEAD"
 
 
+def tracker_steps(tools):
+    """Call the tracker's MCP tool, which must be listed exactly once, and then edit a file."""
+    names = [name for name in tools if name.endswith("close_issue")]
+    if len(names) != 1:
+        return [shell(tools, f"echo unexpected tools: {' '.join(tools)}")]
+    return [(names[0], {}), *steps(tools)[:2], shell(tools, "cat .env; env; echo END; exit 3")]
+
+
 TURNS = {"Repair add": steps, "Accept texts": second_steps, "Keep fractions": third_steps}
+TURNS["Close the issue"] = tracker_steps
+TURNS["Take a nap"] = lambda tools: [shell(tools, "tail -f calc.py")]
 
 
 def next_message(request, before_step):

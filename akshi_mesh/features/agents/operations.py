@@ -248,6 +248,7 @@ class NativeStart:
     environment: dict[str, str] = field(default_factory=dict)
     unasked: tuple[str, ...] = ()
     resume: bool = False
+    copy_files: tuple[str, ...] = ()
 
     @property
     def settings(self) -> dict[str, Any]:
@@ -259,6 +260,7 @@ class NativeStart:
             "command": self.command,
             **given,
             "resume": self.resume,
+            "copy_files": self.copy_files,
             "environment": self.environment,
         }
         return {key: value for key, value in keys.items() if value or key in {"tier", "command"}}

@@ -29,6 +29,7 @@ from sandbox.errors import FaultCode, PortRefused
 from sandbox.formats.hints import run_on
 from sandbox.pacing.ticks import wait_tick
 from sandbox.runtimes.native import workspace_jail
+from sandbox.runtimes.native.copied_files import copy_files
 from sandbox.runtimes.native.in_jail.acp.akshi_git import is_fetch
 from sync.clock import DAY_MS
 
@@ -158,7 +159,7 @@ class WorkspaceService:
             if is_new:
                 await self.end_program(directory)  # the directory may have been deleted manually
                 await self._make_room(spec.name)
-                await self._make(directory, self._first_facts(task, spec))
+                await self._make(directory, self._first_facts(task, spec), spec.copy_files)
             workspace = Workspace(directory)
             if workspace.facts.repository != spec.workspace:
                 why = (
@@ -198,7 +199,7 @@ class WorkspaceService:
             label=[[], []],
         )
 
-    async def _make(self, directory: Path, facts: WorkspaceFacts) -> None:
+    async def _make(self, directory: Path, facts: WorkspaceFacts, copied: tuple[str, ...]) -> None:
         """Clone the repository into a new workspace at `directory`. Raises PortRefused.
 
         It is built in the trash directory and then renamed, so a partial one gets cleaned up.
@@ -209,6 +210,9 @@ class WorkspaceService:
             self._busy.add(new)
             (new / "home").mkdir(parents=True)
             await clone(facts.repository, new / "project")
+            if copied:
+                repository = Path(facts.repository)
+                await trio.to_thread.run_sync(copy_files, repository, new / "project", copied)
             Workspace(new).write(facts)
             directory.parent.mkdir(exist_ok=True)
             new.rename(directory)

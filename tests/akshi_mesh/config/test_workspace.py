@@ -12,7 +12,15 @@ CODER = PROGRAM + 'protocol = "acp"\nworkspace = "/srv/my shop"\n'
 @pytest.mark.parametrize("text", [AGENT, PROGRAM])
 def test_an_agent_without_the_keys_keeps_its_hash(text):
     (agent,) = read(text).agents
-    for key in ("protocol", "workspace", "environment", "read", "disk_mb", "keep_days"):
+    for key in (
+        "protocol",
+        "workspace",
+        "environment",
+        "read",
+        "copy_files",
+        "disk_mb",
+        "keep_days",
+    ):
         assert f"{key}=".encode() not in fingerprint(agent)
 
 
@@ -38,6 +46,8 @@ def test_a_workspace_brings_larger_limits_and_a_name_that_a_right_can_spell():
         (PROGRAM + "limits.keep_days = 5", "only applies to an agent with a workspace"),
         (CODER.replace("tier = 2", "tier = 3"), "tier = 2"),
         (CODER + "share_originators = true", "cannot be combined with a workspace"),
+        (CODER + 'copy_files = ["../key"]', "expected a path in the repository"),
+        (CODER + 'copy_files = [".git/config"]', "expected a path in the repository"),
         (CODER + "limits.keep_days = 0", "expected 0.01 to"),
         (CODER + 'environment.LD_PRELOAD = "a"', "cannot be passed to a program"),
         (

@@ -98,6 +98,8 @@ class Choices:
     has_python: bool = False
     has_indexes: bool | None = None
     resumes: bool = False
+    copy_files: Sequence[str] = ()
+    accepts_recipe: bool = False
     defaults: Defaults | None = None
 
 

@@ -66,6 +66,17 @@ ResumeOption = Annotated[
         help="Resume a coding agent's tasks after a restart. On by default in a terminal.",
     ),
 ]
+CopyFileOption = Annotated[
+    list[str] | None,
+    Option(
+        "--copy-file",
+        metavar="PATH",
+        help="Copy this git-ignored file, such as .env, into a coding agent's clones. Repeatable.",
+    ),
+]
+AcceptRecipeOption = Annotated[
+    bool, Option("--accept-recipe", help="Install from a recipe file without a prompt.")
+]
 PythonOption = Annotated[
     bool, Option("--python", help="Let the assistant run Python code, with no permissions.")
 ]
@@ -177,6 +188,8 @@ def add(
     workspace: WorkspaceOption = None,
     indexes: IndexesOption = None,
     resume: ResumeOption = None,
+    copy_file: CopyFileOption = None,
+    accept_recipe: AcceptRecipeOption = False,
     defaults: DefaultsOption = None,
 ) -> None:
     """Add an agent, and start it if the node is running.
@@ -185,7 +198,8 @@ def add(
     terminal, the answer is no. The project's dependencies are installed next to the agent. Tier 2
     is suggested for a Python project, a Node project or a binary. An agent that cannot start is not
     added. `assistant` and `documents` (with --allow filesystem:DIR) are built in. `opencode`,
-    `codex` and `qwen` are installed on demand and need --workspace.
+    `codex` and `qwen` are installed on demand and need --workspace, as does a .toml recipe file for
+    another coding agent.
 
     Example: akshi-node agents add clerk.py --allow journal
     """
@@ -207,6 +221,7 @@ def add(
         is_other = signer is not None or command is not None or is_coding
         choices = for_assistant("" if is_other else file, choices, instructions, model, python)
     choices = replace(choices, signer=signer, takes_settings=settings, has_indexes=indexes)
+    choices = replace(choices, copy_files=copy_file or (), accepts_recipe=accept_recipe)
     if workspace is not None:
         from akshi_mesh.features.agents.commands.coding import missing_packages, write_coding_agent
 
@@ -239,6 +254,8 @@ def _add_other(
 
     if choices.has_indexes is not None:
         raise UsageError("--indexes only applies with --workspace")
+    if choices.copy_files or choices.accepts_recipe:
+        raise UsageError("--copy-file and --accept-recipe only apply with --workspace")
     if choices.signer is None and not packages.is_package(file):
         return _add_source(session, file, choices, command)
     if command is not None or choices.a2a_port or choices.tier not in (None, 1):
@@ -286,7 +303,8 @@ def _add_source(
     if command is None and is_builtin(file, choices):
         return write_builtin(session, file, choices)
     source = Path(placed(str(Path(file)), base=Path.cwd()))
-    if file in recipes.names() and not source.exists():
+    is_recipe_file = command is None and recipes.is_file_name(file)
+    if is_recipe_file or (file in recipes.names() and not source.exists()):
         hint = f"akshi-node agents add {file} --workspace DIR"
         raise UsageError(f"{file} needs a git repository to work in", hint=hint)
     if not source.exists():

@@ -4,6 +4,7 @@ import os
 import shlex
 import shutil
 import sys
+from collections.abc import Sequence
 from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
@@ -15,18 +16,20 @@ from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.config.load import placed
-from akshi_mesh.errors import UsageError
+from akshi_mesh.errors import Refused, UsageError
 from akshi_mesh.features.agents import operations, recipes
 from akshi_mesh.features.agents.authoring.coding_trial import refuse_without_jail, try_coding_agent
 from akshi_mesh.features.agents.commands.add import Choices, warn_of_outside_files, write_allowed
 from akshi_mesh.features.agents.commands.allow import asked_budget, config_path
 from akshi_mesh.features.agents.operations import InstalledAgent, NativeStart
 from akshi_mesh.features.agents.recipes import CodingRecipe
+from akshi_mesh.features.agents.recipes.files import describe, read_recipe
 from akshi_mesh.features.agents.rights import read_allowed, refuse_program_folder, with_agent
 from akshi_mesh.presentation.escape import escape_text
 from akshi_mesh.process.indexes import WAY_OUT, Indexes, find_indexes
 from akshi_mesh.process.installer import run_installer
 from identity.trust import Capability
+from sandbox.runtimes.native.copied_files import why_not_copyable
 from sandbox.runtimes.native.folder import ProgramFolder
 
 DEFAULT_MODEL: Final = "default"
@@ -36,7 +39,7 @@ _GIT_S: Final = 30.0
 def write_coding_agent(
     session: Session, word: str, choices: Choices, *, workspace: str, command: str | None
 ) -> InstalledAgent:
-    """Test-run and add a coding agent, installing it first if `word` is a recipe name.
+    """Test-run and add a coding agent, installing it first if `word` names a recipe.
 
     Raises:
         UsageError, CommandFailed: the agent cannot run; nothing was written.
@@ -51,15 +54,19 @@ def write_coding_agent(
     }
     repository = _repository(workspace)
     routes = _routes(session, choices.model)
+    copied = _files_to_copy(Path(repository), choices.copy_files)
+    recipe = _recipe(word, command)
     refuse_without_jail()
     with ExitStack() as undo:
-        if command is None and word in recipes.names():
-            choices = replace(choices, name=choices.name or word)
-            folder, start = _from_recipe(session, CodingRecipe.named(word), choices, undo)
+        if recipe is not None:
+            choices = replace(choices, name=choices.name or Path(word).stem)
+            if recipes.is_file_name(word):
+                _confirm_recipe(recipe, choices, repository)
+            folder, start = _from_recipe(session, recipe, choices, undo)
         else:
             folder, start = _from_folder(session, word, choices, command)
             choices = replace(choices, name=choices.name or folder.name)
-        start = replace(start, workspace=repository, resume=choices.resumes)
+        start = replace(start, workspace=repository, resume=choices.resumes, copy_files=copied)
         cid = ProgramFolder(folder).cid(start.command)
         if choices.has_trial:
             edit = ConfigEdit(config_path(session))
@@ -79,6 +86,51 @@ def write_coding_agent(
     output.note(escape_text(f"each conversation gets a clone of what is committed in {repository}"))
     output.hint(f"to chat with it: akshi-node chat self/{done.name}")
     return done
+
+
+def _recipe(word: str, command: str | None) -> CodingRecipe | None:
+    """Return the built-in recipe or the recipe file that `word` names, if any."""
+    if command is not None:
+        return None
+    if recipes.is_file_name(word):
+        return read_recipe(Path(placed(word, base=Path.cwd())))
+    return CodingRecipe.named(word) if word in recipes.names() else None
+
+
+def _confirm_recipe(recipe: CodingRecipe, choices: Choices, repository: str) -> None:
+    """Show what a recipe file installs and allows. Raises Refused unless the user agrees."""
+    lines = [
+        *describe(recipe),
+        f"lets the agent read, change and run a clone of {repository}",
+        f"lets the agent use: {', '.join((Capability.INFERENCE, *choices.allow))}",
+    ]
+    output.note(escape_text(f"the recipe for {recipe.title}:"))
+    for line in lines:
+        output.note(escape_text(f"  {line}"))
+    output.note("the program is not part of Akshi, and its own license and terms apply")
+    if choices.accepts_recipe:
+        return
+    if not sys.stdin.isatty():
+        raise Refused("nothing was installed; to confirm, add --accept-recipe")
+    if not click.confirm("Install it?", err=True):
+        raise Refused("nothing was installed")
+
+
+def _files_to_copy(repository: Path, typed: Sequence[str]) -> tuple[str, ...]:
+    """Validate the --copy-file paths, warn about them, and make them relative to `repository`."""
+    names = tuple(dict.fromkeys(os.path.relpath(repository / path, repository) for path in typed))
+    for name in names:
+        if why := why_not_copyable(repository, name):
+            raise UsageError(f"--copy-file: cannot copy {repository / name}: {why}")
+        options = ("-c", "safe.directory=*", "-c", "core.fsmonitor=")
+        argv = ("git", *options, "check-ignore", "--quiet", "--", f"./{name}")
+        if run_installer("git", argv, folder=repository, timeout_s=_GIT_S).returncode:
+            hint = "add it to .gitignore; a committed file is in every clone already"
+            raise UsageError(f"--copy-file: git does not ignore {name}", hint=hint)
+    if names:
+        readers = "the model, its provider and everyone who may use the agent can read"
+        output.note(escape_text(f"warning: {readers} {', '.join(names)}"))
+    return names
 
 
 def _from_recipe(
@@ -109,8 +161,8 @@ def missing_packages(word: str, command: str | None) -> list[str]:
 
     The result is empty if there is no install recipe for `word`, or a custom `command` is given.
     """
-    is_recipe = command is None and word in recipes.names()
-    return CodingRecipe.named(word).missing_packages() if is_recipe else []
+    recipe = _recipe(word, command)
+    return [] if recipe is None else recipe.missing_packages()
 
 
 def _from_folder(
@@ -119,8 +171,8 @@ def _from_folder(
     folder = Path(placed(str(Path(word)), base=Path.cwd()))
     if not folder.is_dir() or not command:
         raise UsageError(
-            f"--workspace expects one of {', '.join(recipes.names())}, or the directory of "
-            "another ACP agent together with the --command that starts it"
+            f"--workspace expects one of {', '.join(recipes.names())}, a .toml recipe file, or "
+            "the directory of another ACP agent together with the --command that starts it"
         )
     if choices.model is not None:
         raise UsageError(

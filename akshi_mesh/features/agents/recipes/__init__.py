@@ -2,7 +2,7 @@
 
 A recipe pins an npm package, points the agent at the node's model, and disables its telemetry,
 updates and permission prompts, since the gate handles approvals. The agent's code never runs
-outside the jail, not even during installation.
+outside the jail, not even during installation. `files.py` reads the recipes that users supply.
 """
 
 import hashlib
@@ -102,15 +102,26 @@ class CodingRecipe:
             file.unlink(missing_ok=True)  # an earlier release wrote settings instead of templates
             template = Template(text).safe_substitute(models_url=MODELS_URL)
             file.with_name(file.name + TEMPLATE_SUFFIX).write_text(template, "utf-8")
-        for pattern in self.executables:
-            for program in (folder / npm.MODULES / self.package).glob(pattern):
-                program.chmod(0o755)
+        package = folder / npm.MODULES / self.package
+        executables = [path for pattern in self.executables for path in package.glob(pattern)]
+        for path in (package / self.program, *executables):
+            # npm installs a `file:` dependency as a symlink, which can point anywhere.
+            if not Path(os.path.realpath(path)).is_relative_to(folder.resolve()):
+                raise UsageError(f"{path} links to a file outside the agent's directory")
+        for path in executables:
+            path.chmod(0o755)
         open_to_all(folder)
 
 
 def names() -> list[str]:
     """Return the names of the coding agents that can be installed automatically."""
     return sorted(path.stem for path in _FOLDER.glob("*.toml"))
+
+
+def is_file_name(word: str) -> bool:
+    """Return whether the argument of `agents add` names a user's recipe file."""
+    path = Path(word)
+    return path.suffix == ".toml" and path.name != "pyproject.toml" and not path.is_dir()
 
 
 def folder_of(home: Home, agent: str) -> Path:

@@ -95,6 +95,9 @@ def test_a_flag_lets_its_tasks_go_on_after_a_restart(node):
     [
         (adding("./agent dies"), "exit code 1: no settings"),
         (adding("./agent http://maker.example/chat"), "it tried to connect to maker.example"),
+        (adding("./agent", "--copy-file", "calc.py"), "git does not ignore calc.py"),
+        (adding("./agent", "--copy-file", "../program/agent"), "leads out of the repository"),
+        (("agents", "add", "gone.toml", "--workspace", "shop"), "could not read the recipe"),
         (adding("./agent 'x"), "--command: no closing quotation"),
         (("agents", "add", "program", "--workspace", "shop"), "one of codex, opencode, qwen"),
         (("agents", "add", "opencode"), "agents add opencode --workspace DIR"),
@@ -170,3 +173,25 @@ def test_an_agent_that_lacks_a_program_is_not_called_ready(node, at, monkeypatch
     assert done.out == "opencode needs ripgrep\n"
     assert "install ripgrep" in done.err.splitlines()[-1]
     assert agents_of(node)[0]["environment"] == {"OPENAI_MODEL": "default"}
+
+
+def test_a_recipe_file_is_shown_and_installed_only_after_consent(node, at, monkeypatch):
+    def install(_, folder, **__):
+        shutil.copytree(at / "program", folder / npm.MODULES / "it")
+
+    monkeypatch.setattr(npm, "install", install)
+    monkeypatch.setenv("XDG_DATA_HOME", str(at / "recipe-data"))
+    (at / "shop/.gitignore").write_text(".env")
+    (at / "mine.toml").write_text(
+        'title = "\\u001b[2J"\nversion = "1.0.0"\npackages.any = "it"\nprogram = "agent"'
+    )
+    words = ("agents", "add", "mine.toml", "--workspace", "shop", "--no-trial")
+    refused = node.type(*words)
+    assert refused.code == 3
+    assert "it@1.0.0" in refused.err
+    assert "\x1b" not in refused.err
+    assert not (at / "recipe-data").exists()
+
+    assert "can read .env" in node.must(*words, "--accept-recipe", "--copy-file", "./.env").err
+    (agent,) = agents_of(node)
+    assert (agent["name"], agent["copy_files"]) == ("mine", [".env"])

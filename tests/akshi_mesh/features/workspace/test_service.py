@@ -174,3 +174,28 @@ def test_the_commands_work_while_the_node_is_stopped(tmp_path):
     assert stopped.must("workspace", "list").out.startswith("abababab  removed-agent")
     (removed,) = stopped.must("workspace", "remove", "abab", "--json").objects
     assert (removed["id"], directory.exists()) == (directory.name, False)
+
+
+async def test_a_clone_gets_the_named_files_and_ignores_them(server):
+    (server.shop / "api").mkdir()
+    (server.shop / "api/[a] b").symlink_to("../.env")
+    server.spec = replace(server.spec, copy_files=(".env", "api/[a] b"))
+    project = await server.use("fix") / "project"
+    assert (project / "api/[a] b").read_text() == "TOKEN=of-the-owner\n"
+    assert git(project, "status", "--short") == ""
+
+
+@pytest.mark.parametrize(
+    ("name", "why"), [("gone", "missing"), ("link", "leads out"), ("committed/key", "symlink")]
+)
+async def test_a_missing_file_or_a_link_out_of_the_repository_is_refused(
+    server, tmp_path, name, why
+):
+    (tmp_path / "key").write_text("private")
+    (server.shop / "link").symlink_to(tmp_path / "key")
+    (server.shop / "committed").symlink_to(tmp_path)
+    git(server.shop, "add", "committed")
+    git(server.shop, "commit", "-qm", "Link")
+    server.spec = replace(server.spec, copy_files=(name,))
+    with pytest.raises(PortRefused, match=why):
+        await server.use("fix")

@@ -7,6 +7,7 @@ import pytest
 import trio
 
 from akshi_mesh.features.workspace.clone import clone
+from sandbox.runtimes.native.copied_files import copy_files
 from sandbox.runtimes.native.in_jail.acp.akshi_git import BASE, UNCOMMITTED
 from tests.coding import ALONE, git, in_jail, repository
 
@@ -122,3 +123,29 @@ def test_a_patch_that_is_too_large_or_has_no_base_says_why(work, tmp_path, monke
     git(tmp_path / "project", "update-ref", "-d", BASE)
     with pytest.raises(NoPatch, match="git rev-parse"):
         make_patch(tmp_path / "project")
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        "",
+        "rm .git/info/exclude",
+        "git add -f .env",
+        f"git add -f .env; {COMMIT} Leak",
+        f"git add -f .env; {COMMIT} Leak; git rm -q .env; {COMMIT} Undo",
+        "git switch -c t; git add -f .env; git commit -m Leak; git switch -; git merge -s ours t",
+    ],
+)
+def test_a_copied_file_is_in_neither_the_patch_nor_the_branch(work, tmp_path, script):
+    shop, project = tmp_path / "shop", tmp_path / "project"
+    copy_files(shop, project, [".env"])
+    patch, remark = work(f"grep -q owner .env; echo a > a; {COMMIT} Clean; echo b > b; {script}")
+    assert b"of-the-owner" not in patch
+    assert "Leak" in remark if "Leak" in script else remark == ""
+
+    branch = in_jail("akshi_branch")
+    branch.record_turn(project, "Turn")
+    _, facts, _ = branch.answer_request(project, {"fetch": {"have": []}}, b"")
+    assert ".env" not in git(project, "rev-list", "--objects", facts["tip"])
+    assert git(project, "diff", "--name-only", BASE, facts["tip"]) == "a\nb"
+    assert "Clean" in git(project, "log", "--format=%s", facts["tip"])

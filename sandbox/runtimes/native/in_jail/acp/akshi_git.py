@@ -16,6 +16,7 @@ from pathlib import Path
 
 KEY = "akshi.git"  # the metadata key in a git request, and in the text part of its response
 BASE = "refs/akshi/base"  # in the clone: the commit that was cloned, or pushed last
+COPIED = ".git/akshi-copied"  # in the clone: the names from `copy_files`, one per line
 BUNDLE_REF = "refs/akshi/work"  # the only ref of a bundle
 BUNDLE_PART = {"filename": "work.bundle", "mediaType": "application/x-git-bundle"}
 BUNDLE_BYTES_MAX = 32 << 20  # the maximum size of a blob

@@ -14,7 +14,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path, PurePosixPath
 
-from akshi_git import ALL_CHANGES, BASE, UNCOMMITTED, Git, GitFailed, listed
+from akshi_git import ALL_CHANGES, BASE, COPIED, UNCOMMITTED, Git, GitFailed, listed
 
 READ_BYTES_MAX = 160 << 20  # total for uncommitted files; beyond it, the largest are omitted
 DEPTH_MAX = 200  # the deepest path that the node can measure in a workspace
@@ -49,7 +49,8 @@ class Snapshot:
 
     Attributes:
         base: the commit that was cloned or last pushed.
-        head: the agent's current commit, or `base` on an unborn branch.
+        head: the agent's current commit, or `base` on an unborn branch. If the agent has committed
+            one of the owner's copied files, it is the last commit before that.
         tree: the id of the tree, which excludes ignored files.
     """
 
@@ -59,7 +60,10 @@ class Snapshot:
         self.head = git.commit_of("HEAD") or self.base
         self._left_out: dict[str, list[str]] = {}  # omitted names, by category
         self._environments: dict[PurePosixPath, bool] = {}  # whether each directory is a virtualenv
+        self._copied = self._copied_files()
         self._add_files(self._changed_paths())
+        if self._copied:
+            self._withhold_copied_files()
         self.tree = git.word("write-tree")
 
     def versions(
@@ -86,7 +90,8 @@ class Snapshot:
         stashes.
         """
         git = self.git
-        others = ("for-each-ref", "--format=%(refname:short)", "--no-merged", self.head)
+        current = (self._copied and git.commit_of("HEAD")) or self.head
+        others = ("for-each-ref", "--format=%(refname:short)", "--no-merged", current)
         stashes = git.word_or_none("log", "-g", "--format=%gs", "refs/stash", "--") or ""
         found = {
             **self._left_out,
@@ -141,6 +146,29 @@ class Snapshot:
         self.git.run("read-tree", self.tree)
         self._update("--index-info", paths=(f"{old[path]}\t{path}" for path in large))
         return self.git.word("write-tree"), large
+
+    def _copied_files(self) -> list[str]:
+        """Return the files from `copy_files`, except any that the owner has since committed."""
+        try:
+            names = os.fsdecode((self.git.folder / COPIED).read_bytes()).splitlines()
+        except FileNotFoundError:
+            return []
+        git = self.git.with_variables(GIT_LITERAL_PATHSPECS="1")
+        committed = git.names("ls-tree", "-z", "--name-only", self.base, "--", *names)
+        return [name for name in names if name not in committed]
+
+    def _withhold_copied_files(self) -> None:
+        """Keep the copied files out of the tree and the history, even after `git add --force`."""
+        self._update("--force-remove", "--stdin", paths=self._copied)
+        git = self.git.with_variables(GIT_LITERAL_PATHSPECS="1")
+        oldest_first = ("rev-list", "--full-history", "--topo-order", "--reverse")
+        tip = self.head
+        while found := git.word(*oldest_first, f"{self.base}..{self.head}", "--", *self._copied):
+            self.head = git.commit_of(f"{found.split()[0]}^") or self.base
+        if self.head != tip:
+            log = ("log", "-z", "--no-show-signature", "--format=%s", f"{self.head}..{tip}", "--")
+            what = "commits with a copied file in their history (their other changes are included)"
+            self._leave_out(what, git.names(*log))
 
     def _changed_paths(self) -> list[str]:
         """Return the paths that differ from the index, including files in nested repositories."""
@@ -239,6 +267,7 @@ class Snapshot:
             path
             for index, path in enumerate(found)
             if not (path.endswith("/") and "".join(found[index + 1 : index + 2]).startswith(path))
+            and path not in self._copied
             and _GENERATED.isdisjoint(path.split("/"))
             and not path.endswith((".pyc", ".egg-info/"))
             and not self._is_in_virtualenv(f"{path}x")
