@@ -155,11 +155,21 @@ def _create(home: Home, *, asks_passphrase: bool = False, network: str = "") -> 
     return key.did
 
 
-def whoami(session: Session) -> None:
+def whoami(
+    session: Session,
+    *,
+    as_hex: Annotated[
+        bool, Option("--hex", help="Print the public key in hex, for an iroh relay's allowlist.")
+    ] = False,
+) -> None:
     """Print the DID that identifies this node to its peers.
 
     Example: akshi-node whoami
     """
     session.require_home()
-    did = str(did_of(session.home))
-    session.answer({"did": did}, text=did)
+    did = did_of(session.home)
+    if as_hex:
+        key = did.public_key.hex()
+        session.answer({"did": str(did), "hex": key}, text=key)
+    else:
+        session.answer({"did": str(did)}, text=str(did))

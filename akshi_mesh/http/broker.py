@@ -17,16 +17,20 @@ _tls: Final = cache(node_tls)
 
 
 def broker_access(secrets: SecretsPort, url: BrokerUrl) -> BrokerAccess:
-    """Return the TLS, proxy and login settings for connecting to the message broker at `url`.
-
-    A stored secret is used as the login only if it is configured for that broker's origin.
-    """
+    """Return the TLS, proxy and login settings for connecting to the message broker at `url`."""
     try:
-        place = Url.parse(url.origin)
-        proxy = proxy_for(place)
+        proxy = proxy_for(Url.parse(url.origin))
         proxy_login = proxy.credentials() if proxy else None
-        logins = secrets.injections(SECRETS_USER, place, "GET")
     except (PortRefused, AuditUnavailable, MalformedInput) as failure:
         raise BrokerLost(str(failure), hint="akshi-node doctor") from failure
-    login = logins[0].value.removeprefix("Bearer ") if logins else ""
+    login = broker_login(secrets, url)
     return BrokerAccess(url, _tls, login, proxy.url if proxy else None, proxy_login)
+
+
+def broker_login(secrets: SecretsPort, url: BrokerUrl) -> str:
+    """Return the secret that is stored for the origin of a broker or iroh relay, or ""."""
+    try:
+        logins = secrets.injections(SECRETS_USER, Url.parse(url.origin), "GET")
+    except (PortRefused, AuditUnavailable, MalformedInput) as failure:
+        raise BrokerLost(str(failure), hint="akshi-node doctor") from failure
+    return logins[0].value.removeprefix("Bearer ") if logins else ""

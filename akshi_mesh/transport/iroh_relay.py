@@ -27,7 +27,8 @@ from akshi_mesh.transport.broker_url import BrokerUrl
 from akshi_mesh.transport.errors import BrokerLost, NoAddressAnswers
 from akshi_mesh.transport.iroh_gate import GateVerdict, IrohGate
 from akshi_mesh.transport.iroh_library import require_iroh
-from akshi_mesh.transport.iroh_side.frames import FRAME, IrohFrame, frame
+from akshi_mesh.transport.iroh_offline import dns_fingerprint, explain_offline
+from akshi_mesh.transport.iroh_side.frames import FRAME, IrohFrame, OfflineCause, frame
 from akshi_mesh.transport.limits import THROUGH, StrangerLogLimit
 from identity.keys import SigningKey
 from sandbox.errors import JailMissing
@@ -44,6 +45,7 @@ OPEN_S: Final = 8.0  # QUIC handshake timeout; a relay does not report absent pe
 DIALS_MAX: Final = 16  # concurrent dials; others wait
 STREAMS_MAX: Final = 128  # the process has 256 descriptors
 SILENT_S: Final = 60.0  # then the helper is restarted; it sends a heartbeat every 5 to 10 s
+OFFLINE_S: Final = 120.0  # an idle helper is replaced after this long without its relay
 END_S: Final = 0.5  # time for the helper to close its connections cleanly
 PAUSE_FIRST_S: Final = 0.5
 PAUSE_MAX_S: Final = 30.0
@@ -67,6 +69,7 @@ class IrohAccess:
         hidden: paths that the helper's jail must not expose.
         is_trusted, is_expected: see `IrohGate`.
         needs_jail: False if the owner lets the helper run when no jail is available.
+        token: returns the access token for a relay, or "". Raises BrokerLost.
     """
 
     key: SigningKey
@@ -74,6 +77,7 @@ class IrohAccess:
     is_trusted: Callable[[bytes], bool]
     is_expected: Callable[[bytes], bool]
     needs_jail: bool = True
+    token: Callable[[BrokerUrl], str] = lambda _url: ""
 
 
 class IrohStream(FastSocketStream):
@@ -136,6 +140,10 @@ class IrohRelay:
         self._dials = trio.Semaphore(DIALS_MAX)
         self._lines = StrangerLogLimit()
         self._last_words = b""
+        # The token and the DNS settings with which the current helper started.
+        self._token = ""
+        self._dns = b""
+        self._offline_deadline = 0.0
 
     async def run(self) -> None:
         """Run the helper process, restarting it with backoff, until `stop` is called."""
@@ -146,7 +154,8 @@ class IrohRelay:
                 began = trio.current_time()
                 try:
                     await trio.to_thread.run_sync(require_iroh)
-                    self._fail(await self._serve(), hint=_AGAIN)
+                    if why := await self._serve():
+                        self._fail(why, hint=_AGAIN)
                 except BrokerLost as lost:
                     self._fail(str(lost), hint=lost.hint)
                 except JailMissing as missing:
@@ -186,9 +195,12 @@ class IrohRelay:
 
     # --- the process ------------------------------------------------------------------------------
 
-    async def _serve(self) -> str:
-        """Run the helper process once, and return why it exited."""
+    async def _serve(self) -> str | None:
+        """Run the helper process once. Return why it failed, or None if it is being replaced."""
         self._last_words = b""
+        self._token = self._access.token(self.url)
+        self._dns = await trio.to_thread.run_sync(dns_fingerprint)
+        self._offline_deadline = trio.current_time() + OFFLINE_S
         control, theirs = socket.socketpair()
         with control, theirs:
             control.setblocking(False)
@@ -223,11 +235,14 @@ class IrohRelay:
             "seed": self._access.key.seed.hex(),
             "relay": self.url.origin,
             "quic_port": QUIC_PORT if self.url.has_tls else None,
+            "token": self._token or None,
             "control": control,
         }
         return json.dumps(settings).encode() + b"\n"
 
-    async def _attend(self, stdout: trio.abc.ReceiveStream, stderr: trio.abc.ReceiveStream) -> str:
+    async def _attend(
+        self, stdout: trio.abc.ReceiveStream, stderr: trio.abc.ReceiveStream
+    ) -> str | None:
         share = LoopShare()  # `charged` would also apply to the links started here
         with trio.move_on_after(SILENT_S) as silence:
             async with trio.open_nursery() as nursery:
@@ -241,12 +256,31 @@ class IrohRelay:
                         with share:
                             self._take(kind, number, key)
                         await share.settle()
+                        if kind == IrohFrame.OFFLINE and await self._needs_new_helper(number):
+                            nursery.cancel_scope.cancel()
+                            return None
                     data = data[whole:]
                 nursery.cancel_scope.deadline = trio.current_time() + 1  # to collect stderr
         if silence.cancelled_caught:
             return f"its process did not answer for {SILENT_S:g} s"
         last_line = self._last_words.decode(errors="replace").strip().rpartition("\n")[2]
         return f"its process has ended: {last_line}" if last_line else "its process has ended"
+
+    async def _needs_new_helper(self, cause: int) -> bool:
+        """Return whether to replace a helper that cannot connect to the relay because of `cause`.
+
+        Replacing it closes its direct links, which work without the relay. So a helper with links
+        is only replaced if its settings are known to be outdated.
+        """
+        if not self._streams and trio.current_time() >= self._offline_deadline:
+            return True
+        if cause == OfflineCause.REFUSED:
+            with suppress(BrokerLost):  # a new helper could not read the token either
+                if self._access.token(self.url) != self._token:
+                    return True
+        # Network managers replace resolv.conf by renaming, but the jail's bind mount keeps the old
+        # file. The helper would query the previous network's DNS server forever.
+        return await trio.to_thread.run_sync(dns_fingerprint) != self._dns
 
     async def _drain(self, stderr: trio.abc.ReceiveStream) -> None:
         with LoopShare().charged():
@@ -261,12 +295,11 @@ class IrohRelay:
             if self.error is not None and self._lines.may_write("up", trio.current_time()):
                 log.info("broker.up", url=str(self.url))
             self.error = None
+            self._offline_deadline = trio.current_time() + OFFLINE_S
             self.tried.set()
         elif kind == IrohFrame.OFFLINE:
-            hint = (
-                "check the relay's name and port, and that this machine is online without a proxy"
-            )
-            self._fail("it does not answer", hint=hint)
+            why, hint = explain_offline(number, self.url, has_token=bool(self._token))
+            self._fail(why, hint=hint)
         elif (stream := self._streams.get(number)) is None:
             return  # the node has closed it meanwhile
         elif kind in (IrohFrame.OPEN, IrohFrame.FAILED):

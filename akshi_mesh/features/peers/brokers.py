@@ -5,7 +5,7 @@ from dataclasses import replace
 from typing import Final
 
 from akshi_mesh.context.node_context import NodeContext
-from akshi_mesh.http.broker import broker_access
+from akshi_mesh.http.broker import broker_access, broker_login
 from akshi_mesh.transport.broker_access import BrokerAccess
 from akshi_mesh.transport.broker_url import BrokerUrl
 from akshi_mesh.transport.iroh_relay import IrohAccess
@@ -42,13 +42,16 @@ def use_brokers(node: NodeContext) -> None:
 
 
 def iroh_access(node: NodeContext) -> IrohAccess:
-    """Return the key, jail settings and caller filter that the node uses on iroh relays."""
+    """Return the node's key, tokens, jail settings and caller filter for iroh relays."""
 
     def is_expected(key: bytes) -> bool:
         if node.trust.store.is_revoked(key):
             return False
         return node.trust.may_dial(key) or any(expects(key) for expects in node.expects)
 
+    def token(url: BrokerUrl) -> str:
+        return broker_login(node.secrets, url)
+
     hidden = (str(node.home.security), str(node.home.database_path))
     needs_jail = not node.config.sandbox.accepts_no_jail
-    return IrohAccess(node.key, hidden, node.trust.is_trusted, is_expected, needs_jail)
+    return IrohAccess(node.key, hidden, node.trust.is_trusted, is_expected, needs_jail, token)

@@ -12,7 +12,7 @@ import struct
 from enum import IntEnum
 from typing import Final
 
-VERSION: Final = "1.2.0"  # pinned, because `main.py` patches a private iroh method
+VERSION: Final = "1.2.0"  # pinned, because the helper patches a private method and reads the log
 FRAME: Final = struct.Struct("!BQ32s")  # kind, number, key
 
 
@@ -25,8 +25,16 @@ class IrohFrame(IntEnum):
     DIRECT = 6  # its packets go directly to the peer from here on
     RELAYED = 7  # they go through the relay again
     ONLINE = 8  # connected to the relay; this or OFFLINE is repeated as a heartbeat
-    OFFLINE = 9
+    OFFLINE = 9  # the number is an OfflineCause
     FAILED = 10  # in place of OPEN
+
+
+class OfflineCause(IntEnum):
+    NO_ANSWER = 0  # also any failure that is not recognized
+    REFUSED = 1
+    CERTIFICATE_DATES = 2
+    CERTIFICATE_NAME = 3
+    CERTIFICATE_UNTRUSTED = 4
 
 
 def frame(kind: IrohFrame, number: int = 0, key: bytes = b"") -> bytes:

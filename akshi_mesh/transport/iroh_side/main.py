@@ -10,6 +10,8 @@ import json
 import os
 import socket
 import sys
+import threading
+import time
 from collections.abc import Coroutine
 from contextlib import suppress
 from typing import Any, Final
@@ -17,6 +19,7 @@ from typing import Any, Final
 import iroh
 from iroh import iroh_ffi
 
+from akshi_mesh.transport.iroh_side.diagnosis import RelayDiagnosis
 from akshi_mesh.transport.iroh_side.frames import FRAME, IrohFrame, frame
 
 ALPN: Final = b"akshi/1"
@@ -37,7 +40,22 @@ ADDRESSES_MAX: Final = 256  # cached peer addresses; the oldest is evicted first
 def main() -> None:
     settings = json.loads(sys.stdin.readline())
     _copy_whole_buffers()
-    asyncio.run(_serve(settings))
+    asyncio.run(_serve(settings, _capture_log()))
+
+
+def _capture_log() -> RelayDiagnosis:
+    """Enable iroh's debug log, and return a diagnosis that follows it.
+
+    iroh always logs to descriptor 1, so `sys.stdout`, which carries the frames, moves elsewhere.
+    """
+    sys.stdout = os.fdopen(os.dup(1), "w")
+    read_end, write_end = os.pipe()
+    os.dup2(write_end, 1)
+    os.close(write_end)
+    diagnosis = RelayDiagnosis()
+    threading.Thread(target=diagnosis.follow, args=[os.fdopen(read_end, "rb")], daemon=True).start()
+    iroh.set_log_level(iroh.LogLevel.DEBUG)
+    return diagnosis
 
 
 def _copy_whole_buffers() -> None:
@@ -52,18 +70,22 @@ def _copy_whole_buffers() -> None:
     builder.write = write
 
 
-async def _serve(settings: dict[str, Any]) -> None:
+async def _serve(settings: dict[str, Any], diagnosis: RelayDiagnosis) -> None:
     loop: Any = asyncio.get_running_loop()
     iroh_ffi.uniffi_set_event_loop(loop)
     relays = iroh.RelayMap.empty()
-    relays.insert(iroh.RelayConfig(url=settings["relay"], quic_port=settings["quic_port"]))
+    relays.insert(
+        iroh.RelayConfig(
+            url=settings["relay"], quic_port=settings["quic_port"], auth_token=settings["token"]
+        )
+    )
     options = iroh.EndpointOptions(
         preset=iroh.preset_minimal(),  # the default adds its makers' relays, and their DNS
         relay_mode=iroh.RelayMode.custom(relays),
         secret_key=bytes.fromhex(settings["seed"]),
         alpns=[ALPN],
     )
-    carrier = _Carrier(await iroh.Endpoint.bind(options), settings["relay"])
+    carrier = _Carrier(await iroh.Endpoint.bind(options), settings["relay"], diagnosis)
     await carrier.run(socket.socket(fileno=settings["control"]))
 
 
@@ -74,9 +96,10 @@ def _tell(kind: IrohFrame, number: int = 0, key: bytes = b"") -> None:
 class _Carrier:
     """Runs the node's iroh endpoint, with its incoming calls and streams."""
 
-    def __init__(self, endpoint: iroh.Endpoint, relay: str) -> None:
+    def __init__(self, endpoint: iroh.Endpoint, relay: str, diagnosis: RelayDiagnosis) -> None:
         self._endpoint = endpoint
         self._relay = relay
+        self._diagnosis = diagnosis
         self._tasks = asyncio.TaskGroup()
         self._numbers = itertools.count(1, 2)
         self._calls: dict[int, tuple[iroh.Incoming, bytes]] = {}
@@ -108,7 +131,7 @@ class _Carrier:
             try:
                 await asyncio.wait_for(self._endpoint.online(), ONLINE_S)
             except TimeoutError:
-                _tell(IrohFrame.OFFLINE)
+                _tell(IrohFrame.OFFLINE, self._diagnosis.cause(time.monotonic()))
             else:
                 _tell(IrohFrame.ONLINE)
                 await asyncio.sleep(ONLINE_POLL_S)

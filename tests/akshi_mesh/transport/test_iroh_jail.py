@@ -13,6 +13,7 @@ from akshi_mesh.transport.iroh_relay import IrohRelay
 from sandbox.errors import ProgramNotStarted
 from sandbox.runtimes.native import side_program
 from sandbox.runtimes.native.program import NativeJail
+from tests.akshi_mesh.http.world import NoSecrets
 from tests.akshi_mesh.transport.world import key_of
 
 
@@ -33,6 +34,7 @@ async def test_only_the_owner_lets_it_start_without_a_jail(monkeypatch, tmp_path
     monkeypatch.setattr(side_program, "without_jail", without_jail)
     node = SimpleNamespace(
         key=key_of(1),
+        secrets=NoSecrets(),
         home=SimpleNamespace(security=tmp_path, database_path=tmp_path),
         trust=SimpleNamespace(is_trusted=bool),
         config=SimpleNamespace(sandbox=SandboxConfig(minimum)),
