@@ -12,6 +12,9 @@ CADDY := .venv-agents/caddy
 NTFY := .venv-agents/ntfy
 NATS_OLDEST := .venv-agents/nats-server
 NATS_NEWEST := .venv-agents/nats-newest/nats-server
+# The version inside the iroh wheel; tests/testnet/real_relay.py checks that they match.
+IROH_VERSION := 1.4.1
+IROH_RELAY := .venv-agents/iroh-relay-$(IROH_VERSION)/bin/iroh-relay
 FRAMEWORKS := .venv-frameworks/.installed
 STRANDS := .venv-frameworks/strands/.installed
 RUST_PACKAGES := rustc cargo libstd-rust-dev-wasm32 lld
@@ -120,6 +123,13 @@ $(NTFY):
 	fi
 	rm -r $@.package
 	@test -x $@ -o -z "$$AKSHI_TOOLCHAINS"
+
+# Only `make homes` needs the relay. Building it takes a current Rust toolchain and six CPU-minutes.
+.PHONY: iroh-relay
+iroh-relay: $(IROH_RELAY)
+
+$(IROH_RELAY):
+	CARGO_PROFILE_DEV_DEBUG=0 cargo install iroh-relay --version $(IROH_VERSION) --locked --features server --debug --root $(dir $(@D))
 
 # Without it, the test with routers in network namespaces is skipped.
 nftables:

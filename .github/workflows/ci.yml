@@ -56,16 +56,16 @@ jobs:
   homes:
     name: two homes over iroh
     runs-on: ubuntu-latest
-    timeout-minutes: 40
-    # The test makes network namespaces and routers as root.
+    timeout-minutes: 60
+    # The test builds iroh-relay, and makes network namespaces and routers as root.
     container:
-      image: python:3.11-bookworm
+      image: rust:1.95-bookworm
       options: --privileged
     steps:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - run: apt-get update && apt-get install -y iproute2
+      - run: apt-get update && apt-get install -y iproute2 python3-venv
       - run: make homes
 
   # Never run: no Mac was at hand. On Linux, tests/stories/test_macos.py does this with a stand-in.

@@ -14,10 +14,9 @@ The kinds of a home:
     noudp    plain, and no UDP passes
     office   only TCP to the hub passes
 
-A real iroh relay tells an endpoint its public address, and the stand-in cannot. So each router
-tells it, as an answer to UPnP, but opens no port: a direct path is always punched.
-iroh does not ask again soon, so after `renumber` a link stays relayed until the node restarts.
-The router also is the name server of its home.
+A real iroh relay (`real_relay.py`) tells an endpoint its public address, but the mock cannot. For
+the mock, each router reports the address over UPnP without opening a port, so a direct path still
+needs hole punching. Each router is also the DNS server for its home.
 """
 
 import ctypes
@@ -30,12 +29,15 @@ import subprocess
 import sys
 import threading
 from contextlib import contextmanager, suppress
+from functools import partial
 from http.client import parse_headers
+from ipaddress import ip_address
 from pathlib import Path
 
 HUB, HUB_NAME, RELAY_PORT = "203.0.113.1", "relay.example", 3340
 RELAY = f"iroh+http://{HUB_NAME}:{RELAY_PORT}"
 NAME_SERVER = "10.0.0.53"  # each router has this address, too
+NEXT_NAME_SERVER = "10.0.0.54"  # replaces it after `Household.change_network`
 SSDP, UPNP_PORT = ("239.255.255.250", 1900), 5000
 SERVICE = "urn:schemas-upnp-org:service:WANIPConnection:2"
 MAPPING = "RemoteHost ExternalPort Protocol InternalPort InternalClient Enabled LeaseDuration"
@@ -85,6 +87,15 @@ def seal() -> None:
     ip("link set lo up")
 
 
+def overlay_etc():
+    """Make /etc a private overlay, in which files can be renamed. Call this after `seal`."""
+    for name in ("upper", "work"):
+        Path("/run/etc", name).mkdir(parents=True)
+    Path("/run/etc/upper/resolv.conf").write_text(f"nameserver {NAME_SERVER}\n")
+    options = "lowerdir=/etc,upperdir=/run/etc/upper,workdir=/run/etc/work"
+    subprocess.run(["mount", "-t", "overlay", "overlay", "-o", options, "/etc"], check=True)
+
+
 def ip(*lines, at=""):
     command = ["ip", *(["-n", at] if at else []), "-batch", "-"]
     subprocess.run(command, input="\n".join(lines), text=True, check=True)
@@ -101,8 +112,8 @@ def nft(space, rules):
 
 
 @contextmanager
-def internet():
-    """Lay out the hub, and run the stand-in for a relay there."""
+def internet(*, mock_relay=True):
+    """Create the hub, and run the mock relay there unless `mock_relay` is false."""
     Path("/proc/sys/net/ipv4/ip_forward").write_text("1")
     ip("netns add hub", "link add hub type veth peer name wan netns hub", "link set hub up")
     ip("addr add 203.0.113.2/30 dev hub", "route add blackhole default")
@@ -112,6 +123,9 @@ def internet():
         "route add default via 203.0.113.2",
         at="hub",
     )
+    if not mock_relay:
+        yield
+        return
     relay = inside("hub", sys.executable, "-m", "tests.testnet.iroh_relay", HUB, str(RELAY_PORT))
     with subprocess.Popen(relay, stdout=subprocess.PIPE) as process:
         try:
@@ -130,7 +144,7 @@ def bytes_from(name):
 class Household:
     """A machine with the namespace `name`, its router and its provider."""
 
-    def __init__(self, name: str, number: int) -> None:
+    def __init__(self, name: str, number: int, *, upnp: bool = True) -> None:
         self.name, self.kind = name, "plain"
         self.names_asked: set[str] = set()
         self.machine, self.gateway = f"10.{number}.0.2", f"10.{number}.0.1"
@@ -155,10 +169,13 @@ class Household:
             if below:
                 pair = f"link add lan type veth peer name wan netns {below}"
                 ip(pair, f"addr add {lan} dev lan", "link set lan up", at=space)
-        ip(f"addr add {NAME_SERVER}/32 dev lo", at=self._router)
+        services = [self._serve_searches, self._serve_upnp] if upnp else []
+        for address in (NAME_SERVER, NEXT_NAME_SERVER):
+            ip(f"addr add {address}/32 dev lo", at=self._router)
+            services.append(partial(self._serve_names, address))
         nft(name, CAPTURE)
         self.refit("plain")
-        for serve in (self._serve_names, self._serve_searches, self._serve_upnp):
+        for serve in services:
             threading.Thread(target=self._in_router, args=(serve,), daemon=True).start()
 
     def refit(self, kind):
@@ -189,6 +206,25 @@ class Household:
             at=self._router,
         )
 
+    def change_network(self):
+        """Give the machine new addresses and a new DNS server, and silence the old server.
+
+        resolv.conf is replaced by a rename, as NetworkManager does. This needs `overlay_etc`.
+        """
+        assert Path("/run/etc/upper").is_dir(), "never change the host's /etc"
+        self.renumber()
+        ip(f"addr del {NAME_SERVER}/32 dev lo", at=self._router)
+        self.machine = str(ip_address(self.machine) + 1)
+        ip(
+            "addr flush dev wan",
+            f"addr add {self.machine}/24 dev wan",
+            f"route replace default via {self.gateway}",
+            at=self.name,
+        )
+        replacement = Path("/etc/resolv.conf.new")
+        replacement.write_text(f"nameserver {NEXT_NAME_SERVER}\n")
+        replacement.replace("/etc/resolv.conf")
+
     def contacted(self):
         """Return the address, protocol and port of each packet that the machine has sent."""
         command = inside(self.name, "nft", "-j", "list", "table", "inet", "capture")
@@ -201,9 +237,9 @@ class Household:
             assert ctypes.CDLL(None).setns(space.fileno(), 0) == 0
         serve()
 
-    def _serve_names(self):
+    def _serve_names(self, address):
         with socket.socket(type=socket.SOCK_DGRAM) as server:
-            server.bind((NAME_SERVER, 53))
+            server.bind((address, 53))
             while True:
                 request, sender = server.recvfrom(1_500)
                 server.sendto(self._resolve(request), sender)
@@ -245,6 +281,7 @@ class Household:
             at += 1 + length
         self.names_asked.add(name := ".".join(labels))
         is_known = name == HUB_NAME and request[at + 1 : at + 3] == b"\0\1"
-        record = struct.pack("!HHHIH4s", 0xC00C, 1, 1, 60, 4, socket.inet_aton(HUB))
+        ttl_s = 0  # a cached answer would hide an unreachable DNS server
+        record = struct.pack("!HHHIH4s", 0xC00C, 1, 1, ttl_s, 4, socket.inet_aton(HUB))
         head = request[:2] + struct.pack("!HHHHH", 0x8180, 1, is_known, 0, 0)
         return head + request[12 : at + 5] + record * is_known

@@ -1,4 +1,4 @@
-"""Two nodes meet over the real iroh behind nine pairs of routers, for `make homes`."""
+"""Two nodes connect through a real iroh relay behind nine pairs of routers, for `make homes`."""
 
 import json
 
@@ -7,7 +7,7 @@ import pytest
 from tests.testnet.test_behind_nat import in_namespaces, needs_routers
 from tests.testnet.two_homes import DIRECT, PAIRS
 
-pytestmark = [pytest.mark.slow("homes"), pytest.mark.timeout(1_800)]
+pytestmark = [pytest.mark.slow("homes"), pytest.mark.timeout(3_000)]
 PORT_MAPPING = ["239.255.255.250", "udp", 1900]  # where UPnP asks for the router
 
 
@@ -17,6 +17,10 @@ def test_two_homes_work_together_and_contact_nobody_else():
     print(*lines, sep="\n")
     steps = {facts["step"]: facts for facts in map(json.loads, lines)}
     assert {"consent", *PAIRS, "renumber", "kill", "restart"} <= steps.keys()
+    assert {"relay_restart", "refusal", "bad_relay", "new_network"} <= steps.keys()
+    for throttled in (steps["rate_limit"], steps["slow_receiver"]):
+        assert throttled["seconds"] > 60, "the limit had no effect"
+        assert throttled["echo_s"] < throttled["seconds"] / 4, "the task waited for the file"
     direct = [steps[pair] for pair in PAIRS if steps[pair]["way"] == DIRECT]
     assert len(direct) >= 3
     assert all(facts["relayed_mb"] < 3 for facts in direct)
