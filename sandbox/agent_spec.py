@@ -23,6 +23,7 @@ from sandbox.rules.endpoint import EndpointRule
 from sandbox.rules.labels import LabelRules
 from sandbox.rules.names import NAME_PATTERN
 from sandbox.rules.sql import DATABASE_MB_DEFAULT, DATABASE_MB_MAX
+from sandbox.rules.time_zone import zone_named
 
 # The same rule as for agents: the name appears in log lines and in `AGENT/SERVER`.
 SERVER_NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,63}")
@@ -351,6 +352,12 @@ class AgentSpec:
     builtin: str = field(default="", metadata=HASHED_IF_SET)  # then `source` is in sandbox/builtin
     instructions: str = field(default="", metadata=HASHED_IF_SET)  # for the built-in assistant
     model: str = field(default="", metadata=HASHED_IF_SET)  # the built-in assistant's route
+    # More settings of the built-in assistant; see docs/reference/runtime-toml.md.
+    timezone: str = field(default="", metadata=HASHED_IF_SET, kw_only=True)
+    tool_history: bool = field(default=False, metadata=HASHED_IF_SET, kw_only=True)
+    hide_reasoning: bool = field(default=False, metadata=HASHED_IF_SET, kw_only=True)
+    long_jobs: bool = field(default=False, metadata=HASHED_IF_SET, kw_only=True)
+    memory: bool = field(default=False, metadata=HASHED_IF_SET, kw_only=True)
     description: str = field(default="", metadata=HASHED_IF_SET)
     skills: tuple[str | Skill, ...] = field(default=(), metadata=HASHED_IF_SET)  # a str is a name
     labels: LabelRules | None = field(default=None, metadata=HASHED_IF_SET)
@@ -568,9 +575,18 @@ class AgentSpec:
             raise self._malformed("skills", "a skill needs a name")
 
     def _check_builtin(self) -> None:
-        for key, value in (("instructions", self.instructions), ("model", self.model)):
-            if value and self.builtin != ASSISTANT:
+        switches = ("tool_history", "hide_reasoning", "long_jobs", "memory")
+        for key in ("instructions", "model", "timezone", *switches):
+            if getattr(self, key) and self.builtin != ASSISTANT:
                 raise self._malformed(key, f'only applies to an agent with builtin = "{ASSISTANT}"')
+        if self.memory and self.labels is None:
+            why = "needs [agents.labels], which detects untrusted text; add it, or turn memory off"
+            raise self._malformed("memory", why)
+        if self.timezone:
+            try:
+                zone_named(self.timezone)
+            except MalformedInput as unknown:
+                raise self._malformed("timezone", unknown.why) from unknown
         if len(self.instructions) > INSTRUCTIONS_CHARS_MAX:
             raise self._malformed("instructions", f"more than {INSTRUCTIONS_CHARS_MAX} characters")
         if self.builtin == PYTHON and (self.capabilities or self.mcp_servers):

@@ -20,6 +20,7 @@ from identity.trust import Scope
 from sandbox.agent_spec import AgentSpec
 from sandbox.audit import AuditRecord
 from sandbox.capabilities.a2a import TaskPort
+from sandbox.capabilities.assistant import AssistantPort
 from sandbox.capabilities.blobs import BlobPort
 from sandbox.capabilities.conversation import ConversationPort
 from sandbox.capabilities.database import DatabasePort
@@ -370,5 +371,6 @@ class Ports:
     readers: ReaderPort | None = None
     workspaces: WorkspacePort | None = None
     steps: StepPort | None = None
+    assistant: AssistantPort | None = field(default=None, kw_only=True)
     tracer: Tracer = OFF
     acts: "OpenActs" = field(default_factory=_open_acts)

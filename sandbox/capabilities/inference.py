@@ -49,6 +49,7 @@ from sandbox.errors import ActFailed, FaultCode, MalformedInput, PortRefused
 from sandbox.formats import guest_json
 from sandbox.formats.original import Original
 from sandbox.formats.request_size import TOKENS_AN_IMAGE, TOKENS_FOR_TOOLS, RequestSize, size_of
+from sandbox.formats.think_tags import ThinkFilter, without_thinking
 from sandbox.hostcall import IMAGES_BYTES_MAX, PROMPT_BYTES_MAX
 from sandbox.rules.approvals import SHOWN_BYTES_MAX
 from sandbox.rules.budget import INFERENCE, MICRO, MICRO_MAX, Cost, Headroom, Money
@@ -1017,6 +1018,9 @@ class AskModel(CallWithoutTarget):
                 self._ask(context, context.ports.models, target)
             )
         context.spent = answered.cost
+        if context.agent.hide_reasoning and not self.prompt.embed:
+            answer = json.loads(answered.json)
+            return guest_json.write(answer | {"text": without_thinking(answer["text"])})
         return answered.json
 
     @contextmanager
@@ -1027,9 +1031,12 @@ class AskModel(CallWithoutTarget):
         if port is None or not self.streams:
             yield
             return
+        think_filter = ThinkFilter() if context.agent.hide_reasoning else None
 
         def show(text: str) -> None:
             nonlocal offset
+            if think_filter is not None:
+                text = think_filter.feed(text)
             port.write(context.task, context.number, text, offset=offset)
             offset += len(text)
             if other is not None:

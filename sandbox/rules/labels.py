@@ -26,8 +26,9 @@ SOURCES_MAX: Final = 8  # per set; additional sources are merged into OTHERS
 OTHERS: Final = "others"
 ATTACHMENT: Final = "attachment"
 HISTORY: Final = "history"
+MEMORY: Final = "memory"
 _SOURCE: Final = re.compile(
-    r"files:/[^/]+|(?:mcp|peer|journal):[^/\s]+|client:[^/\s]+/[^/\s]+|attachment|history"
+    r"files:/[^/]+|(?:mcp|peer|journal):[^/\s]+|client:[^/\s]+/[^/\s]+|attachment|history|memory"
 )
 _SCOPE: Final = re.compile(r"send [^/\s]+/[^/\s*]+|charge .+ by \S+|append")
 
@@ -113,7 +114,7 @@ def _expected_source(line: str) -> str:
     if line.lower().startswith(("http://", "https://")):
         return _expected_origin(line)
     forms = "files:/FOLDER, https://HOST, mcp:SERVER, peer:NAME, client:NODE/NAME, journal:NAME"
-    return "" if _SOURCE.fullmatch(line) else f"{forms}, {ATTACHMENT} or {HISTORY}"
+    return "" if _SOURCE.fullmatch(line) else f"{forms}, {MEMORY}, {ATTACHMENT} or {HISTORY}"
 
 
 def _expected_scope(line: str) -> str:

@@ -51,6 +51,8 @@ EXCHANGES_MAX = 10  # earlier exchanges to recall from the journal
 PAGE = 1_000  # journal entries per read
 AGENT_TIMEOUT_MS = 600_000  # for a subtask that has not started or is unreachable
 PAID_TOKENS_MAX = 200_000  # per run, unless `max_tokens` is set
+_TURN_BYTES_MAX = 64 << 10  # the node's limit on one task's stored tool calls and results
+_NODE = "http://assistant.akshi.internal"
 _OVERLAPS = default_of("overlaps", today=True)
 _READS_ATTACHMENTS = default_of("reads_attachments", today=True)
 
@@ -84,7 +86,25 @@ Result = str | Shown | Callable[[], str | Shown]
 
 
 class Unfinished(GiveUp):  # type: ignore[misc]  # mypy does not see the modules of a guest
-    """The assistant hit a limit before producing an answer, or the model refused to answer."""
+    """The assistant hit a limit before producing an answer, or the model refused to answer.
+
+    Attributes:
+        limit: "max_tokens", "max_turns" or "max_stalled_turns" if that limit was hit, else empty.
+        used: What the run had used when it hit that limit, such as "12 turns".
+    """
+
+    limit = ""
+    used = ""
+
+
+def _at_limit(limit: str, used: str) -> Unfinished:
+    remedy = f"raise {limit} of the Assistant"
+    if limit == "max_stalled_turns":
+        remedy = "the model repeats itself; use a larger model, or raise max_stalled_turns"
+    error = Unfinished(f"the assistant has no answer after {used}: {remedy}")
+    error.limit = limit
+    error.used = used
+    return error
 
 
 @dataclass(frozen=True)
@@ -281,6 +301,7 @@ class Assistant:
         overlap: bool = _OVERLAPS,
         history: bool = _OVERLAPS,
         attachments: bool = _READS_ATTACHMENTS,
+        tool_history: bool = False,
     ) -> None:
         """Configure the assistant. This makes no host calls, so it is safe at import time.
 
@@ -305,6 +326,7 @@ class Assistant:
             history: Include the earlier turns of the conversation. Ignored if `memory` is set.
             attachments: Give the model the text of attached files, and append a notice about any
                 unread content to a text answer. If False, the model only sees the file names.
+            tool_history: With `history`, also include the tool calls and results of recent turns.
         """
         self._instructions = f"{instructions}\n\n{_RULES}" if tools else instructions
         self._tools = [
@@ -314,6 +336,7 @@ class Assistant:
         self._streams = stream and returns is str
         self._overlaps = overlap
         self._reads_history = history
+        self._keeps_tool_history = tool_history and history and not memory
         self._reads_attachments = attachments
         self._returns = returns
         self._schema, self._is_wrapped = _answer_schema(returns)
@@ -348,12 +371,15 @@ class Assistant:
             run.remember(_remembered(self._memory, principal))
         elif self._reads_history and isinstance(task, Task):
             history = task.history
-            run.remember(_exchanges(history, reads=reads))
+            calls = _load_tool_history() if history and self._keeps_tool_history else {}
+            run.remember(_exchanges(history, calls, reads=reads))
         if not reads:
             _tell(_unread(parts))
         attachments = Attachments(parts, history) if reads else Attachments([])
         run.ask(asked, attachments)
         answer, text = run.answer()
+        if self._keeps_tool_history and isinstance(task, Task):
+            _save_tool_history(run.tool_messages)
         if self._memory:
             kept = {"from": principal, "task": asked["content"], "answer": text}
             _keep(self._memory, kept)
@@ -383,6 +409,75 @@ def _keep(tag: str, exchange: Json) -> None:
         if refusal.code != "invalid":
             raise
         akshi.task.log("warning", f"this exchange is not remembered: {refusal.why}")
+
+
+def _load_tool_history() -> dict[str, list[Json]]:
+    """Return the tool messages of recent turns, by the ID of the message that began each turn."""
+    try:
+        stored = json.loads(akshi.http.fetch(f"{_NODE}/load-tool-history").text)
+    except Fault as refusal:
+        if refusal.code == "cancelled":
+            raise
+        akshi.task.log("warning", f"could not load earlier tool results: {refusal.why}")
+        return {}
+    return {message_id: json.loads(text) for message_id, text in stored.items()}
+
+
+def _save_tool_history(messages: list[Json]) -> None:
+    """Store a turn's tool calls and results, shortened to fit. A refusal is only logged."""
+    rounds: list[list[Json]] = []  # each is one message with calls, followed by their results
+    for message in messages:
+        if message["role"] == "assistant":
+            rounds.append([])
+        text_only = {key: value for key, value in message.items() if key != "images"}
+        text_only["content"] = message["content"].removesuffix(f"\n{_LAST_TURN}")
+        rounds[-1].append(text_only)
+    kept: list[Json] = []
+    bytes_left = _TURN_BYTES_MAX
+    # Each round gets an equal share, or more if the earlier rounds do not need theirs.
+    sizes = [len(_encoded(calls)) for calls in rounds]
+    while rounds and bytes_left > 0:
+        calls = rounds.pop()
+        size = sizes.pop()
+        share = max(bytes_left // (len(rounds) + 1), bytes_left - sum(sizes))
+        while size > share and _halve_longest_result(calls):
+            size = len(_encoded(calls))
+        if size <= bytes_left:
+            kept[:0] = calls
+            bytes_left -= size
+    if not kept:
+        return
+    try:
+        akshi.http.fetch(f"{_NODE}/save-tool-history", method="POST", body=_encoded(kept).decode())
+    except Fault as refusal:
+        if refusal.code == "cancelled":
+            raise
+        akshi.task.log("warning", f"could not store this turn's tool results: {refusal.why}")
+
+
+def _encoded(messages: list[Json]) -> bytes:
+    return json.dumps(messages, ensure_ascii=False).encode(errors="replace")
+
+
+def _is_tool_message(message: Json) -> bool:
+    return message["role"] == "tool" or "tool_calls" in message
+
+
+def _halve_longest_result(messages: list[Json]) -> bool:
+    """Truncate the longest tool result in place, keeping its markers. Return whether it shrank."""
+    results = [message for message in messages if message["role"] == "tool"]
+    longest = max(results, key=lambda result: len(result["content"]), default=None)
+    if longest is None or len(longest["content"]) < SHORT_CHARS:
+        return False
+    head, _, text = longest["content"].partition("\n")
+    end = text.rfind("\n</outside ")
+    half = (end if end > 0 else len(text)) // 2
+    rest = text[end:] if end > 0 else ""
+    shorter = f"{head}\n{text[:half]}\n(the rest is too long for you){rest}"
+    if len(shorter) >= len(longest["content"]):  # the first line is never cut
+        return False
+    longest["content"] = shorter
+    return True
 
 
 class _Run:
@@ -416,6 +511,11 @@ class _Run:
     def remember(self, messages: list[Json]) -> None:
         self.messages += messages
         self._remembered = len(messages)
+
+    @property
+    def tool_messages(self) -> list[Json]:
+        """The tool calls and results of this run, without those of earlier turns."""
+        return list(filter(_is_tool_message, self.messages[1 + self._remembered :]))
 
     def ask(self, message: Json, attachments: Attachments) -> None:
         """Append the task's message, prefixed with the text of its attachments."""
@@ -456,10 +556,8 @@ class _Run:
             if reply.text.strip():
                 self.messages.append(reply.message)
             self.messages.append(_user(problem))
-        remedy = "raise max_turns of the Assistant"
-        if turns < self._assistant._max_turns:
-            remedy = "the model repeats itself; use a larger model, or raise max_stalled_turns"
-        raise Unfinished(f"the assistant has no answer after {turns} turns: {remedy}")
+        limit = "max_stalled_turns" if turns < self._assistant._max_turns else "max_turns"
+        raise _at_limit(limit, f"{turns} turns")
 
     def _turns_left(self, turns: int) -> int:
         """Return how many turns remain after `turns`, assuming that none makes a new call."""
@@ -470,8 +568,7 @@ class _Run:
     def _ask(self) -> Reply:
         assistant = self._assistant
         if self._tokens >= assistant._max_tokens:
-            remedy = "raise max_tokens of the Assistant"
-            raise Unfinished(f"the assistant has no answer after {self._tokens} tokens: {remedy}")
+            raise _at_limit("max_tokens", f"{self._tokens} tokens")
         if assistant._max_cost and self._micros >= assistant._max_cost[0]:
             raise Unfinished("the assistant reached max_cost without an answer")
         reply = self._prompt()
@@ -508,27 +605,34 @@ class _Run:
     def _shorten(self) -> bool:
         """Shrink the prompt by one step. Return False if there is nothing left to remove.
 
-        Drop tool images first, then half of the history, then half of a tool result or attachment.
+        Drop tool images first, then the tool results of earlier turns, then half of the history,
+        then half of a tool result or attachment.
         """
         if self._drop_images(0):  # many models do not accept images
+            return True
+        if self._shorten_tool_history():
             return True
         if self._remembered:
             forgotten = (self._remembered // 2 + 1) // 2 * 2  # whole exchanges
             del self.messages[1 : 1 + forgotten]
             self._remembered -= forgotten
             return True
-        results = [message for message in self.messages if message["role"] == "tool"]
-        longest = max(results, key=lambda result: len(result["content"]), default=None)
-        if longest is None or len(longest["content"]) < SHORT_CHARS:
-            is_shorter: bool = self._attachments.shorten()
-            self._asked["content"] = self._attachments.text + self._words
-            return is_shorter
-        head, _, text = longest["content"].partition("\n")
-        end = text.rfind("\n</outside ")
-        half = (end if end > 0 else len(text)) // 2
-        rest = text[end:] if end > 0 else ""
-        longest["content"] = f"{head}\n{text[:half]}\n(the rest is too long for you){rest}"
-        return True
+        if _halve_longest_result(self.messages):
+            return True
+        is_shorter: bool = self._attachments.shorten()
+        self._asked["content"] = self._attachments.text + self._words
+        return is_shorter
+
+    def _shorten_tool_history(self) -> bool:
+        """Halve earlier turns' long tool results, or else drop them. False if none remain."""
+        earlier = self.messages[1 : 1 + self._remembered]
+        halved = [message for message in earlier if _halve_longest_result([message])]
+        if halved:
+            return True
+        texts = [message for message in earlier if not _is_tool_message(message)]
+        self.messages[1 : 1 + self._remembered] = texts
+        self._remembered = len(texts)
+        return len(texts) < len(earlier)
 
     def _drop_images(self, images_left: int) -> bool:
         """Keep only the most recent tool images. Return whether any were dropped."""
@@ -657,9 +761,15 @@ def _remembered(tag: str, principal: str) -> list[Json]:
     ]
 
 
-def _exchanges(history: Sequence[Message], *, reads: bool) -> list[Json]:
-    """Convert a conversation's history to strictly alternating user and assistant messages."""
+def _exchanges(
+    history: Sequence[Message], calls: dict[str, list[Json]], *, reads: bool
+) -> list[Json]:
+    """Convert a conversation's history to strictly alternating user and assistant messages.
+
+    `calls` has tool messages to insert after a user message, by that message's ID.
+    """
     messages: list[Json] = []
+    inserted: dict[int, list[Json]] = {}
     for earlier in history:
         role = "user" if earlier.role == "user" else "assistant"
         text = _text_in(earlier, reads=reads)
@@ -669,8 +779,12 @@ def _exchanges(history: Sequence[Message], *, reads: bool) -> list[Json]:
             if not messages and role != "user":
                 messages.append(_user(""))
             messages.append({"role": role, "content": text or "(no text)"})
+        if role == "user" and earlier.message_id in calls:
+            inserted[len(messages)] = calls[earlier.message_id]
     if len(messages) % 2:
         messages.append({"role": "assistant", "content": "(no answer)"})
+    for at in reversed(inserted):
+        messages[at:at] = inserted[at]
     return messages
 
 

@@ -152,6 +152,13 @@ def _task_steps(_: "Database") -> None:
     """Format 11: add stored task steps, which an older release would not erase with their task."""
 
 
+def _assistant_memory(_: "Database") -> None:
+    """Format 12: add assistants' facts and tool history, named schedules and their notifications.
+
+    An older release would neither erase the former nor keep the latter.
+    """
+
+
 def _columns(database: "Database", table: str) -> set[str]:
     """Return the column names of `table`, or an empty set if it does not exist."""
     return {name for (name,) in database.rows("SELECT name FROM pragma_table_info(?)", (table,))}
@@ -169,6 +176,7 @@ STEPS: Final[tuple[Callable[["Database"], None], ...]] = (
     _pools,
     _labels,
     _task_steps,
+    _assistant_memory,
 )
 FORMAT: Final = len(STEPS)
 # Later steps only add tables, so readers open this format without migrating it. A node of the older

@@ -218,6 +218,7 @@ class AssistantSettings:
     instructions: str
     model: str
     python: bool
+    memory: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -590,15 +591,16 @@ async def configure(
     instructions: str | None = None,
     model: str | None = None,
     python: bool | None = None,
+    memory: bool | None = None,
 ) -> AssistantSettings:
     """Change a built-in assistant's instructions or model. An empty string restores the default.
 
     With `python`, the assistant can run code in the built-in `python` agent, which is added if
-    necessary.
+    necessary. With `memory`, it remembers facts across conversations; this turns on its labels.
     """
     from akshi_mesh.features.agents.changes import assistant
 
-    change = assistant.AssistantChange(instructions, model, python)
+    change = assistant.AssistantChange(instructions, model, python, memory)
     return await agents.local.run(assistant.configure, name, change)
 
 

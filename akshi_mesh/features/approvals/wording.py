@@ -29,6 +29,8 @@ PATH_CHARS_MAX: Final = 80  # the longest key path that is repeated before each 
 ROW_CHARS_MAX: Final = 1_000  # larger requests get only a generic summary in lists
 _NAMES: Final[Mapping[str, tuple[str, ...]]] = {
     "journal.append": ("tag", "text"),
+    "memory.remember": ("fact",),
+    "memory.forget": ("fact",),
     "journal.read": ("cursor", "limit"),
     "journal.search": ("words", "limit"),
     "database.query": ("statement", "values"),
@@ -76,6 +78,8 @@ _UNLISTED: Final = "the node rates this kind of call as risky"
 _OUTLINES: Final = {
     "http-fetch.fetch": "send a request to a web server",
     "journal.append": "write into its journal",
+    "memory.remember": "remember a fact",
+    "memory.forget": "forget a fact",
     "spend.charge": "pay",
     "a2a.send": "send a message to another agent",
     "inference.prompt": "ask a model",
@@ -119,7 +123,7 @@ def in_words(info: ApprovalInfo) -> Wording:
         return _wording(info, plain, rows)
     try:
         _, *arguments, checked = json.loads(info["request"])
-        kinds = FUNCTIONS[function]
+        kinds = "s" if function.startswith("memory.") else FUNCTIONS[function]
         names = _NAMES.get(function, ("",))
         found = [
             (name, json.loads(value) if kind == "j" else value)
@@ -341,6 +345,8 @@ def _pay(info: ApprovalInfo, _: Parts) -> str:
 _PHRASES: Final[Mapping[str, Callable[[ApprovalInfo, Parts], str]]] = {
     "http-fetch.fetch": _fetch,
     "journal.append": _append,
+    "memory.remember": lambda _, parts: f"remember “{truncate(parts['fact'], WHOLE_CHARS_MAX)}”",
+    "memory.forget": lambda _, parts: f"forget “{truncate(parts['fact'], WHOLE_CHARS_MAX)}”",
     "spend.charge": _pay,
     "mcp.call-tool": _use_tool,
     "a2a.send": lambda info, _: f"give a task to {_agent_of(info)}",

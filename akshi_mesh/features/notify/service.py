@@ -47,7 +47,15 @@ POLL_S: Final = 2.0  # the task polling interval
 ANSWER_S: Final = 20.0
 ANSWER_BYTES_MAX: Final = 65_536
 ENDS_MAX: Final = 100  # finished tasks queued for notification; the oldest are dropped
-TABLES: Final[tuple[str, ...]] = ()
+TABLES: Final = (
+    """
+CREATE TABLE IF NOT EXISTS notified_runs (
+    schedule TEXT PRIMARY KEY,
+    task BLOB NOT NULL, -- the last run whose notification was delivered
+    has_failed INTEGER NOT NULL
+) STRICT
+""",
+)
 log = structlog.get_logger()
 
 

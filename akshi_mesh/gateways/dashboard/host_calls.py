@@ -6,12 +6,14 @@ from typing import Final, Literal
 
 from akshi_mesh.features.audit.operations import AuditLine
 from sandbox.capabilities import DECLARATIONS, FUNCTIONS
+from sandbox.capabilities.assistant import MEMORY_FUNCTIONS
 from sandbox.capabilities.base import Effect
 
 CAPABILITY_NAMES: Final[dict[str, str]] = {
     name: declared.title for name, declared in DECLARATIONS.items()
 }
-DOES: Final = {name: call.past_tense for name, call in FUNCTIONS.items() if call.past_tense}
+_SHOWN: Final = FUNCTIONS | {function.name: function for function in MEMORY_FUNCTIONS}
+DOES: Final = {name: call.past_tense for name, call in _SHOWN.items() if call.past_tense}
 Mark = Literal["call", "effect", "no", "asked"]
 # A call's outcome comes from its latest audit record. Events not listed here are ignored.
 _VERDICTS: Final[dict[str, tuple[str, str]]] = {  # event: (status style, label)
@@ -26,7 +28,7 @@ _VERDICTS: Final[dict[str, tuple[str, str]]] = {  # event: (status style, label)
     "asked": ("you", "waiting for you"),
     "approved": ("fine", "allowed by a person"),
 }
-_PURPOSES: Final = {
+_PURPOSES: Final = {"memory": "use its memory"} | {
     name.replace("_", "-"): declared.purpose for name, declared in DECLARATIONS.items()
 }
 
@@ -83,7 +85,7 @@ def host_calls(lines: Iterable[AuditLine]) -> list[ShownCall]:
     """
     found: dict[tuple[str, int | str], ShownCall] = {}
     for line in lines:
-        function = FUNCTIONS.get(line["function"])
+        function = _SHOWN.get(line["function"])
         if line["event"] not in _VERDICTS or function is None:
             continue
         if function.effect is Effect.NONE and line["event"] != "refused":
@@ -105,7 +107,7 @@ def host_calls(lines: Iterable[AuditLine]) -> list[ShownCall]:
 
 
 def _call(line: AuditLine) -> ShownCall:
-    function = FUNCTIONS[line["function"]]
+    function = _SHOWN[line["function"]]
     kind, verdict = _VERDICTS[line["event"]]
     mark: Mark = "call" if function.effect in {Effect.NONE, Effect.READ} else "effect"
     if kind == "bad" or line["event"] == "failed":

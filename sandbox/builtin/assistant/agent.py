@@ -1,10 +1,21 @@
 """Talks with you, and uses the tools that you give it."""
 
+from typing import Any
+
 import akshi
 
-from sandbox.builtin.assistant import settings
+from sandbox.builtin.assistant import context, settings
 
 PYTHON_MS = 300_000  # timeout for one run, including queueing and the first start
+TURNS_MAX = 250  # without `long_jobs`
+UNLIMITED = 1 << 62
+_LIFT_LIMIT = "set long_jobs = true for this agent in runtime.toml"
+# The SDK's remedies name arguments of `Assistant`, which the owner of this agent cannot change.
+_REMEDIES = {
+    "max_tokens": _LIFT_LIMIT,
+    "max_turns": _LIFT_LIMIT,
+    "max_stalled_turns": "the model repeats itself; use a larger model",
+}
 
 
 def run_python(code: str) -> str:
@@ -26,7 +37,7 @@ def answer(task: akshi.Task) -> str:
         servers = [server["name"] for server in akshi.mcp.list_tools("*")[0]]
     except akshi.Fault:  # the sender may not use tools here
         servers = []
-    tools = [run_python] if settings.PYTHON else []
+    tools: list[Any] = [run_python] if settings.PYTHON else []
     notes = ""
     for name in servers:
         try:
@@ -35,15 +46,34 @@ def answer(task: akshi.Task) -> str:
             if fault.code == "cancelled":
                 raise
             notes += f"\n\nWithout the tools of {name}: {fault.why}"
+    instructions = [settings.INSTRUCTIONS]
+    if settings.HAS_DATE:
+        instructions.append(context.date())
+    if settings.MEMORY:
+        try:
+            instructions.append(context.facts())
+            tools += [context.remember, context.forget]
+        except akshi.Fault as fault:  # This sender may not use the memory.
+            if fault.code == "cancelled":
+                raise
+            notes += f"\n\nWithout memory: {fault.why}"
     # A job may take hundreds of steps; a model that only repeats itself is stopped early.
     assistant = akshi.Assistant(
-        settings.INSTRUCTIONS,
+        "\n\n".join(instructions),
         tools=tools,
         model=settings.MODEL,
-        max_turns=250,
+        max_turns=UNLIMITED if settings.LONG_JOBS else TURNS_MAX,
+        max_tokens=UNLIMITED if settings.LONG_JOBS else None,
         max_stalled_turns=10,
+        tool_history=settings.TOOL_HISTORY,
     )
-    text = str(assistant.run(task))
+    try:
+        text = str(assistant.run(task))
+    except akshi.Unfinished as unfinished:
+        if unfinished.limit not in _REMEDIES:
+            raise
+        why = f"the assistant has no answer after {unfinished.used}: {_REMEDIES[unfinished.limit]}"
+        raise akshi.Unfinished(why) from unfinished
     if notes:
         akshi.task.write(notes)
     return text + notes

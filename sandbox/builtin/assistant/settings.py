@@ -3,3 +3,7 @@
 INSTRUCTIONS = "You are a helpful assistant. Answer briefly, in the language of the user."
 MODEL: str | None = None  # the name of a route
 PYTHON = ""  # the address of the agent that runs its Python
+HAS_DATE = False  # the system prompt has the date and time zone
+TOOL_HISTORY = False  # prompts have the tool calls and results of recent turns
+LONG_JOBS = False  # a task has no token or turn limit
+MEMORY = False  # facts are remembered across conversations

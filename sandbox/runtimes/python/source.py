@@ -77,6 +77,10 @@ def _settings(assistant: AgentSpec) -> str:
         "INSTRUCTIONS": assistant.instructions,
         "MODEL": assistant.model,
         "PYTHON": builtin.PYTHON_ADDRESS if has_python else "",
+        "HAS_DATE": bool(assistant.timezone),
+        "TOOL_HISTORY": assistant.tool_history,
+        "LONG_JOBS": assistant.long_jobs,
+        "MEMORY": assistant.memory,
     }
     return "".join(f"{name} = {value!a}\n" for name, value in values.items() if value)
 

@@ -239,6 +239,7 @@ RUNNING = {  # in this order
     "secrets list": "secrets list",
     "reload": "reload",
     "schedule list": "schedule list",
+    "memory list": "memory list",
     "spend show": "spend show",
     "spend payments": "spend payments",
     "spend kill": "spend kill",

@@ -8,6 +8,7 @@ import pytest
 from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec
 from sandbox.builtin import FOLDER
+from sandbox.builtin.assistant import settings
 from sandbox.errors import MalformedInput
 from sandbox.runtimes.python.source import agent_source
 from tests.sandbox.test_sdk_python import guest as guest  # noqa: PLC0414 - a fixture
@@ -62,6 +63,9 @@ def test_it_gets_its_settings_as_text_whatever_they_hold():
     ("fields", "why"),
     [
         ({"builtin": "documents", "instructions": "x"}, "only applies to an agent with builtin"),
+        ({"builtin": "assistant", "memory": True}, r"needs \[agents.labels\]"),
+        ({"builtin": "assistant", "timezone": "../etc"}, "unknown time zone"),
+        ({"memory": True}, "only applies to an agent with builtin"),
         ({"model": "m"}, "only applies to an agent with builtin"),
         ({"builtin": "assistant", "instructions": "x" * 16_001}, "more than 16000"),
         (
@@ -89,3 +93,26 @@ def test_a_setting_that_cannot_work_is_refused(fields, why):
 def test_the_python_agent_answers_as_a_notebook(guest, code, answer):
     guest[1].host({})
     assert guest[1].ask(str(FOLDER / "python" / "agent.py"), code) == answer
+
+
+@pytest.mark.parametrize("long_jobs", [False, True])
+def test_only_long_jobs_lifts_the_token_limit(guest, monkeypatch, long_jobs):
+    monkeypatch.setattr(settings, "LONG_JOBS", long_jobs)
+    prompts = []
+
+    def prompt(request):
+        prompts.append(request)
+        call = {"id": "c", "name": "files_files", "arguments": json.dumps({"n": len(prompts)})}
+        reply = {"text": "", "tool_calls": [call]} if len(prompts) <= 12 else {"text": "Done."}
+        usage = {"usage": {"tokens_in": 50_000, "tokens_out": 10}, "cost": "0.10USD"}
+        return json.dumps({"model": "m", "finish": "stop"} | usage | reply)
+
+    testing = guest[1]
+    tools = json.dumps({"tools": [{"name": "files", "inputSchema": {}}], "refused": []})
+    handlers = {"mcp.list-tools": lambda _: tools, "mcp.call-tool": lambda *_: '{"content": []}'}
+    testing.host(handlers | {"inference.prompt": prompt})
+    if long_jobs:
+        assert testing.ask(AGENT, "Read twelve files.") == "Done."
+    else:
+        with pytest.raises(testing.Failed, match="set long_jobs = true"):
+            testing.ask(AGENT, "Read twelve files.")

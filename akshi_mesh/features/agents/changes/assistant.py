@@ -1,4 +1,4 @@
-"""Configure a built-in assistant's instructions, model and Python tool."""
+"""Configure a built-in assistant's instructions, model, memory and Python tool."""
 
 from dataclasses import dataclass
 
@@ -12,6 +12,7 @@ from akshi_mesh.features.agents.rights import refuse_inheritance
 from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec
 from sandbox.builtin import FOLDER, PYTHON, PYTHON_ADDRESS
+from sandbox.rules.time_zone import LOCAL
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,11 +22,12 @@ class AssistantChange:
     instructions: str | None = None
     model: str | None = None
     python: bool | None = None
+    memory: bool | None = None
 
 
 def settings_of(spec: AgentSpec) -> AssistantSettings:
     has_python = Capability.A2A in spec.capabilities and PYTHON_ADDRESS in spec.peers_allowed
-    return AssistantSettings(spec.instructions, spec.model, has_python)
+    return AssistantSettings(spec.instructions, spec.model, has_python, spec.memory)
 
 
 def configure(node: EditedNode, name: str, change: AssistantChange) -> AssistantSettings:
@@ -43,6 +45,8 @@ def write_change(node: EditedNode, edit: ConfigEdit, name: str, change: Assistan
     Enabling its Python tool also adds the built-in `python` agent, if that is missing.
     """
     set_assistant(edit, name, instructions=change.instructions, model=change.model)
+    if change.memory is not None:
+        _set_memory(edit, name, is_on=change.memory)
     specs = edit.check().agents
     right = f"{Capability.A2A}:{PYTHON_ADDRESS}"
     if change.python:
@@ -62,3 +66,25 @@ def write_change(node: EditedNode, edit: ConfigEdit, name: str, change: Assistan
     elif change.python is False and any(settings_of(s).python for s in specs if s.name == name):
         drop_rights(edit, name, [right])
     edit.check()
+
+
+def write_new_settings(edit: ConfigEdit, name: str) -> None:
+    """Turn on the settings that new assistants get. They default to off for existing ones."""
+    agent = edit.agent(name)
+    edit.set((*agent, "timezone"), LOCAL)
+    for key in ("tool_history", "hide_reasoning", "long_jobs"):
+        edit.set((*agent, key), True)
+
+
+def _set_memory(edit: ConfigEdit, name: str, *, is_on: bool) -> None:
+    """Turn memory on or off, with its capability. It needs labels, which stay on afterwards."""
+    agent = edit.agent(name)
+    setting = (*agent, "memory")
+    capability = (*agent, "capabilities", Capability.DATABASE.value)
+    if is_on:
+        add_labels(edit, name)
+        edit.set(setting, True)
+        edit.set(capability, True)
+    elif edit.get(setting):
+        edit.remove(setting)
+        edit.remove(capability)

@@ -14,7 +14,11 @@ import trio
 from akshi_mesh.config.builtin import add_builtin
 from akshi_mesh.config.load import placed
 from akshi_mesh.errors import UsageError
-from akshi_mesh.features.agents.changes.assistant import AssistantChange, write_change
+from akshi_mesh.features.agents.changes.assistant import (
+    AssistantChange,
+    write_change,
+    write_new_settings,
+)
 from akshi_mesh.features.agents.changes.install import run_new
 from akshi_mesh.features.agents.changes.local import EditedNode
 from akshi_mesh.features.agents.changes.rights import add_labels, set_approval_timeout
@@ -79,6 +83,8 @@ def from_builtin(
     set_approval_timeout(edit, name, approval_s)
     if labels:
         add_labels(edit, name)
+    if builtin == ASSISTANT:
+        write_new_settings(edit, name)
     if change != AssistantChange():
         write_change(node, edit, name, change)
     cid = file_cid(next(spec for spec in edit.check().agents if spec.name == name))

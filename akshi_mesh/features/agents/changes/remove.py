@@ -58,7 +58,7 @@ def _without(
     found = []
     if not (may_be_gone and node.call(operations.approved, name)):
         key_path = edit.agent(name)  # raises if there is none
-        if edit.get((*key_path, "schedule")):
+        if edit.get((*key_path, "schedule")) or edit.get((*key_path, "schedules")):
             found.append(AgentReference("its schedule, which is removed with it"))
         # An empty `agents = []` would make each later [[agents]] an error.
         edit.remove(key_path if len(edit.get(("agents",))) > 1 else ("agents",))
@@ -67,7 +67,8 @@ def _without(
 
 def _in_config(edit: ConfigEdit, name: str) -> Iterator[AgentReference]:
     for other in edit.get(("agents",), []):
-        if other.get("schedule", {}).get("on_journal") == name:
+        schedules = [other.get("schedule", {}), *other.get("schedules", ())]
+        if any(schedule.get("on_journal") == name for schedule in schedules):
             yield AgentReference(
                 f"the schedule of {other['name']}, which is triggered by its journal"
             )
@@ -111,6 +112,11 @@ def _purge(node: EditedNode, edit: ConfigEdit, name: str) -> tuple[list[str], st
 
         with suppress(NotFound):  # the agent has no workspaces
             purged += ["workspaces"] if node.call(workspace_operations.remove, agent=name) else []
+    if has("memory", "operations"):
+        from akshi_mesh.features.memory import operations as memory_operations
+
+        with suppress(NotFound):  # the agent has no facts
+            purged += ["memory"] if node.call(memory_operations.clear, name) else []
     installed = recipes.folder_of(node.home, name)
     if installed.is_dir() and all(spec.path != str(installed) for spec in edit.check().agents):
         shutil.rmtree(installed)

@@ -1,0 +1,61 @@
+"""Operations to list and delete the facts that assistants have stored."""
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Annotated
+
+from akshi_mesh.api.operation import Operations
+from akshi_mesh.api.options import Argument
+
+if TYPE_CHECKING:
+    from akshi_mesh.features.memory.service import MemoryService
+
+
+@dataclass(frozen=True, slots=True)
+class StoredFact:
+    """A fact that an assistant remembers across conversations.
+
+    Attributes:
+        sender: whose fact it is: a node's name, or NODE/NAME for an agent or client.
+        is_private: whether the task that stored it had read private data.
+    """
+
+    id: int
+    agent: str
+    sender: str
+    text: str
+    at_ms: int
+    is_private: bool
+
+
+operations = Operations("memory")
+
+
+@operations.reads(offline=True)
+async def list_(
+    memory: "MemoryService", *, agent: Annotated[str | None, "Only this agent's facts."] = None
+) -> list[StoredFact]:
+    """List the stored facts, oldest first.
+
+    Example: akshi-node memory list
+    """
+    return memory.facts(agent)
+
+
+@operations.changes(offline=True, urgent=True)
+async def remove(
+    memory: "MemoryService", fact_id: Annotated[int, Argument("ID", help="From `memory list`.")]
+) -> StoredFact:
+    """Delete one fact.
+
+    Example: akshi-node memory remove 3
+    """
+    return memory.remove(fact_id)
+
+
+@operations.changes(offline=True, urgent=True)
+async def clear(memory: "MemoryService", agent: str) -> list[StoredFact]:
+    """Delete all of an agent's facts, for every sender.
+
+    Example: akshi-node memory clear assistant
+    """
+    return memory.clear(agent)

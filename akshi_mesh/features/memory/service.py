@@ -1,0 +1,108 @@
+"""The tables of assistants' memory, and the owner's access to the stored facts."""
+
+from collections.abc import Callable, Collection
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+from akshi_mesh.api.errors import NotFound
+from akshi_mesh.features.memory.operations import StoredFact
+from identity.keys import Did
+from sync.storage.database import Database
+
+if TYPE_CHECKING:
+    from akshi_mesh.context.node_context import NodeContext
+    from akshi_mesh.context.stopped_node import StoppedNode
+
+TABLES: Final = (
+    """
+CREATE TABLE IF NOT EXISTS memory_facts (
+    id INTEGER PRIMARY KEY,
+    agent TEXT NOT NULL,
+    principal TEXT NOT NULL, -- the sender; see `principal_of`
+    text TEXT NOT NULL,
+    at_ms INTEGER NOT NULL,
+    is_private INTEGER NOT NULL,
+    UNIQUE (agent, principal, text)
+) STRICT
+""",
+    """
+CREATE TABLE IF NOT EXISTS tool_history (
+    number INTEGER PRIMARY KEY,
+    task_id BLOB NOT NULL UNIQUE,
+    conversation BLOB NOT NULL, -- conversations.key
+    agent TEXT NOT NULL,
+    messages TEXT NOT NULL      -- opaque to the node
+) STRICT
+""",
+    "CREATE INDEX IF NOT EXISTS tool_history_of ON tool_history (agent, number)",
+    """
+CREATE TRIGGER IF NOT EXISTS tool_history_purged AFTER DELETE ON conversation_messages
+BEGIN DELETE FROM tool_history WHERE task_id = old.task_id AND conversation = old.key; END
+""",
+)
+
+
+@dataclass(eq=False, repr=False)
+class MemoryService:
+    """Lists and deletes facts. `agents` returns the names of the configured agents."""
+
+    database: Database
+    name_of: Callable[[bytes], str]
+    agents: Callable[[], Collection[str]]
+
+    def facts(self, agent: str | None) -> list[StoredFact]:
+        """Return the facts of `agent`, or of all agents. Raises NotFound for an unknown agent."""
+        sql = (
+            "SELECT id, agent, principal, text, at_ms, is_private FROM memory_facts"
+            " WHERE ?1 IS NULL OR agent = ?1 ORDER BY id"
+        )
+        # Creating the table here would migrate a database that an older release may still use.
+        has_table = self.database.value("SELECT 1 FROM sqlite_schema WHERE name = 'memory_facts'")
+        rows = self.database.rows(sql, (agent,)) if has_table else []
+        if not rows and agent is not None and agent not in self.agents():
+            raise NotFound(f"no agent {agent[:64]!r} on this node", hint="akshi-node agents list")
+        senders = {principal: self._sender(principal) for principal in {row[2] for row in rows}}
+        return [
+            StoredFact(fact_id, name, senders[principal], text, at_ms, bool(is_private))
+            for fact_id, name, principal, text, at_ms, is_private in rows
+        ]
+
+    def remove(self, fact_id: int) -> StoredFact:
+        """Delete a fact, and return it. Raises NotFound."""
+        fact = next((fact for fact in self.facts(None) if fact.id == fact_id), None)
+        if fact is None:
+            raise NotFound(f"no fact has the ID {fact_id}", hint="akshi-node memory list")
+        with self.database.transaction():
+            self.database.execute("DELETE FROM memory_facts WHERE id = ?", (fact_id,))
+        return fact
+
+    def clear(self, agent: str) -> list[StoredFact]:
+        """Delete an agent's facts, and return them. Raises NotFound for an unknown agent."""
+        facts = self.facts(agent)
+        if not facts:
+            return []
+        with self.database.transaction():
+            self.database.execute("DELETE FROM memory_facts WHERE agent = ?", (agent,))
+        return facts
+
+    def _sender(self, principal: str) -> str:
+        did, slash, name = principal.partition("#")[0].partition("/")
+        return self.name_of(Did.parse(did).public_key) + slash + name
+
+
+def build(node: "NodeContext") -> MemoryService:
+    """Construct the service of a running node."""
+    from akshi_mesh.features.memory.port import AssistantStore
+
+    node.database.create(TABLES)
+    store = AssistantStore(node.database, node.tasks.received.get, node.hooks.label_bits)
+    node.ports.assistant = store
+    node.task_erased.append(store.erase)
+    return MemoryService(node.database, node.name_of, lambda: node.agents)
+
+
+def build_offline(node: "StoppedNode") -> MemoryService:
+    """Construct the service of a stopped node."""
+    return MemoryService(
+        node.database, node.name_of, lambda: [spec.name for spec in node.config.agents]
+    )

@@ -1,0 +1,224 @@
+"""Host functions for assistants: the date, earlier tool calls, and remembered facts.
+
+A guest calls `http-fetch.fetch` with one of the URLs in `BY_URL`, and the gate routes the call
+here. The node derives the conversation and the sender from the task, so a guest cannot name
+another one. See docs/spec/agent-abi.md.
+"""
+
+import json
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final, Protocol, Self
+
+from identity.trust import Capability
+from sandbox.agent_spec import AgentSpec
+from sandbox.capabilities.base import (
+    Allow,
+    CallContext,
+    CallWithoutTarget,
+    Deny,
+    Effect,
+    HostCall,
+    NodeState,
+    no_flow,
+    text_up_to,
+)
+from sandbox.capabilities.http_fetch import read_fetch
+from sandbox.errors import ActFailed, FaultCode, MalformedInput
+from sandbox.rules.labels import MEMORY, Carrier, Egress, Flow, Label, Reach
+from sandbox.rules.time_zone import LOCAL, describe_date
+
+if TYPE_CHECKING:
+    from sandbox.ports import TaskRun
+
+ORIGIN: Final = b"http://assistant.akshi.internal/"
+TURN_BYTES_MAX: Final = 64 << 10  # one task's tool calls and results; about 16,000 tokens
+FACT_CHARS_MAX: Final = 500  # short enough to review in an approval request
+
+
+class AssistantPort(Protocol):
+    """Stores what assistants keep between tasks. Writes use the open transaction."""
+
+    def save_tool_history(self, task: "TaskRun", text: str) -> None:
+        """Store a task's tool calls and results for the later tasks of its conversation."""
+
+    def tool_history(self, task: "TaskRun") -> Mapping[str, str]:
+        """Return what recent tasks of the conversation stored, by the ID of their message."""
+
+    def recall(self, task: "TaskRun") -> list[str]:
+        """Return the facts that the agent stored for the task's sender, oldest first."""
+
+    def has_private_facts(self, task: "TaskRun") -> bool:
+        """Return whether any fact for this sender was stored by a task with private data."""
+
+    def remember(self, task: "TaskRun", fact: str) -> None:
+        """Store a fact for the task's sender. Raises ActFailed if the memory is full."""
+
+    def forget(self, task: "TaskRun", fact: str) -> None:
+        """Delete one of the sender's facts. Raises ActFailed if none has this text."""
+
+
+def _port(context: CallContext) -> AssistantPort:
+    if context.ports.assistant is None:
+        raise ActFailed(FaultCode.UNAVAILABLE, "this node has no storage for assistants")
+    return context.ports.assistant
+
+
+def _response(value: object) -> str:
+    """Return an `http-fetch.fetch` result whose body is `value` as JSON."""
+    body = json.dumps(value, ensure_ascii=False)
+    response = {"status": 200, "headers": {}, "url": ORIGIN.decode(), "body": body}
+    return json.dumps(response, ensure_ascii=False)
+
+
+@dataclass(frozen=True, slots=True)
+class _AssistantCall(CallWithoutTarget):
+    """A call whose only argument is `text`, the body of the request."""
+
+    is_at_once = True
+
+    text: str
+
+    @classmethod
+    def read(cls, request: object) -> Self:
+        text = read_fetch(request).body.decode(errors="replace")
+        if len(text.encode()) > TURN_BYTES_MAX:
+            raise MalformedInput(f"the body exceeds {TURN_BYTES_MAX} bytes")
+        return cls(text)
+
+
+@dataclass(frozen=True, slots=True)
+class ReadDate(_AssistantCall):
+    """Return today's date and the agent's time zone, as text for a prompt."""
+
+    name = "task.date"
+    capability = None
+    effect = Effect.NONE
+    flow = no_flow
+
+    def decide(self, agent: AgentSpec, state: NodeState) -> Allow | Deny:  # noqa: ARG002 - override
+        if not agent.timezone:  # the machine's time zone hints at the owner's location
+            return Deny(FaultCode.NOT_ALLOWED, f"agent {agent.name} has no timezone setting")
+        return Allow()
+
+    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
+        return _response(describe_date(context.wall_ms(), context.agent.timezone or LOCAL))
+
+
+@dataclass(frozen=True, slots=True)
+class LoadToolHistory(_AssistantCall):
+    """Return the tool calls and results of the conversation's recent tasks."""
+
+    name = "task.load-tool-history"
+    capability = None
+    effect = Effect.NONE
+
+    def flow(self, agent: AgentSpec, context: CallContext) -> Flow:  # noqa: ARG002 - override
+        return Flow(carrier=Carrier.HISTORY)
+
+    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
+        return _response(_port(context).tool_history(context.task))
+
+
+@dataclass(frozen=True, slots=True)
+class SaveToolHistory(_AssistantCall):
+    """Store this task's tool calls and results with its conversation."""
+
+    name = "task.save-tool-history"
+    capability = None
+    effect = Effect.LOCAL
+    flow = no_flow  # readers inherit this task's label through the conversation
+    is_kept = True
+    json_bytes_max = 2 * TURN_BYTES_MAX
+
+    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
+        _port(context).save_tool_history(context.task, self.text)
+        return _response(None)
+
+
+@dataclass(frozen=True, slots=True)
+class _MemoryCall(_AssistantCall):
+    capability = Capability.DATABASE
+
+    def decide(self, agent: AgentSpec, state: NodeState) -> Allow | Deny:  # noqa: ARG002 - override
+        if not agent.memory:
+            return Deny(FaultCode.NOT_ALLOWED, f"memory is turned off for agent {agent.name}")
+        return Allow()
+
+
+@dataclass(frozen=True, slots=True)
+class RecallFacts(_MemoryCall):
+    """Return the facts that are stored for the task's sender."""
+
+    name = "memory.recall"
+    past_tense = "read its memory"
+    effect = Effect.READ
+
+    @property
+    def risk_fields(self) -> tuple[str, ...]:
+        return ("database.query",)
+
+    def flow(self, agent: AgentSpec, context: CallContext) -> Flow:  # noqa: ARG002 - override
+        # Facts are trusted: each comes from a task without untrusted input, or was approved.
+        port = context.ports.assistant
+        is_private = port is not None and port.has_private_facts(context.task)
+        return Flow(Label.of(MEMORY, is_outside=False, is_private=is_private))
+
+    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
+        return _response(_port(context).recall(context.task))
+
+
+@dataclass(frozen=True, slots=True)
+class _ChangeMemory(_MemoryCall):
+    effect = Effect.LOCAL
+    is_kept = True
+
+    @classmethod
+    def read(cls, request: object) -> Self:
+        fact = " ".join(read_fetch(request).body.decode(errors="replace").split())
+        if not fact:
+            raise MalformedInput("the fact is empty")
+        return cls(text_up_to("the fact", fact, FACT_CHARS_MAX))
+
+    @property
+    def risk_fields(self) -> tuple[str, ...]:
+        return ("database.execute",)
+
+    @property
+    def shown_arguments(self) -> tuple[str, ...]:
+        return (self.text,)
+
+    def flow(self, agent: AgentSpec, context: CallContext) -> Flow:  # noqa: ARG002 - override
+        # Without scopes, no allow rule matches. One would let injected text become a trusted fact.
+        return Flow(exit=Egress(Reach.CHANGES, MEMORY))
+
+
+@dataclass(frozen=True, slots=True)
+class RememberFact(_ChangeMemory):
+    """Store a fact for the task's sender."""
+
+    name = "memory.remember"
+    past_tense = "stored a fact"
+
+    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
+        _port(context).remember(context.task, self.text)
+        return _response(None)
+
+
+@dataclass(frozen=True, slots=True)
+class ForgetFact(_ChangeMemory):
+    """Delete a fact that is stored for the task's sender."""
+
+    name = "memory.forget"
+    past_tense = "deleted a fact"
+
+    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
+        _port(context).forget(context.task, self.text)
+        return _response(None)
+
+
+MEMORY_FUNCTIONS: Final[tuple[type[HostCall], ...]] = (RecallFacts, RememberFact, ForgetFact)
+BY_URL: Final[Mapping[bytes, type[HostCall]]] = {
+    ORIGIN + function.name.partition(".")[2].encode(): function
+    for function in (ReadDate, LoadToolHistory, SaveToolHistory, *MEMORY_FUNCTIONS)
+}

@@ -1,0 +1,43 @@
+"""Time zone names in the settings of agents and schedules."""
+
+import os
+from datetime import datetime, tzinfo
+from pathlib import Path
+from typing import Final
+
+from sandbox.errors import MalformedInput
+
+LOCAL: Final = "local"  # the machine's time zone, even after it changes
+
+
+def zone_named(name: str) -> tzinfo | None:
+    """Return the IANA time zone `name`, or None for LOCAL. Raises MalformedInput."""
+    if name == LOCAL:
+        return None
+    from zoneinfo import ZoneInfo
+
+    try:
+        return ZoneInfo(name)
+    except (KeyError, ValueError, OSError, TypeError, RecursionError) as unknown:
+        raise MalformedInput(
+            f'unknown time zone {name[:64]!r}; use "{LOCAL}", or a name from this machine\'s '
+            'tzdata package, such as "Asia/Tokyo"'
+        ) from unknown
+
+
+def describe_date(at_ms: int, zone: str) -> str:
+    """Return the date at Unix time `at_ms` and the time zone, as text for a system prompt.
+
+    The time of day is omitted, because it would invalidate the provider's prompt cache every turn.
+    """
+    moment = datetime.fromtimestamp(at_ms / 1_000).astimezone(zone_named(zone))
+    name = (_machine_zone_name() or moment.tzname()) if zone == LOCAL else zone
+    return f"Today is {moment:%A, %Y-%m-%d}. The time zone is {name} (UTC{moment:%z})."
+
+
+def _machine_zone_name() -> str:
+    """Return the IANA name of the machine's time zone, or "" if it is unknown."""
+    setting = os.environ.get("TZ", "/etc/localtime").removeprefix(":")
+    if setting.startswith("/"):
+        return str(Path(setting).resolve()).partition("/zoneinfo/")[2]
+    return setting

@@ -1,0 +1,88 @@
+"""Facts are kept per sender and tool history per conversation, within their limits."""
+
+import json
+from contextlib import closing
+from types import SimpleNamespace
+
+import pytest
+
+from akshi_mesh.features.memory import port
+from akshi_mesh.features.memory.service import TABLES, MemoryService
+from sandbox.errors import ActFailed
+from sandbox.ports import TaskRun
+from sync.storage.database import Database
+from sync.storage.migrations import FORMAT
+from sync.tasks.conversations import Conversation, ConversationTable, StoredMessage
+from sync.tasks.label_bits import LabelBits
+from sync.tasks.schema import SCHEMA
+
+
+def task(name, sender="ann", agent="assistant"):
+    """Return a task. The first letter of its name is its conversation; `p` reads private data."""
+    return TaskRun(name.encode(), agent, sender, sender, (), "{}", 0)
+
+
+@pytest.fixture
+def store():
+    with closing(Database.open(":memory:", schemas=[*SCHEMA, *TABLES])) as database:
+        with database.transaction():
+            yield port.AssistantStore(
+                database,
+                lambda task_id: SimpleNamespace(message="{}", conversation_key=task_id[:1]),
+                lambda task_id: LabelBits(outside=False, private=task_id.startswith(b"p")),
+            )
+
+
+def add_turn(database, name):
+    conversation = Conversation(name[:1].encode(), "account", b"peer", "assistant", name[:1])
+    message = StoredMessage(name.encode(), "task", 0, json.dumps({"messageId": name}))
+    ConversationTable(database).add(conversation, [message])
+
+
+def test_other_senders_and_agents_cannot_read_or_delete_a_fact(store):
+    store.remember(task("a1"), "likes tea")
+    store.remember(task("a2"), "likes tea")
+    for other in (task("b1", sender="bob"), task("b1", agent="other")):
+        assert store.recall(other) == []
+        with pytest.raises(ActFailed, match="no stored fact"):
+            store.forget(other, "likes tea")
+    assert store.recall(task("c1")) == ["likes tea"]
+
+
+def test_memory_is_private_while_it_has_a_fact_from_a_private_task(store):
+    store.remember(task("a1"), "likes tea")
+    store.remember(task("p1"), "rent is 940")
+    assert store.has_private_facts(task("c1"))
+    store.forget(task("c1"), "rent is 940")
+    assert not store.has_private_facts(task("c1"))
+
+
+@pytest.mark.parametrize("limit", ["SENDER_FACTS_MAX", "AGENT_FACTS_MAX"])
+def test_full_memory_refuses_new_facts_and_keeps_old_ones(store, monkeypatch, limit):
+    monkeypatch.setattr(port, limit, 1)
+    store.remember(task("a1"), "first")
+    with pytest.raises(ActFailed, match="memory is full"):
+        store.remember(task("a1"), "second")
+    assert store.recall(task("a1")) == ["first"]
+
+
+def test_tool_history_has_recent_finished_turns_and_is_deleted_with_its_conversation(store):
+    for name in ("a1", "a2", "a3", "b1"):
+        store.save_tool_history(task(name), "x" * 60_000)
+        add_turn(store.database, name)
+    store.save_tool_history(task("b2"), "unfinished")
+    assert store.tool_history(task("a4")).keys() == {"a2", "a3"}
+    assert store.tool_history(task("b3")).keys() == {"b1"}
+    ConversationTable(store.database).delete(b"a")
+    assert store.database.rows("SELECT task_id FROM tool_history") == [(b"b1",), (b"b2",)]
+
+
+def test_format_11_is_migrated_with_its_conversations(tmp_path):
+    path = str(tmp_path / "node.db")
+    with closing(Database.open(path, schemas=SCHEMA)) as old, old.transaction():
+        add_turn(old, "a1")
+        old.execute("PRAGMA user_version = 11")
+        assert MemoryService(old, str, list).facts(None) == []
+    with closing(Database.open(path, schemas=[*SCHEMA, *TABLES])) as new:
+        assert new.value("PRAGMA user_version") == FORMAT > 11
+        assert ConversationTable(new).task_ids(b"a") == [b"a1"]

@@ -1,0 +1,57 @@
+"""`Assistant(tool_history=True)` stores tool results, and shortens them before anything else."""
+
+import json
+
+import pytest
+
+from sandbox.capabilities.assistant import TURN_BYTES_MAX
+from sandbox.capabilities.inference import read_prompt
+from tests.sandbox.test_sdk_python import guest as guest  # noqa: PLC0414 - a fixture
+
+
+def read(number: int) -> str:
+    return f"invoice {number} " + "æ" * 19_000
+
+
+@pytest.mark.parametrize(("context_chars", "has_results"), [(30_000, True), (1_000, False)])
+def test_earlier_results_are_shortened_before_earlier_messages(guest, context_chars, has_results):
+    akshi, testing = guest
+    unread = list(range(12))
+    stored = {}
+    prompts = []
+
+    def fetch(request):
+        if body := json.loads(request).get("body"):
+            stored["first"] = body
+        return json.dumps({"status": 200, "headers": {}, "url": "", "body": json.dumps(stored)})
+
+    def prompt(request):
+        read_prompt(json.loads(request))  # the node accepts it
+        messages = json.loads(request)["messages"]
+        if stored and len(str(messages)) > context_chars:
+            raise testing.Refusal("invalid", "the prompt is too long")
+        prompts.append(messages)
+        reply = {"text": "Yes", "model": "m", "finish": "stop"}
+        if unread:
+            number = unread.pop()
+            call = {"id": f"c{number}", "name": "read", "arguments": json.dumps({"number": number})}
+            reply["tool_calls"] = [call]
+        return json.dumps(reply)
+
+    agent = akshi.agent(akshi.Assistant("Help.", tools=[read], max_turns=13, tool_history=True).run)
+    handlers = {"inference.prompt": prompt, "http-fetch.fetch": fetch}
+    testing.host(handlers)
+    testing.ask(agent, "Any invoices?")
+    assert len(stored["first"].encode()) <= TURN_BYTES_MAX
+    assert all(f"invoice {number} " in stored["first"] for number in range(12))
+    assert "last tool calls" not in stored["first"]
+
+    history = [
+        {"messageId": "first", "role": "ROLE_USER", "parts": [{"text": "Any invoices?"}]},
+        {"messageId": "answer", "role": "ROLE_AGENT", "parts": [{"text": "Yes"}]},
+    ]
+    testing.host(handlers | {"task.history": lambda _: json.dumps(history)})
+    testing.ask(agent, "Which?")
+    texts = [message["content"] for message in prompts[-1]]
+    assert (texts[1], *texts[-2:]) == ("Any invoices?", "Yes", "Which?")
+    assert ("invoice 11 " in str(texts)) is has_results
