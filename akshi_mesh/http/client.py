@@ -19,9 +19,9 @@ import ssl
 import sys
 import termios
 import zlib
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from contextlib import asynccontextmanager, closing, contextmanager, nullcontext, suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import cache
 from typing import Final, Self
 
@@ -56,6 +56,10 @@ HEADERS_MAX: Final = 256  # bounded, because each header is scanned for secrets
 HINTS_MAX: Final = 8  # informational (1xx) responses before the final one
 TUNNEL_S: Final = 2 * CONNECT_S  # the proxy has to resolve the name and then connect
 MEMBERS_MAX: Final = 256  # gzip members per body; each one costs a copy of its last chunk
+# Beyond this size, a body may only be INFLATION_MAX times as large as its compressed form. Package
+# indexes reach about 20, and decompression bombs 1,000.
+FREELY_INFLATED_BYTES: Final = 64 << 20
+INFLATION_MAX: Final = 200
 
 _NO_ANSWER = "the response is not HTTP, or incomplete"
 _FRAMING = frozenset(
@@ -72,6 +76,17 @@ class CertificateRejected(RequestFailed):
 
 class _NoTunnel(RequestFailed):
     """The proxy could not connect to one address. Another address may still work."""
+
+
+@dataclass(frozen=True, slots=True)
+class StreamedBody:
+    """A request body that is sent chunk by chunk. Each call of `chunks` starts at the beginning."""
+
+    size_bytes: int
+    chunks: Callable[[], Iterable[bytes]]
+
+    def __len__(self) -> int:
+        return self.size_bytes
 
 
 class RequestContext:
@@ -115,6 +130,8 @@ class HttpClient:
         self._tls = tls or node_tls
         self._lookup = lookup or Resolver()
         self._idle: dict[tuple[str, bool, Proxy | None], list[HttpConnection]] = {}
+        # A separate budget for large transfers, so that they do not delay small requests.
+        self.bulk_share = LoopShare(takes_idle_time=lambda: True)
         self.idle_max = KEPT_MAX  # the size of the pool
         self.share = LoopShare()  # event loop budget for processing responses
 
@@ -277,11 +294,12 @@ class HttpConnection:
         method: str,
         url: Url,
         headers: Headers = (),
-        body: bytes = b"",
+        body: bytes | StreamedBody = b"",
         *,
         context: RequestContext,
         bytes_max: int,
         inflates: bool = False,
+        requests_gzip: bool = False,
         timeout_s: float | None = None,
     ) -> "HttpResponse":
         """Send a request, and return the response as soon as its headers have arrived.
@@ -294,6 +312,7 @@ class HttpConnection:
             context: Can abort the request, and records whether it was sent.
             bytes_max: The size limit for the response body.
             inflates: Whether a compressed response is accepted.
+            requests_gzip: Whether to ask for a compressed response. This implies `inflates`.
             timeout_s: The timeout for each read and write.
 
         Raises:
@@ -302,15 +321,11 @@ class HttpConnection:
         self._context = context
         self._timeout_s = timeout_s
         with _failures(timeout_s):
-            head = h11.Request(
-                method=method, target=url.target, headers=_framed(method, url, headers, len(body))
-            )
-            message = [head, h11.Data(data=body), h11.EndOfMessage()]
-            data = b"".join(self._h11.send(event) or b"" for event in message)
-            context.about_to_send()
+            framed = _framed(method, url, headers, len(body), requests_gzip=requests_gzip)
+            head = h11.Request(method=method, target=url.target, headers=framed)
             # A server may answer and close before it has read the whole request.
             with suppress(trio.BrokenResourceError):
-                await self._stream.send_all(data)
+                await self._send(head, body)
         response = await self._response()
         found = [
             (n.decode("latin-1"), v.decode("latin-1")) for n, v in response.headers.raw_items()
@@ -318,8 +333,23 @@ class HttpConnection:
         if len(found) > HEADERS_MAX:
             raise RequestFailed(_NO_ANSWER)
         is_bodiless = method == "HEAD" or response.status_code in {204, 304}
-        inflate = None if is_bodiless else _inflate_of(found, is_allowed=inflates)
+        inflate = None if is_bodiless else _inflate_of(found, is_allowed=inflates or requests_gzip)
         return HttpResponse(self, response.status_code, found, inflate, bytes_max)
+
+    async def _send(self, head: h11.Request, body: bytes | StreamedBody) -> None:
+        if not isinstance(body, StreamedBody):
+            await self._send_events(head, h11.Data(data=body), h11.EndOfMessage())
+            return
+        await self._send_events(head)
+        for chunk in body.chunks():
+            await self._send_events(h11.Data(data=chunk))
+            await settle()
+        self._h11.send(h11.EndOfMessage())
+
+    async def _send_events(self, *events: h11.Event) -> None:
+        data = b"".join(self._h11.send(event) or b"" for event in events)
+        self._context.about_to_send()
+        await self._stream.send_all(data)
 
     async def _response(self) -> h11.Response:
         hints = 0
@@ -432,17 +462,24 @@ class HttpResponse:
 
     async def __anext__(self) -> bytes:
         """Return the next chunk of the body. Raises `RequestFailed`."""
-        piece = await self._connection.piece()
-        if not piece:
-            if self._inflate is not None:
-                self._inflate.finish()
-            raise StopAsyncIteration
+        inflate = self._inflate
+        if inflate is not None and inflate.has_more:
+            await settle()
+            piece = b""
+        else:
+            piece = await self._connection.piece()
+            if not piece:
+                if inflate is not None:
+                    inflate.finish()
+                raise StopAsyncIteration
         self._received_bytes += len(piece)
-        if self._inflate is not None:
-            piece = self._inflate.feed(piece, self.bytes_max + 1 - self._returned_bytes)
+        if inflate is not None:
+            piece = inflate.feed(piece, PIECE_BYTES)
         self._returned_bytes += len(piece)
         if max(self._received_bytes, self._returned_bytes) > self.bytes_max:
             raise unusable(f"over {self.bytes_max} bytes")
+        if self._returned_bytes > max(FREELY_INFLATED_BYTES, INFLATION_MAX * self._received_bytes):
+            raise unusable(f"a decompression bomb: it expands over {INFLATION_MAX} times")
         return piece
 
     async def read(self) -> bytes:
@@ -477,23 +514,35 @@ async def post(
 
 
 class Inflate:
-    """Decompresses a response body with an output limit, which stops decompression bombs."""
+    """Decompresses a response body in bounded chunks, so that a bomb cannot exhaust memory.
+
+    Attributes:
+        has_more: Whether `feed` may return more output without further input.
+    """
 
     def __init__(self, encoding: str) -> None:
         self._encoding = encoding
         self._stream: zlib._Decompress | None = None
         self._members = 0
+        self._unread = b""
+        self.has_more = False
 
     def feed(self, data: bytes, bytes_max: int) -> bytes:
+        """Add compressed `data`, and return up to `bytes_max` bytes of output."""
+        data = self._unread + data
         plain = b""
-        while data and len(plain) < bytes_max:
+        while (data or self.has_more) and len(plain) < bytes_max:
             if self._stream is None or self._stream.eof:
                 self._stream = self._next_member(data[0])
+            stream = self._stream
             try:
-                plain += self._stream.decompress(data, bytes_max - len(plain))
+                plain += stream.decompress(data, bytes_max - len(plain))
             except zlib.error as failure:
                 raise unusable(f"not valid {self._encoding} data") from failure
-            data = self._stream.unused_data
+            data = stream.unused_data if stream.eof else stream.unconsumed_tail
+            # At the limit, zlib may still hold output even though it has consumed all input.
+            self.has_more = bool(data) or (len(plain) == bytes_max and not stream.eof)
+        self._unread = data
         return plain
 
     def _next_member(self, first_byte: int) -> "zlib._Decompress":
@@ -518,11 +567,13 @@ def unusable(why: str) -> RequestFailed:
     return RequestFailed(f"the response is {why}", code=FaultCode.UNKNOWN)
 
 
-def _framed(method: str, url: Url, headers: Headers, length: int) -> list[tuple[str, str]]:
+def _framed(
+    method: str, url: Url, headers: Headers, length: int, *, requests_gzip: bool
+) -> list[tuple[str, str]]:
     """Return `headers` plus the framing and routing headers, without duplicates."""
     framing = [
         ("Host", url.origin.removeprefix(f"{url.scheme}://")),
-        ("Accept-Encoding", "identity"),
+        ("Accept-Encoding", "gzip" if requests_gzip else "identity"),
     ]
     given = {name.lower() for name, _ in headers}
     for name, value in (("User-Agent", USER_AGENT), ("Accept", "*/*")):

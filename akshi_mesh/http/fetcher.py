@@ -4,6 +4,9 @@
                                                                            │
                  guest ◀── JSON ◀── redact secrets ◀── decompress ◀────────┘
 
+A body that is too large for a host call is streamed from or to the task's `BodyStore`, so the node
+holds about a megabyte per transfer.
+
 A request that fails before its first byte is sent had no effect. A later failure has the code
 `unknown`: the server may have processed the request, so it is not retried. Error messages never
 include text from the server, which could echo a secret.
@@ -11,7 +14,8 @@ include text from the server, which could echo a secret.
 
 import json
 import ssl
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from contextlib import closing
 from dataclasses import dataclass, replace
 from typing import Final, NoReturn
 from urllib.parse import urljoin
@@ -26,9 +30,11 @@ from akshi_mesh.http.client import (
     HttpClient,
     HttpResponse,
     RequestContext,
+    StreamedBody,
     unusable,
 )
 from akshi_mesh.http.dial import Lookup
+from sandbox.capabilities.body_store import chunks_of
 from sandbox.capabilities.http_fetch import (
     OutboundRequest,
     answer_of,
@@ -37,20 +43,24 @@ from sandbox.capabilities.http_fetch import (
     visible_headers,
 )
 from sandbox.errors import ActFailed, AuditUnavailable, FaultCode, MalformedInput, PortRefused
-from sandbox.formats import long_json
+from sandbox.formats import long_json, stored_body
+from sandbox.formats.stored_body import StoredBody
 from sandbox.pacing.rate import settle
 from sandbox.pacing.ticks import wait_tick
 from sandbox.ports import SecretsPort
 from sandbox.rules.endpoint import EndpointRule, Url
 from sandbox.rules.secrets import SCAN_BYTES, Redactor
 
-BODY_BYTES_MAX: Final = 1 << 20
+BODY_BYTES_MAX: Final = 1 << 20  # a larger response is stored instead of buffered
 ANSWER_BYTES_MAX: Final = 1 << 20  # the size limit of a host call
 STREAM_BYTES_MAX: Final = 8 << 30  # per download; the largest wheels are 3 GB
+PROGRESS_BYTES: Final = 1 << 20  # a large transfer's timeout restarts after this many bytes
+OVERLAP_BYTES: Final = 32 << 10  # more than the longest encoding of a secret
 HOPS_MAX: Final = 5  # redirects per request
 
 _REDIRECTS = frozenset({301, 302, 303, 307, 308})
 _BODILESS = frozenset({204, 304})
+_WRITING = ("POST", "PUT", "PATCH", "DELETE")
 # Headers that survive a cross-origin redirect. Any other header could be a credential.
 _HARMLESS = frozenset({"accept", "accept-language", "content-type", "user-agent"})
 
@@ -62,7 +72,7 @@ class _Sending:
     url: Url
     method: str
     headers: tuple[tuple[str, str], ...]
-    body: bytes
+    body: bytes | StreamedBody
     rule: EndpointRule
     is_first: bool = True
 
@@ -73,8 +83,27 @@ class _Answer:
 
     status: int
     raw: Headers
-    body: tuple[bytes, ...]
+    body: bytes
     streamed_bytes: int | None = None  # set if the body was streamed to the request's sink
+    stored: StoredBody | None = None  # set if the body was redacted and stored
+
+
+class _Timeout:
+    """A request's timeout, which restarts while a large transfer makes progress."""
+
+    def __init__(self, scope: trio.CancelScope, timeout_s: float) -> None:
+        self._scope = scope
+        self._timeout_s = timeout_s
+        self._transferred_bytes = 0
+
+    def restart(self) -> None:
+        self._scope.deadline = trio.current_time() + self._timeout_s
+        self._transferred_bytes = 0
+
+    def count(self, chunk: bytes) -> None:
+        self._transferred_bytes += len(chunk)
+        if self._transferred_bytes >= PROGRESS_BYTES:
+            self.restart()
 
 
 class Fetcher:
@@ -131,7 +160,8 @@ class Fetcher:
             client = self._clients[request.agent] = HttpClient(tls=self._tls, lookup=self._lookup)
         context = RequestContext(request.still_allowed)
         try:
-            with trio.fail_after(request.timeout_s) as limit, client.share.charged():
+            with trio.fail_after(request.timeout_s) as scope, client.share.charged():
+                limit = _Timeout(scope, request.timeout_s)
                 return await self._fetch(request, client, context, limit)
         except (PortRefused, AuditUnavailable, trio.TooSlowError) as failure:
             if isinstance(failure, PortRefused) and not context.has_left:
@@ -144,7 +174,7 @@ class Fetcher:
         request: OutboundRequest,
         client: HttpClient,
         context: RequestContext,
-        limit: trio.CancelScope,
+        limit: _Timeout,
     ) -> str:
         rule = request.rule_for(request.url, request.method)
         if rule is None:
@@ -154,7 +184,12 @@ class Fetcher:
             )
         await self._refuse_leaks(request)
         self._refuse_parts(request)
-        sending = _Sending(request.url, request.method, request.headers, request.body, rule)
+        body: bytes | StreamedBody = request.body
+        if request.stored_body is not None:
+            client.bulk_share.take_over()
+            body = _upload(request, request.stored_body, limit)
+            await self._refuse_streamed_leaks(request, body)
+        sending = _Sending(request.url, request.method, request.headers, body, rule)
         for _ in range(HOPS_MAX + 1):
             answer = await self._exchange(request, sending, client, context, limit)
             if answer.streamed_bytes is not None:
@@ -172,6 +207,17 @@ class Fetcher:
         found = await self._secrets.leaks(request.agent, *sent)
         if found is not None:
             raise ActFailed(FaultCode.NOT_ALLOWED, f"the request contains the secret {found}")
+
+    async def _refuse_streamed_leaks(self, request: OutboundRequest, body: StreamedBody) -> None:
+        """Scan all of `body` before any of it is sent."""
+        overlap = b""
+        for chunk in body.chunks():
+            # As in a small body, guessable passwords are only looked for at the start.
+            found = await self._secrets.leaks(request.agent, overlap + chunk, are_sent=not overlap)
+            if found is not None:
+                raise ActFailed(FaultCode.NOT_ALLOWED, f"the request contains the secret {found}")
+            overlap = chunk[-OVERLAP_BYTES:]
+            await settle()
 
     def _refuse_parts(self, request: OutboundRequest) -> None:
         """Reject a request for partial content if the server knows one of the node's credentials.
@@ -200,7 +246,7 @@ class Fetcher:
         sending: _Sending,
         client: HttpClient,
         context: RequestContext,
-        limit: trio.CancelScope,
+        limit: _Timeout,
     ) -> _Answer:
         url = sending.url
         is_private = sending.rule.is_private
@@ -211,23 +257,60 @@ class Fetcher:
                 self._headers(request, sending),
                 sending.body,
                 context=context,
-                bytes_max=BODY_BYTES_MAX if request.sink is None else STREAM_BYTES_MAX,
-                inflates=request.sink is None,  # a streamed chunk could inflate a thousandfold
+                bytes_max=STREAM_BYTES_MAX,
+                inflates=request.sink is None,
+                requests_gzip=_may_compress(request, sending),
             )
             status = response.status
             raw = response.headers
             may_follow = status in _REDIRECTS and sending.rule.follows
-            if request.sink is None or status in _BODILESS or may_follow:
+            has_body = status not in _BODILESS and not may_follow
+            if has_body and request.sink is not None:
+                client.bulk_share.take_over()
+                return _Answer(status, raw, b"", await self._pass(request, url, response, limit))
+            if has_body and request.bodies is not None and sending.method != "HEAD":
+                _refuse_declared_size(raw)
+                # `_store` limits the decompressed size. This also bounds input without output.
+                response.bytes_max = 2 * stored_body.BYTES_MAX
+            else:
                 response.bytes_max = BODY_BYTES_MAX
-                return _Answer(status, raw, tuple([piece async for piece in response]))
-            return _Answer(status, raw, (), await self._pass(request, url, response, limit))
+            start = bytearray()
+            async for piece in response:
+                start += piece
+                if len(start) > BODY_BYTES_MAX:
+                    client.bulk_share.take_over()
+                    stored = await self._store(request, url, start, response, limit)
+                    return _Answer(status, raw, b"", stored=stored)
+            return _Answer(status, raw, bytes(start))
+
+    async def _store(
+        self,
+        request: OutboundRequest,
+        url: Url,
+        start: bytearray,
+        response: HttpResponse,
+        limit: _Timeout,
+    ) -> StoredBody:
+        """Store `start` and the rest of `response` with secrets redacted. This empties `start`."""
+        assert request.bodies is not None
+        self._require_searchable(request, url, response.status, response.headers)
+        redactor = self._secrets.redactor(request.agent, request.url, url)
+        limit.restart()
+        with closing(request.bodies.writer(is_redacted=True)) as writer:
+            await _write_redacted(redactor, start, writer.write)
+            start.clear()
+            async for piece in response:
+                await _write_redacted(redactor, piece, writer.write)
+                limit.count(piece)
+            await writer.write(redactor.finish())
+            return await writer.finish()
 
     async def _pass(
-        self, request: OutboundRequest, url: Url, response: HttpResponse, limit: trio.CancelScope
+        self, request: OutboundRequest, url: Url, response: HttpResponse, limit: _Timeout
     ) -> int:
         """Stream `response` to `request.sink` with secrets redacted, and return the body's size.
 
-        The deadline of `limit` is extended after each chunk.
+        The timeout restarts after each chunk.
         """
         sink = request.sink
         size = 0
@@ -237,10 +320,8 @@ class Fetcher:
         await sink.begin(response.status, _clean_headers(redactor, response.headers))
         async for piece in response:
             size += len(piece)
-            for start in range(0, len(piece), SCAN_BYTES):
-                await sink.write(redactor.feed(piece[start : start + SCAN_BYTES]))
-                await settle()
-            limit.deadline = trio.current_time() + request.timeout_s
+            await _write_redacted(redactor, piece, sink.write)
+            limit.restart()
         await sink.write(redactor.finish())
         return size
 
@@ -267,23 +348,34 @@ class Fetcher:
     async def _redacted_response(self, request: OutboundRequest, url: Url, answer: _Answer) -> str:
         # Create the redactor only now, to cover secrets that changed while we were connecting.
         redactor = self._secrets.redactor(request.agent, request.url, url)
-        body = await without_secrets(redactor, b"".join(answer.body))
+        body = await without_secrets(redactor, answer.body)
         headers = _clean_headers(redactor, answer.raw)
         offers = self._offers(request, url, answer, redactor)
-        shown = answer_of(
-            answer.status,
-            headers,
-            body,
-            redactor.text(str(url)),
-            payment_required=offers[0]["charge"] if offers else None,
-        )
-        # A separate key, because agents pass all of `payment_required` to `spend.charge`.
-        if offers:
-            shown = {**shown, "payment_offers": offers}
-        try:
+
+        async def serialized(content: bytes | StoredBody) -> str:
+            shown = answer_of(
+                answer.status,
+                headers,
+                content,
+                redactor.text(str(url)),
+                payment_required=offers[0]["charge"] if offers else None,
+            )
+            # A separate key, because agents pass all of `payment_required` to `spend.charge`.
+            if offers:
+                shown = {**shown, "payment_offers": offers}
             return await long_json.write(shown, bytes_max=ANSWER_BYTES_MAX)
+
+        try:
+            return await serialized(answer.stored or body)
         except MalformedInput as malformed:
-            raise unusable(malformed.why) from malformed
+            if request.bodies is None or not body:
+                raise unusable(malformed.why) from malformed
+        # Base64 or JSON escapes made the body too large for a host call.
+        with closing(request.bodies.writer(is_redacted=True)) as writer:
+            for start in range(0, len(body), SCAN_BYTES):
+                await writer.write(body[start : start + SCAN_BYTES])
+                await settle()
+            return await serialized(await writer.finish())
 
     def _offers(
         self, request: OutboundRequest, url: Url, answer: _Answer, redactor: Redactor
@@ -302,10 +394,52 @@ class Fetcher:
                     "payee": asked.payee,
                 },
             }
-            for asked in challenge.read_all(answer.status, answer.raw, b"".join(answer.body))
+            for asked in challenge.read_all(answer.status, answer.raw, answer.body)
             # Skip a payee that contains a secret, since it would be displayed and recorded.
             if redactor.text(asked.payee) == asked.payee
         ]
+
+
+def _upload(request: OutboundRequest, body: StoredBody, limit: _Timeout) -> StreamedBody:
+    """Return a request body that reads `body` from the task's store."""
+    store = request.bodies
+    if store is None:
+        raise ActFailed(FaultCode.UNAVAILABLE, "this node cannot store large HTTP bodies")
+
+    def chunks() -> Iterator[bytes]:
+        for chunk in chunks_of(store, body):
+            yield chunk
+            limit.count(chunk)
+
+    return StreamedBody(body.size_bytes, chunks)
+
+
+def _may_compress(request: OutboundRequest, sending: _Sending) -> bool:
+    """Return whether asking for gzip cannot change what the agent's requests do."""
+    names = {name.lower() for name, _ in sending.headers}
+    # A range would apply to the compressed bytes. Some servers label an archive as gzip-encoded,
+    # and decompressing it would break its checksum.
+    is_archive = sending.url.path.endswith((".gz", ".tgz", ".crate"))
+    if sending.method != "GET" or is_archive or names & {"range", "if-match"}:
+        return False
+    # Servers change the ETag of a compressed response, so a later write with If-Match would fail.
+    may_write = any(request.rule_for(sending.url, method) for method in _WRITING)
+    return request.sink is not None or not may_write
+
+
+def _refuse_declared_size(raw: Headers) -> None:
+    """Refuse an oversized response before reading it. h11 has validated Content-Length."""
+    for name, value in raw:
+        if name.lower() == "content-length" and int(value) > stored_body.BYTES_MAX:
+            raise unusable(stored_body.TOO_LARGE)
+
+
+async def _write_redacted(
+    redactor: Redactor, data: bytes | bytearray, write: Callable[[bytes], Awaitable[None]]
+) -> None:
+    for start in range(0, len(data), SCAN_BYTES):
+        await write(redactor.feed(bytes(data[start : start + SCAN_BYTES])))
+        await settle()
 
 
 def _clean_headers(redactor: Redactor, raw: Headers) -> dict[str, str]:

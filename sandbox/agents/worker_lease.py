@@ -197,6 +197,7 @@ class WorkerLease:
             self._free_slot,
             context.join_process,
             Path(whose) if self._spec.workspace else None,
+            context.ports.blobs.bodies(task) if context.ports.blobs else None,
         )
 
     def cancel(self) -> None:

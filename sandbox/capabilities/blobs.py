@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final, Protocol, Self
 
 from identity.blobs import PIECE_BYTES
 from sandbox.capabilities.base import CallContext, CallWithoutTarget, Effect, no_flow
+from sandbox.capabilities.body_store import BodyStore
 from sandbox.capabilities.http_fetch import read_fetch
 from sandbox.errors import ActFailed, FaultCode, MalformedInput
 from sandbox.hostcall import Call
@@ -32,6 +33,9 @@ class BlobPort(Protocol):
 
     async def write(self, task: "TaskRun", data: bytes, *, size: int, offset: int) -> str:
         """Store the next chunk of a blob. Return its URL after the last chunk, else ""."""
+
+    def bodies(self, task: "TaskRun") -> BodyStore:
+        """Return the storage for the large HTTP bodies of `task`."""
 
     def check(self, holder: bytes, json: str) -> None:
         """Raise `PortRefused` unless `holder` can share every blob referenced in `json`."""

@@ -29,8 +29,10 @@ from sandbox.capabilities.base import (
     HostCall,
     NodeState,
 )
+from sandbox.capabilities.body_store import BodyStore
 from sandbox.errors import ActFailed, FaultCode, MalformedInput, MissingRight
 from sandbox.formats import json_cbor
+from sandbox.formats.stored_body import INLINE_BYTES_MAX, StoredBody
 from sandbox.hostcall import BodySink
 from sandbox.pacing.spans import current_traceparent
 from sandbox.rules.endpoint import METHODS, URL_CHARS_MAX, EndpointRule, Url
@@ -41,7 +43,6 @@ if TYPE_CHECKING:
     from sandbox.ports import Ports
 
 
-BODY_BYTES_MAX = 512 * 1024  # still fits in a host call after base64 encoding
 HEADERS_MAX = 32
 HEADER_CHARS_MAX = 4_096
 HEADERS_CHARS_MAX = 8_192  # many servers refuse more than 8 KiB of headers
@@ -50,7 +51,8 @@ TIMEOUT_MS_MAX = 300_000
 
 body_sink: ContextVar[BodySink | None] = ContextVar("body_sink", default=None)  # set per call
 
-_KEYS = frozenset({"url", "method", "headers", "body", "body_base64", "timeout_ms", "payment"})
+_INLINE_KEYS = frozenset({"body", "body_base64"})
+_KEYS = _INLINE_KEYS | {"url", "method", "headers", "stored_body", "timeout_ms", "payment"}
 # No underscore: many servers treat X_Api_Key and X-Api-Key as the same header.
 _NAME = re.compile(r"[A-Za-z][A-Za-z0-9-]{0,63}")
 _VALUE = re.compile(r"(?:[\x21-\x7e](?:[\x20-\x7e]*[\x21-\x7e])?)?")
@@ -105,6 +107,7 @@ class FetchRequest:
     Attributes:
         headers: Unique headers, with names in their original case.
         payment: The ID of a payment to prove to the server, or None.
+        stored_body: A large body, which is sent instead of `body`.
     """
 
     url: Url
@@ -113,6 +116,7 @@ class FetchRequest:
     body: bytes = b""
     timeout_ms: int = TIMEOUT_MS_DEFAULT
     payment: str | None = None
+    stored_body: StoredBody | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,6 +130,7 @@ class OutboundRequest:
             redirects are not followed.
         sink: Receives the final response as a stream, if it has a body. `timeout_s` is then an idle
             timeout, and the result contains only the status and size.
+        bodies: Holds `stored_body`, and receives a response that is too large for the result.
     """
 
     agent: str
@@ -139,6 +144,8 @@ class OutboundRequest:
     payment: str | None = None
     hop: Callable[[Url, str], str | None] | None = None
     sink: BodySink | None = None
+    stored_body: StoredBody | None = None
+    bodies: BodyStore | None = None
 
     def rule_for(self, url: Url, method: str) -> EndpointRule | None:
         """Merge all rules that allow `url` into one. Return None if there are none.
@@ -168,7 +175,10 @@ def read_fetch(table: Any) -> FetchRequest:
     if method not in METHODS:
         raise _wrong(f"method must be one of {', '.join(METHODS)}")
     body = _read_body(table)
-    if body and method in _BODILESS:
+    stored_body = StoredBody.parse(table["stored_body"]) if "stored_body" in table else None
+    if stored_body and table.keys() & _INLINE_KEYS:
+        raise _wrong("expected stored_body or an inline body, not both")
+    if (body or stored_body) and method in _BODILESS:
         raise _wrong(f"a {method} request cannot have a body")
     return FetchRequest(
         Url.parse(url),
@@ -177,6 +187,7 @@ def read_fetch(table: Any) -> FetchRequest:
         body,
         _read_timeout(table.get("timeout_ms", TIMEOUT_MS_DEFAULT)),
         _read_payment(table.get("payment")),
+        stored_body,
     )
 
 
@@ -194,8 +205,8 @@ def _read_body(table: dict[str, Any]) -> bytes:
         body = base64.b64decode(text, validate=True) if "body_base64" in table else text.encode()
     except (binascii.Error, ValueError) as malformed:
         raise _wrong("body_base64 is not base64") from malformed
-    if len(body) > BODY_BYTES_MAX:
-        raise _wrong(f"the body exceeds {BODY_BYTES_MAX} bytes")
+    if len(body) > INLINE_BYTES_MAX:
+        raise _wrong(f"the body exceeds {INLINE_BYTES_MAX} bytes")
     return body
 
 
@@ -292,17 +303,20 @@ def visible_headers(headers: Iterable[tuple[str, str]]) -> dict[str, str]:
 def answer_of(
     status: int,
     headers: Mapping[str, str],
-    body: bytes,
+    body: bytes | StoredBody,
     url: str,
     *,
     payment_required: object = None,
 ) -> dict[str, object]:
     """Build the guest's HTTP response. `long_json.write` later encodes a binary body as base64."""
     answer: dict[str, object] = {"status": status, "headers": dict(headers)}
-    try:
-        answer["body"] = body.decode()
-    except UnicodeDecodeError:
-        answer["body_base64"] = body
+    if isinstance(body, StoredBody):
+        answer = {"stored_body": str(body), **answer}  # first, so that a worker need not parse it
+    else:
+        try:
+            answer["body"] = body.decode()
+        except UnicodeDecodeError:
+            answer["body_base64"] = body
     answer["url"] = url
     if payment_required is not None:
         answer["payment_required"] = payment_required
@@ -356,13 +370,17 @@ class Fetch(HostCall):
         return self.request.body
 
     @property
+    def has_unseen_content(self) -> bool:
+        return self.request.stored_body is not None
+
+    @property
     def risk_fields(self) -> tuple[str, ...]:
         request = self.request
         fields = ["http_fetch.url", f"http_fetch.method.{request.method}"]
         fields += [f"http_fetch.headers.{name.lower()}" for name, _ in request.headers]
         if request.url.query:
             fields.append("http_fetch.query")
-        if request.body:
+        if request.body or request.stored_body:
             fields.append("http_fetch.body")
         if request.payment is not None:
             fields.append("http_fetch.payment")
@@ -461,6 +479,7 @@ class Fetch(HostCall):
         # correlate requests.
         if context.agent.url and (traceparent := current_traceparent()):
             headers = (*headers, ("traceparent", traceparent))
+        blobs = context.ports.blobs
         return await context.ports.http.fetch(
             OutboundRequest(
                 agent=context.task.agent,
@@ -474,6 +493,8 @@ class Fetch(HostCall):
                 payment=request.payment,
                 hop=refuse_redirect,
                 sink=body_sink.get(),
+                stored_body=request.stored_body,
+                bodies=blobs.bodies(context.task) if blobs else None,
             )
         )
 

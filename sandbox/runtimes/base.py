@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Protocol, runtime_checkable
 
 from sandbox.agent_spec import AgentSpec
+from sandbox.capabilities.body_store import BodyStore
 from sandbox.errors import MEMORY_REMEDY, SandboxError
 from sandbox.hostcall import AttemptLimits, Frame
 from sandbox.rules.labels import CLEAN, Label
@@ -141,6 +142,7 @@ class Assignment:
         free_slot: Lets the agent start its next task.
         join_process: Called with the label of each process that receives the task.
         workspace: The conversation's directory, if the agent has a workspace.
+        bodies: Stores the task's large HTTP bodies.
     """
 
     whose: str
@@ -150,6 +152,7 @@ class Assignment:
     free_slot: Callable[[], None]
     join_process: Callable[[ProcessLabel], None] = lambda _: None
     workspace: Path | None = None
+    bodies: BodyStore | None = None
 
 
 @runtime_checkable

@@ -19,6 +19,7 @@ Most functions that need a capability also have a `NAME_async` variant, for use 
 import base64
 import errno
 import functools
+import hashlib
 import io
 import json
 import struct
@@ -103,6 +104,12 @@ __all__ = [
 ]
 _PARTS_BYTES_MAX = 48 << 10  # as JSON; longer parts become blobs
 _PIECE_BYTES = 240 << 10
+_INLINE_BODY_BYTES_MAX = 512 << 10
+_BODY_BYTES_MAX = 32 << 20
+# Set by the node's Python runtime. Transferring large HTTP bodies in chunks saves memory, but a
+# compiled component cannot rely on it, because it may run on an older node.
+_streams_bodies = False
+_stored_bodies: dict[bytes, str] = {}  # references by SHA-256, as `fetch_async` runs `fetch` twice
 _BLOCK_BYTES = 128 << 10  # the read size for an open file
 _BLOCKS_MAX = 16
 _WRITTEN_CHARS_MAX = 8 << 10  # per call; within the byte limit for any characters
@@ -497,30 +504,65 @@ class http:
             method: The HTTP method.
             headers: Request headers. Those that the node controls, such as `Authorization`,
                 `Cookie` and `Host`, are refused.
-            body: The request body, up to 512 KiB.
+            body: The request body, up to 32 MiB. The response has the same limit.
             timeout_ms: The timeout for the whole request: 30,000 by default, and at most 300,000.
+                It restarts after each MiB of a large body.
             payment: The payment ID from `spend.charge`, when retrying after HTTP 402.
         """
         request: Json = {"url": url, "method": method}
         if headers:
             request["headers"] = headers
-        if isinstance(body, bytes):
+        if _streams_bodies and isinstance(body, str | bytes) and len(body) > _INLINE_BODY_BYTES_MAX:
+            request["stored_body"] = _store_body(body.encode() if isinstance(body, str) else body)
+        elif isinstance(body, bytes):
             request["body_base64"] = _base64(body)
         elif body is not None:
             request["body"] = body
         more = {"timeout_ms": timeout_ms, "payment": payment}
         request |= {key: value for key, value in more.items() if value is not None}
+        if _streams_bodies and not str(url).startswith(_BLOBS):
+            request["accept_stored_body"] = True
         answer = json.loads(_call(_http_fetch.fetch, json.dumps(request)))
+        stored = answer.get("stored_body")
         return Response(
             answer["status"],
             answer["headers"],
-            _bytes(answer, "body", "body_base64"),
+            _load_body(stored) if stored else _bytes(answer, "body", "body_base64"),
             answer["url"],
             answer.get("payment_required"),
             tuple(answer.get("payment_offers", ())),
         )
 
     fetch_async = staticmethod(_async(fetch))
+
+
+def _store_body(body: bytes) -> str:
+    """Pass a large request body to the node in chunks, and return its reference."""
+    if len(body) > _BODY_BYTES_MAX:
+        why = "the body is over 32 MiB, the limit for an HTTP body; transfer it in parts"
+        raise Fault("invalid", why)
+    digest = hashlib.sha256(body).digest()
+    if digest not in _stored_bodies:
+        for offset in range(0, len(body), _PIECE_BYTES):
+            end = offset + _PIECE_BYTES
+            method = "PUT" if end < len(body) else "POST"
+            reply = http.fetch(f"{_BLOBS}/request/{offset}", method=method, body=body[offset:end])
+        _stored_bodies[digest] = reply.text
+    return _stored_bodies[digest]
+
+
+def _load_body(reference: str) -> bytes:
+    """Read a large response from the node. Any failure is `unknown`, as the request was sent."""
+    size = int(reference.partition("/")[2])
+    try:
+        body = io.BytesIO(bytes(size))  # growing the buffer would need twice the memory
+        while body.tell() < size:
+            body.write(http.fetch(f"{_BLOBS}/response/{reference}/{body.tell()}").body)
+        return body.getvalue()
+    except MemoryError:
+        raise Fault("unknown", f"the response has {size} bytes: raise memory_mb") from None
+    except Fault as fault:
+        raise Fault("unknown", fault.why) from fault
 
 
 class a2a:

@@ -13,6 +13,7 @@ import trio
 from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.api.operation import Caller
 from akshi_mesh.context.node_context import NodeContext
+from akshi_mesh.features.blob.bodies import BlobBodyWriter, TaskBodies
 from akshi_mesh.features.blob.exchange import BlobExchange, check_size
 from akshi_mesh.features.blob.store import SCHEMA, BlobStore, Upload
 from akshi_mesh.process.containment import contained
@@ -45,6 +46,7 @@ class BlobService:
         self._sponsor_of = sponsor_of
         self._me = me
         self._uploads: dict[str, dict[bytes | int, Upload]] = {}  # by account, the stalest first
+        self._unfinished_bodies: dict[bytes, BlobBodyWriter] = {}  # by task
 
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
@@ -57,6 +59,9 @@ class BlobService:
                 for key, upload in list(uploads.items()):
                     if not self._store.is_fresh(upload.number):
                         del uploads[key]
+            for task_id, writer in list(self._unfinished_bodies.items()):
+                if not self._store.is_fresh(writer.upload.number):
+                    del self._unfinished_bodies[task_id]
             with contained("blob.kept"):
                 await self._store.sweep()
             await wait_tick(SWEEP_S)
@@ -94,17 +99,22 @@ class BlobService:
         return self._store.read(self._held(holder, cid), offset=offset, count=count)
 
     async def write(self, task: TaskRun, data: bytes, *, size: int, offset: int) -> str:
-        node = Did.parse(task.originator.partition("/")[0]).public_key
         with refuse_without_storage():
-            client = self._tasks.sent.client_of(task.id)
-            if node == self._me and not client:
-                account = f"of {task.agent}"  # so that agents cannot evict each other's results
-            else:
-                account = f"for {client or Did(self._sponsor_of(node))}"
+            account = self._account_of(task)
             if not offset:
                 self._release_abandoned(account)
             new = Upload(task.id, account, size, task.agent)
             return await self._append(task.id, new, data, offset)
+
+    def bodies(self, task: TaskRun) -> TaskBodies:
+        return TaskBodies(self._store, task, self._account_of, self._unfinished_bodies)
+
+    def _account_of(self, task: TaskRun) -> str:
+        node = Did.parse(task.originator.partition("/")[0]).public_key
+        client = self._tasks.sent.client_of(task.id)
+        if node == self._me and not client:
+            return f"of {task.agent}"  # so that agents cannot evict each other's results
+        return f"for {client or Did(self._sponsor_of(node))}"
 
     def check(self, holder: bytes, json: str) -> None:
         blobs = blobs_in(json)

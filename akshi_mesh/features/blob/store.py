@@ -46,6 +46,9 @@ SCHEMA: Final = (
     "CREATE INDEX IF NOT EXISTS blob_holders_blob ON blob_holders (blob)",
 )
 ACCOUNT_BYTES_MAX: Final = 256 << 20
+# Prefixes the account and the CID of a temporary blob, which is deleted once its task has finished.
+TEMPORARY: Final = "http "
+TEMPORARY_BYTES_MAX: Final = 1 << 30  # per account: 32 HTTP bodies of the largest size
 NODE_BYTES_MAX: Final = 4 << 30
 COUNTED_BYTES_MIN: Final = 256 << 10  # limits a node to 16,384 blobs, which take 3 ms to sum
 HOLDERS_MAX: Final = 1_024  # per blob; all are scanned without yielding
@@ -71,6 +74,7 @@ class Upload:
     size: int
     agent: str = ""
     cid: str = ""
+    is_redacted: bool = field(default=False, kw_only=True)  # it needs no scan for secrets
     number: int = 0
     offset: int = 0
     # The latest bytes: a secret may span chunks, and a partial chunk is not stored yet.
@@ -104,6 +108,14 @@ class BlobStore:
             self._db.execute("INSERT INTO blobs VALUES (?, ?, ?)", row)
         self.keep(upload.number)
 
+    async def resize(self, upload: Upload, size: int) -> None:
+        """Change the declared size of an unfinished upload. Raises PortRefused if it cannot fit."""
+        if size > upload.size:
+            await self._make_room(upload.account, size - upload.size)
+        with self._db.transaction():
+            self._db.execute("UPDATE blobs SET size = ? WHERE number = ?", (size, upload.number))
+        upload.size = size
+
     async def append(self, upload: Upload, data: bytes) -> BlobRef | None:
         """Append `data`, and return the blob once it is complete. Any error aborts the upload.
 
@@ -112,6 +124,8 @@ class BlobStore:
                 has expired.
         """
         try:
+            if upload.is_redacted:
+                return self._append(upload, data)
             if secret := await self._leaks(upload.agent, upload.tail[-OVERLAP_BYTES:] + data):
                 which = f"the secret {secret}" if upload.agent else "a secret of this node"
                 raise PortRefused(FaultCode.NOT_ALLOWED, f"the large part contains {which}")
@@ -143,8 +157,9 @@ class BlobStore:
                 row = number, first + at // PIECE_BYTES, new[at : at + PIECE_BYTES]
                 self._db.execute("INSERT INTO blob_pieces VALUES (?, ?, ?)", row)
             if cid:
-                self.release(self.find(upload.holder, cid) or 0)  # this copy replaces it
-                self.hold(upload.holder, cid, number)
+                name = TEMPORARY + cid if upload.account.startswith(TEMPORARY) else cid
+                self.release(self.find(upload.holder, name) or 0)  # this copy replaces it
+                self.hold(upload.holder, name, number)
         upload.offset = end
         upload.tail = (upload.tail + data)[-PIECE_BYTES:]
         self.keep(number)
@@ -155,6 +170,9 @@ class BlobStore:
         sql = "SELECT blob FROM blob_holders WHERE holder = ? AND cid = ?"
         number: int | None = self._db.value(sql, (holder, cid))
         return number
+
+    def size_of(self, number: int) -> int:
+        return int(self._db.value("SELECT size FROM blobs WHERE number = ?", (number,)))
 
     def read(self, number: int, *, offset: int, count: int = PIECE_BYTES) -> bytes:
         """Return up to `count` bytes of a blob, starting at `offset`."""
@@ -209,32 +227,43 @@ class BlobStore:
         self._fresh.pop(number, None)
 
     async def sweep(self) -> None:
-        """Delete the unpinned blobs that no task refers to."""
-        for (number,) in self._db.rows("SELECT number FROM blobs"):
+        """Delete unpinned blobs that no task refers to, and finished tasks' temporary blobs."""
+        for number, account in self._db.rows("SELECT number, account FROM blobs"):
             await trio.lowlevel.checkpoint()
-            if not self.is_fresh(number) and self._db.value(_NEEDS, (number,)) is None:
+            if self.is_fresh(number):
+                continue
+            is_needed = self._db.value(_NEEDS, (number,))
+            if is_needed is None or (account.startswith(TEMPORARY) and not is_needed):
                 await self._remove(number)
 
     async def _make_room(self, account: str, size: int) -> None:
-        """Evict unneeded blobs until `size` bytes fit: unreferenced blobs first, then by age."""
+        """Evict unneeded blobs until `size` bytes fit: temporary, unreferenced, then oldest."""
+        is_temporary = account.startswith(TEMPORARY)
+        account_bytes_max = TEMPORARY_BYTES_MAX if is_temporary else ACCOUNT_BYTES_MAX
         while True:
             account_bytes, node_bytes = self._db.rows(
                 "SELECT total((account = ?1) * max(size, ?2)), total(max(size, ?2)) FROM blobs",
                 (account, COUNTED_BYTES_MIN),
             )[0]
-            has_room = account_bytes + size <= ACCOUNT_BYTES_MAX
+            has_room = account_bytes + size <= account_bytes_max
             if has_room and node_bytes + size <= NODE_BYTES_MAX:
                 return
             sql = """
                 SELECT number FROM blobs WHERE ? OR account = ?
-                ORDER BY EXISTS (SELECT 1 FROM blob_holders WHERE blob = number), number"""
-            for (number,) in self._db.rows(sql, (has_room, account)):
+                ORDER BY account NOT GLOB ?,
+                    EXISTS (SELECT 1 FROM blob_holders WHERE blob = number), number"""
+            for (number,) in self._db.rows(sql, (has_room, account, f"{TEMPORARY}*")):
                 await _give_turn()
                 if not self.is_fresh(number) and not self._db.value(_NEEDS, (number,)):
                     await self._remove(number)
                     break
             else:
                 why = "no space for more large parts: wait for earlier tasks to finish"
+                if is_temporary and not has_room:
+                    why = (
+                        f"running tasks already hold {account_bytes_max >> 20} MiB of HTTP bodies: "
+                        "split the work into smaller tasks"
+                    )
                 raise PortRefused(FaultCode.BUDGET_EXCEEDED, why)
 
     async def _remove(self, number: int) -> None:

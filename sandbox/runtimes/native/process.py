@@ -57,6 +57,7 @@ from sandbox.runtimes.native.loopback import conversation, tasks
 from sandbox.runtimes.native.loopback.a2a import A2AClient
 from sandbox.runtimes.native.loopback.a2a_link import A2ALink
 from sandbox.runtimes.native.loopback.calls import refusal
+from sandbox.runtimes.native.loopback.endpoints import TOO_LARGE
 from sandbox.runtimes.native.loopback.naming import TaskFinder
 from sandbox.runtimes.native.loopback.network import LOOPBACK, JailSockets, ProgramNetwork
 from sandbox.runtimes.native.loopback.server import WebRequest, WebResponse
@@ -364,6 +365,8 @@ class ProgramProcess:
                     nursery.start_soon(ask, task)
 
     async def _respond(self, request: WebRequest) -> WebResponse:
+        if request.host == tasks.HOST and request.read_more is not None:
+            return refusal(TOO_LARGE)
         if request.host == tasks.HOST and request.path in tasks.PATHS:
             return await self._table.respond(request)
         if self.workspace and not self._table.tasks:  # else it would be billed to the next task

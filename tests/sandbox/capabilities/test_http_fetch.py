@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from sandbox.capabilities.http_fetch import (
-    BODY_BYTES_MAX,
+    INLINE_BYTES_MAX,
     TIMEOUT_MS_DEFAULT,
     FetchRequest,
     OutboundRequest,
@@ -89,7 +89,7 @@ def test_request_with_all_fields() -> None:
         {"body_base64": "eA", "method": "POST"},
         {"body_base64": "e A==", "method": "POST"},
         {"body_base64": "é", "method": "POST"},
-        {"body": "x" * (BODY_BYTES_MAX + 1), "method": "POST"},
+        {"body": "x" * (INLINE_BYTES_MAX + 1), "method": "POST"},
         {"headers": []},
         {"headers": {f"X-{n}": "" for n in range(33)}},
         {"headers": {"X-A": 1}},

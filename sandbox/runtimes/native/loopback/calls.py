@@ -9,18 +9,22 @@ import io
 import json
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
+from contextlib import closing
 from dataclasses import replace
 from typing import Final
 
 import trio
 
+from sandbox.capabilities.body_store import BodyStore, chunks_of
 from sandbox.capabilities.http_fetch import HEADER_CHARS_MAX, TIMEOUT_MS_MAX, why_refused
-from sandbox.errors import STATUS_OF, ActFailed, Fault, FaultCode, ModelRefused
+from sandbox.errors import STATUS_OF, ActFailed, Fault, FaultCode, ModelRefused, PortRefused
 from sandbox.formats import guest_json, json_cbor
 from sandbox.formats.original import Original
+from sandbox.formats.stored_body import INLINE_BYTES_MAX, READ_BYTES, StoredBody
 from sandbox.gate import read_request
 from sandbox.hostcall import STARTED_MAX, Answer, Argument, Call, Frame
 from sandbox.pacing.keep_alive import Write
+from sandbox.pacing.rate import settle
 from sandbox.pacing.signal import Signal
 from sandbox.runtimes.native.loopback.downloads import INDEX_HEADERS, BodyPipe
 from sandbox.runtimes.native.loopback.server import WebRequest, WebResponse
@@ -39,10 +43,12 @@ _QUICK: Final = (*_SHOWN, "task.history", _MARK)
 class OpenCall:
     """A host call in progress.
 
-    Streamed model text or a download `body` arrives before its result.
+    Streamed model text or a download `body` arrives before its result. `bodies` belongs to the task
+    that makes the call.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, bodies: BodyStore | None = None) -> None:
+        self.bodies = bodies
         self.ended = trio.Event()
         self.body: BodyPipe | None = None
         self._result: str | Fault = ""
@@ -91,6 +97,10 @@ class HostCalls(ABC):
         return await (await self.start(function, *arguments)).answer()
 
     @abstractmethod
+    async def body_store(self) -> BodyStore | None:
+        """Return where to store a large request body, or None if the node has no blob store."""
+
+    @abstractmethod
     async def start(
         self,
         function: str,
@@ -124,7 +134,9 @@ class TaskCalls(HostCalls):
         self,
         frames: trio.MemorySendChannel[Frame],
         earlier_calls: Callable[[], Mapping[int, bytes | None]] = dict,
+        bodies: BodyStore | None = None,
     ) -> None:
+        self._bodies = bodies
         self.waiting = 0
         self.active_s = trio.current_time()
         self.has_ended = self.has_diverged = False
@@ -135,6 +147,9 @@ class TaskCalls(HostCalls):
         self._open: dict[int, tuple[OpenCall, trio.Semaphore]] = {}
         self._quick, self._sql, self._question = (trio.Semaphore(1) for _ in range(3))
         self._others = trio.Semaphore(STARTED_MAX - 3)
+
+    async def body_store(self) -> BodyStore | None:
+        return self._bodies
 
     async def start(
         self,
@@ -153,7 +168,7 @@ class TaskCalls(HostCalls):
         if self.has_ended or self.has_diverged:
             slots.release()
             raise ActFailed(ENDED.code, ENDED.why)
-        opened = OpenCall()
+        opened = OpenCall(self._bodies)
         call = Call(0, function, arguments, opened.add_text if streams else None, is_started=True)
         if streams and function == _FETCH:
             opened.body = BodyPipe()
@@ -236,10 +251,13 @@ async def web(request: WebRequest, calls: HostCalls, *, is_index: bool = False) 
         "headers": {k: v for k, v in headers.items() if k in INDEX_HEADERS or not is_index},
         "timeout_ms": TIMEOUT_MS_MAX,
     }
-    if request.body:
-        fetch["body_base64"] = base64.b64encode(request.body).decode()
-    streams = is_index and request.method == "GET"
-    call = await calls.start(_FETCH, json_cbor.dumps(fetch), streams=streams)
+    if len(request.body) > INLINE_BYTES_MAX:
+        call = await _start_upload(fetch, request, calls)
+    else:
+        if request.body:
+            fetch["body_base64"] = base64.b64encode(request.body).decode()
+        streams = is_index and request.method == "GET"
+        call = await calls.start(_FETCH, json_cbor.dumps(fetch), streams=streams)
     if call.body is not None and await call.body.next() is not None:
         return _streamed(call, call.body)
     result = json.loads(await call.answer())
@@ -250,12 +268,54 @@ async def web(request: WebRequest, calls: HostCalls, *, is_index: bool = False) 
         )
     if is_index:
         result["headers"].pop(_RANGES, None)
+    if "stored_body" in result:
+        assert call.bodies is not None, "the response was stored there"
+        stored = StoredBody.parse(result["stored_body"])
+        return _stored_response(result["status"], result["headers"], call.bodies, stored)
     body = (
         base64.b64decode(result["body_base64"])
         if "body_base64" in result
         else result["body"].encode()
     )
     return WebResponse(result["status"], tuple(result["headers"].items()), body)
+
+
+async def _start_upload(
+    fetch: dict[str, object], request: WebRequest, calls: HostCalls
+) -> OpenCall:
+    """Store the large body of `request`, and start the call `fetch` with a reference to it."""
+    store = await calls.body_store()
+    if store is None:
+        raise ActFailed(FaultCode.INVALID, f"the body exceeds {INLINE_BYTES_MAX} bytes")
+    try:
+        with closing(store.writer()) as writer:
+            for start in range(0, len(request.body), READ_BYTES):
+                await writer.write(request.body[start : start + READ_BYTES])
+                await settle()
+            while request.read_more is not None and (chunk := await request.read_more()):
+                await writer.write(chunk)
+            fetch = {**fetch, "stored_body": str(await writer.finish())}
+            call = await calls.start(_FETCH, json_cbor.dumps(fetch))
+            # A request that names no task may have been attributed to another one in the meantime.
+            if call.bodies is not None and call.bodies is not store:
+                call.bodies.adopt(writer)
+            return call
+    except PortRefused as refused:
+        raise ActFailed(refused.fault.code, refused.fault.why) from refused
+
+
+def _stored_response(
+    status: int, headers: Mapping[str, str], store: BodyStore, body: StoredBody
+) -> WebResponse:
+    async def write_all(write: Write) -> None:
+        try:
+            for chunk in chunks_of(store, body):
+                await write(chunk)
+        except PortRefused as failure:
+            raise trio.BrokenResourceError from failure
+
+    length = ("content-length", str(body.size_bytes))
+    return WebResponse(status, (*headers.items(), length), b"", write_all, sign=b"", is_bulk=True)
 
 
 def _streamed(call: OpenCall, body: BodyPipe) -> WebResponse:
@@ -274,7 +334,7 @@ def _streamed(call: OpenCall, body: BodyPipe) -> WebResponse:
     assert body.head is not None
     status, headers = body.head
     shown = tuple(pair for pair in headers.items() if pair[0] != _RANGES)
-    return WebResponse(status, shown, b"", write_all, sign=b"")
+    return WebResponse(status, shown, b"", write_all, sign=b"", is_bulk=True)
 
 
 def _headers(request: WebRequest) -> dict[str, str]:

@@ -38,6 +38,7 @@ from sandbox.runtimes.native.loopback.tools import (
     tools_of_server,
 )
 
+TOO_LARGE: Final = Fault(FaultCode.INVALID, f"the request exceeds {BODY_BYTES_MAX} bytes")
 _NODE: Final = f"http://{HOST}"
 # These environment variables give model access to clients that do not trust the node's CA.
 MODEL_HOSTS: Final = {
@@ -95,13 +96,15 @@ class Endpoints:
         """
         try:
             if self._is_for_models(request):
+                if request.read_more is not None:
+                    return refusal(TOO_LARGE)
                 return await self._models(request, calls, last or LastPrompt())
             if request.host == HOST:
                 return await self._node(request, calls)
-            # A model path on another host must not get the higher limit.
-            if len(request.body) > BODY_BYTES_MAX:
-                raise MalformedInput(f"the request exceeds {BODY_BYTES_MAX} bytes")
             if server := self._servers.get(request.url.removesuffix("/")):
+                # Only web requests and prompts may be larger.
+                if len(request.body) > BODY_BYTES_MAX:
+                    return refusal(TOO_LARGE)
                 return await self._serve_tools(request, tools_of_server(server, calls))
             return await web(request, calls, is_index=self._is_index(request))
         except MalformedInput as malformed:

@@ -8,6 +8,7 @@ docs/adr/0035-one-program-serves-many-tasks.md.
 
 from typing import Final
 
+from sandbox.capabilities.body_store import BodyStore
 from sandbox.errors import ActFailed, FaultCode, PortRefused
 from sandbox.formats.original import Original
 from sandbox.hostcall import Argument
@@ -92,6 +93,10 @@ class _UnnamedCalls(HostCalls):
 
     def __init__(self, finder: TaskFinder) -> None:
         self._finder = finder
+
+    async def body_store(self) -> BodyStore | None:
+        tasks = await self._finder.wait_candidates()
+        return await max(tasks, key=_likelihood).calls.body_store()
 
     async def start(
         self,

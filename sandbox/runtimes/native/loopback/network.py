@@ -55,7 +55,7 @@ class ProgramNetwork:
         self._names = NameServer()
         self._connections = trio.CapacityLimiter(CONNECTIONS_MAX)
         self._turns = trio.CapacityLimiter(REQUESTS_MAX)
-        self._long = LongBodies(LONG_PATHS, LONG_BODY_BYTES_MAX)
+        self._long = LongBodies(LONG_PATHS, LONG_BODY_BYTES_MAX, streams_others=True)
         self._making = trio.Lock()
         self._maker: trio.socket.SocketType | None = None
         self._made = trio.Event()

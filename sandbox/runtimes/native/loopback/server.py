@@ -9,15 +9,16 @@ import re
 import socket
 import ssl
 from collections.abc import Awaitable, Callable
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, nullcontext
 from dataclasses import dataclass, field
 from typing import Final, TypeVar
 
 import h11
 import trio
 
+from sandbox.errors import MalformedInput
 from sandbox.pacing.keep_alive import COMMENT, StreamWork, send_stream
-from sandbox.pacing.rate import LoopShare
+from sandbox.pacing.rate import LoopShare, settle
 
 REQUESTS_MAX: Final = 64  # concurrent requests per process; matches a task's limit on open calls
 HEAD_BYTES_MAX: Final = 32 << 10
@@ -38,7 +39,12 @@ _TLS_HANDSHAKE: Final = b"\x16"  # the first byte of a TLS connection
 
 @dataclass(frozen=True, slots=True)
 class WebRequest:
-    """An HTTP request from a native agent. Header names are lowercase."""
+    """An HTTP request from a native agent. Header names are lowercase.
+
+    Attributes:
+        read_more: set if `body` is only the start of a large upload. It returns the next chunk, or
+            empty bytes at the end, and raises MalformedInput if the upload is cut off.
+    """
 
     scheme: str
     host: str
@@ -47,6 +53,7 @@ class WebRequest:
     target: str  # path and query
     headers: tuple[tuple[str, str], ...] = ()
     body: bytes = b""
+    read_more: Callable[[], Awaitable[bytes]] | None = None
 
     @property
     def path(self) -> str:
@@ -71,6 +78,7 @@ class WebResponse:
         sign: the keepalive for an idle stream; empty unless it consists of server-sent events.
         holds_status: whether to delay keepalives before the first chunk until the client is about
             to time out. Once a keepalive is sent, the HTTP status can no longer change.
+        is_bulk: whether this is a download, which may use the event loop's idle time.
     """
 
     status: int
@@ -80,6 +88,7 @@ class WebResponse:
     late_headers: Callable[[], dict[str, str]] = dict
     sign: bytes = COMMENT
     holds_status: bool = False
+    is_bulk: bool = False
 
 
 ResultT = TypeVar("ResultT")
@@ -99,12 +108,16 @@ class Destination:
 class LongBodies:
     """Allows large request bodies, up to `bytes_max`, on the URL `paths`.
 
-    The lock `turn` admits one such request at a time.
+    The lock `turn` admits one such request at a time. With `streams_others`, large bodies on other
+    paths are passed on as streams instead of being refused. Downloads and streamed uploads are
+    charged to `bulk_share`.
     """
 
     paths: tuple[str, ...] = ()
     bytes_max: int = BODY_BYTES_MAX
     turn: trio.Lock = field(default_factory=trio.Lock)
+    streams_others: bool = False
+    bulk_share: LoopShare = field(default_factory=lambda: LoopShare(takes_idle_time=lambda: True))
 
 
 async def serve_connection(
@@ -129,7 +142,7 @@ async def serve_connection(
                     stream, to.context(), server_side=True, https_compatible=True
                 )
             origin = ("https" if is_tls else "http", to.host, to.port)
-            requests = _RequestStream(stream, origin, share, long or LongBodies())
+            requests = _RequestStream(stream, origin, long or LongBodies())
             await requests.serve(respond, turns)
         except* (trio.BrokenResourceError, trio.ClosedResourceError, OSError):
             pass  # the agent disconnected, or does not trust the certificate
@@ -144,12 +157,10 @@ class _RequestStream:
         self,
         stream: trio.abc.Stream,
         origin: tuple[str, str, int],
-        share: LoopShare,
         long: LongBodies,
     ) -> None:
         self._stream = stream
         self._origin = origin  # scheme, host, port
-        self._share = share
         self._long = long
         self._method = ""  # of the current request
         self._http = h11.Connection(h11.SERVER, max_incomplete_event_size=HEAD_BYTES_MAX)
@@ -178,8 +189,18 @@ class _RequestStream:
             raise h11.RemoteProtocolError(f"the request has more than {HEADERS_MAX} headers")
         async with AsyncExitStack() as turn:
             await self._awaited(head, turn.enter_async_context(turns))
-            response = await self._awaited(head, respond(await self._read(head, turn)))
-            await self._send(response, quiet_s=_SIGN_S if _needs_keepalive(head) else None)
+            response = await self._response_to(head, await self._read(head, turn), respond)
+            with self._long.bulk_share.charged() if response.is_bulk else nullcontext():
+                await self._send(response, quiet_s=_SIGN_S if _needs_keepalive(head) else None)
+
+    async def _response_to(
+        self, head: h11.Request, request: WebRequest, respond: Respond
+    ) -> WebResponse:
+        with self._long.bulk_share.charged() if request.read_more else nullcontext():
+            response = await self._awaited(head, respond(request))
+        if self._http.their_state is h11.SEND_BODY:  # the upload was refused
+            await self._drop_rest(REST_BYTES_MAX)
+        return response
 
     async def _awaited(self, head: h11.Request, coming: Awaitable[ResultT]) -> ResultT:
         """Await `coming`, and meanwhile send keepalives if the client needs them.
@@ -207,6 +228,7 @@ class _RequestStream:
         if self._http.they_are_waiting_for_100_continue:
             await self._write(h11.InformationalResponse(status_code=100, headers=[]))
         body = bytearray()
+        read_more = None
         bytes_max = BODY_BYTES_MAX
         may_be_long = head.target.decode().partition("?")[0].removesuffix("/") in self._long.paths
         while isinstance(event := await self._event(), h11.Data):
@@ -216,6 +238,9 @@ class _RequestStream:
                 may_be_long = False
                 bytes_max = self._long.bytes_max
             if len(body) > bytes_max:
+                if self._long.streams_others and bytes_max == BODY_BYTES_MAX:
+                    read_more = self._read_more
+                    break
                 body.clear()
                 await self._drop_rest(REST_BYTES_MAX if bytes_max > BODY_BYTES_MAX else 0)
                 raise h11.RemoteProtocolError(f"the request exceeds {bytes_max} bytes")
@@ -224,8 +249,15 @@ class _RequestStream:
         if host == LOOPBACK and dict(headers).get("host", "").partition(":")[0] == "localhost":
             host = "localhost"  # resolved by /etc/hosts, so our DNS server never saw it
         return WebRequest(
-            scheme, host, port, self._method, head.target.decode(), headers, bytes(body)
+            scheme, host, port, self._method, head.target.decode(), headers, bytes(body), read_more
         )
+
+    async def _read_more(self) -> bytes:
+        try:
+            event = await self._event()
+        except h11.RemoteProtocolError as failure:
+            raise MalformedInput("the request body is incomplete or malformed") from failure
+        return bytes(event.data) if isinstance(event, h11.Data) else b""
 
     async def _drop_rest(self, bytes_max: int) -> None:
         """Discard the rest of the body, as many clients only read the response after sending it
@@ -236,7 +268,7 @@ class _RequestStream:
 
     async def _event(self) -> object:
         while (event := self._http.next_event()) is h11.NEED_DATA:
-            await self._share.settle()
+            await settle()
             self._http.receive_data(bytes(await self._stream.receive_some(_PIECE_BYTES)))
         return event
 
@@ -276,7 +308,7 @@ class _RequestStream:
         for start in range(0, len(body), _PIECE_BYTES):
             await self._write(h11.Data(data=body[start : start + _PIECE_BYTES]))
         if body:
-            await self._share.settle()
+            await settle()
 
     async def _write(self, event: h11.Event) -> None:
         data = self._http.send(event)

@@ -51,9 +51,7 @@ class Connection:
         return self._answer().read(count)
 
     def recv_into(self, buffer, count=0, _flags=0) -> int:
-        data = self.recv(count or len(buffer))
-        buffer[: len(data)] = data
-        return len(data)
+        return self._answer().readinto(memoryview(buffer)[: count or len(buffer)])
 
     def makefile(self, mode="r", buffering=None, **_):
         if "w" in mode:
@@ -107,24 +105,34 @@ class Connection:
 
     def _is_asked(self) -> bool:
         """Return whether the request is there as a whole."""
-        head, end, body = self._sent.partition(b"\r\n\r\n")
+        head, body_at = self._head()
         if b"\r\ntransfer-encoding: chunked" in head.lower():
-            return body.endswith(b"0\r\n\r\n")
+            return self._sent.endswith(b"\n0\r\n\r\n", body_at - 1)
         length = re.search(rb"\r\ncontent-length: *(\d+)", head.lower())
-        return bool(end) and len(body) >= int(length[1] if length else 0)
+        return bool(head) and len(self._sent) - body_at >= int(length[1] if length else 0)
+
+    def _head(self) -> tuple[bytes, int]:
+        """Return the request's head, which is empty while incomplete, and the body's offset."""
+        end = max(self._sent.find(b"\r\n\r\n"), 0)
+        return bytes(self._sent[:end]), end + 4
 
     def _answer(self) -> io.BytesIO:
         if self._response is None:
-            self._response = io.BytesIO(self._fetch(bytes(self._sent)))
+            try:
+                self._response = io.BytesIO(self._fetch())
+            except MemoryError:
+                why = "the HTTP body does not fit in the agent's memory: raise memory_mb"
+                raise ConnectionError(errno.ENOMEM, why) from None
         return self._response
 
-    def _fetch(self, request: bytes) -> bytes:
+    def _fetch(self) -> bytes:
         import akshi
 
-        head, end, body = request.partition(b"\r\n\r\n")
+        head, body_at = self._head()
+        body = bytes(memoryview(self._sent)[body_at:])
         first, *lines = head.decode("latin-1").split("\r\n")
         method, _, target = first.removesuffix(" HTTP/1.1").removesuffix(" HTTP/1.0").partition(" ")
-        if not end or first == f"{method} {target}":
+        if not head or first == f"{method} {target}":
             raise PermissionError(errno.EACCES, "only HTTP requests leave an agent")
         headers = {n.strip(): v.strip() for n, _, v in (line.partition(":") for line in lines)}
         if headers.get("Transfer-Encoding", "").lower() == "chunked":
@@ -160,14 +168,12 @@ class _Reader(io.RawIOBase):
 
 def _joined(chunked: bytes) -> bytes:
     """Return the body whose chunks these are."""
-    body = b""
-    while chunked:
-        size, _, chunked = chunked.partition(b"\r\n")
-        count = int(size.partition(b";")[0], 16)
-        if not count:
-            break
-        body, chunked = body + chunked[:count], chunked[count + 2 :]
-    return body
+    body = io.BytesIO()
+    source = io.BytesIO(chunked)
+    while (line := source.readline()) and (count := int(line.partition(b";")[0], 16)):
+        body.write(source.read(count))
+        source.readline()
+    return body.getvalue()
 
 
 def look_up(host, port, family=0, type=0, proto=0, flags=0):

@@ -1,0 +1,41 @@
+"""The interface to a task's stored HTTP bodies. See `sandbox.formats.stored_body`."""
+
+from collections.abc import Iterator
+from typing import Protocol
+
+from identity.blobs import PIECE_BYTES
+from sandbox.formats.stored_body import StoredBody
+
+
+class BodyWriter(Protocol):
+    """Stores one body whose size is not known in advance. Its coroutines raise `PortRefused`."""
+
+    async def write(self, data: bytes) -> None: ...
+
+    async def finish(self) -> StoredBody:
+        """Complete the body, which must not be empty, and return its reference."""
+
+    def close(self) -> None:
+        """Discard the body unless it is complete."""
+
+
+class BodyStore(Protocol):
+    """The large HTTP bodies of one task. Every method may raise `PortRefused`."""
+
+    def writer(self, *, is_redacted: bool = False) -> BodyWriter:
+        """Start a new body. Unless it `is_redacted`, it is refused if it contains a secret."""
+
+    async def append(self, data: bytes, *, offset: int, is_last: bool) -> StoredBody | None:
+        """Add a chunk to the body that the guest is writing. Offset 0 starts a new one."""
+
+    def read(self, body: StoredBody, *, offset: int, count: int) -> bytes:
+        """Return up to `count` bytes of one of this task's bodies."""
+
+    def adopt(self, writer: BodyWriter) -> None:
+        """Give this task access to the body that another task's `writer` has finished."""
+
+
+def chunks_of(store: BodyStore, body: StoredBody) -> Iterator[bytes]:
+    """Yield `body` in chunks. Raises `PortRefused`."""
+    for offset in range(0, body.size_bytes, PIECE_BYTES):
+        yield store.read(body, offset=offset, count=PIECE_BYTES)

@@ -1,0 +1,40 @@
+"""References to HTTP bodies that are too large for one host call.
+
+The node stores such a body for the duration of its task. The request or response carries only a
+reference, and the body crosses the sandbox boundary in chunks. Spec: docs/spec/agent-abi.md.
+"""
+
+import re
+from dataclasses import dataclass
+from typing import Final, Self
+
+from sandbox.errors import MalformedInput
+
+BYTES_MAX: Final = 32 << 20  # the same as a task's file
+INLINE_BYTES_MAX: Final = 512 << 10  # a request body that still fits in a host call as base64
+READ_BYTES: Final = 96 << 10  # per host call, which then takes the node about a millisecond
+WRITE_BYTES: Final = 240 << 10  # larger than a read, because each write is audited
+READ_URL: Final = "http://blobs.akshi.internal/response/"
+WRITE_URL: Final = "http://blobs.akshi.internal/request/"
+TOO_LARGE: Final = f"over {BYTES_MAX >> 20} MiB, the limit for an HTTP body; transfer it in parts"
+
+_REFERENCE: Final = re.compile(r"(bafkrei[a-z2-7]{52})/([1-9][0-9]{0,7})")
+
+
+@dataclass(frozen=True, slots=True)
+class StoredBody:
+    """The content hash and size of a stored HTTP body."""
+
+    cid: str
+    size_bytes: int
+
+    @classmethod
+    def parse(cls, reference: object) -> Self:
+        """Parse `CID/SIZE`. Raises `MalformedInput`."""
+        found = _REFERENCE.fullmatch(reference) if isinstance(reference, str) else None
+        if found is None:
+            raise MalformedInput("stored_body must be a reference that the node returned")
+        return cls(found[1], int(found[2]))
+
+    def __str__(self) -> str:
+        return f"{self.cid}/{self.size_bytes}"

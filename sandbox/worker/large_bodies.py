@@ -1,0 +1,152 @@
+"""Let a guest send and receive large HTTP bodies with a single `http-fetch.fetch` call.
+
+The worker uploads a large request body in chunks, and reassembles a stored response. Existing
+components and `wasi:http` therefore need no changes, and the cost falls on the agent's process
+rather than on the node. A guest that reads the chunks itself sets `accept_stored_body`.
+"""
+
+import base64
+import json
+from collections.abc import Callable
+from typing import Any, Final
+
+from sandbox.errors import Fault, FaultCode, MalformedInput, PortRefused
+from sandbox.formats import guest_json, stored_body
+from sandbox.formats.stored_body import INLINE_BYTES_MAX, READ_BYTES, WRITE_BYTES, StoredBody
+from sandbox.hostcall import TEXT_BYTES_MAX
+from sandbox.worker.calls import Argument
+
+# A guest needs this many times a body's size: for the JSON, the base64 string and the bytes.
+GUEST_COPIES: Final = 4
+_FETCH: Final = "http-fetch.fetch"
+_ACCEPT: Final = "accept_stored_body"
+_STORED_RESPONSE: Final = '{"stored_body":'  # the node writes this key first
+
+
+class LargeBodies:
+    """Wraps the host call handler `answer` of a guest that has `memory_bytes` of memory."""
+
+    def __init__(
+        self, answer: Callable[[str, tuple[Argument, ...]], str | Fault], memory_bytes: int
+    ) -> None:
+        self._answer = answer
+        self._memory_bytes = memory_bytes
+        self._to_inline: set[int] = set()  # background requests whose guest expects a whole body
+
+    def answer(self, function: str, arguments: tuple[Argument, ...]) -> str | Fault:
+        """Perform one host call for the guest."""
+        try:
+            match function, arguments:
+                case "http-fetch.fetch", (str(text),):
+                    request, accepts_stored = self._prepared(text)
+                    response = self._call(_FETCH, request)
+                    return response if accepts_stored else self._inlined(response)
+                case "task.start", ("http-fetch.fetch", str(listed)):
+                    return self._start(listed)
+                case "task.take", (int(number),) if number in self._to_inline:
+                    return self._inlined(self._call(function, number))
+        except PortRefused as refused:
+            return refused.fault
+        return self._answer(function, arguments)
+
+    def _call(self, function: str, *arguments: Argument) -> str:
+        result = self._answer(function, arguments)
+        if isinstance(result, Fault):
+            raise PortRefused(result.code, result.why)
+        return result
+
+    def _start(self, listed: str) -> str:
+        accepts_stored = False
+        match _parsed(listed):
+            case [str(text)]:
+                request, accepts_stored = self._prepared(text)
+                listed = json.dumps([request])
+        number = self._call("task.start", _FETCH, listed)
+        if not accepts_stored:
+            self._to_inline.add(int(number))
+        return number
+
+    def _prepared(self, text: str) -> tuple[str, bool]:
+        """Return the request to send to the node, and whether the guest accepts a stored body.
+
+        The node never sees `accept_stored_body`, so a request has the same hash with any SDK
+        version, which replay relies on. A malformed request is passed on for the node to refuse.
+        """
+        may_be_large = len(text) > INLINE_BYTES_MAX // 4  # a character takes up to four bytes
+        request = _parsed(text) if may_be_large or _ACCEPT in text else None
+        if not isinstance(request, dict):
+            return text, False
+        accepts_stored = request.pop(_ACCEPT, False) is True
+        body = _body_of(request)
+        if len(body) > INLINE_BYTES_MAX or (body and len(text) > TEXT_BYTES_MAX):
+            request.pop("body", None)
+            request.pop("body_base64", None)
+            request["stored_body"] = self._store(body)
+        return json.dumps(request, ensure_ascii=False, separators=(",", ":")), accepts_stored
+
+    def _store(self, body: bytes) -> str:
+        """Upload `body` to the node, and return its reference."""
+        if len(body) > stored_body.BYTES_MAX:
+            raise PortRefused(FaultCode.INVALID, f"the body is {stored_body.TOO_LARGE}")
+        for offset in range(0, len(body), WRITE_BYTES):
+            end = offset + WRITE_BYTES
+            request = {
+                "url": f"{stored_body.WRITE_URL}{offset}",
+                "method": "PUT" if end < len(body) else "POST",
+                "body_base64": base64.b64encode(body[offset:end]).decode(),
+            }
+            response = self._call(_FETCH, json.dumps(request))
+        return str(json.loads(response)["body"])
+
+    def _inlined(self, text: str) -> str:
+        """Return the response `text` with its stored body, if any, in place of the reference."""
+        if not text.startswith(_STORED_RESPONSE):
+            return text
+        response = json.loads(text)
+        stored = StoredBody.parse(response.pop("stored_body"))
+        needed_mb = (GUEST_COPIES * stored.size_bytes >> 20) + 2
+        if needed_mb > self._memory_bytes >> 20:
+            why = f"the response has {stored.size_bytes} bytes: raise memory_mb to {needed_mb}"
+            raise PortRefused(FaultCode.UNKNOWN, why)
+        response |= _body_field(self._load(stored))
+        return json.dumps(response, ensure_ascii=False, separators=(",", ":"))
+
+    def _load(self, stored: StoredBody) -> bytearray:
+        body = bytearray()
+        for offset in range(0, stored.size_bytes, READ_BYTES):
+            request = json.dumps({"url": f"{stored_body.READ_URL}{stored}/{offset}"})
+            chunk = self._answer(_FETCH, (request,))
+            if isinstance(chunk, Fault):  # any other code would imply that nothing was sent
+                raise PortRefused(FaultCode.UNKNOWN, chunk.why)
+            body += base64.b64decode(json.loads(chunk)["body_base64"])
+        return body
+
+
+def _parsed(text: str) -> Any:
+    """Return the JSON value in `text`, or None if it is malformed."""
+    try:
+        return guest_json.read(text, chars_max=len(text))
+    except MalformedInput:
+        return None
+
+
+def _body_of(request: dict[str, Any]) -> bytes:
+    """Return a request's inline body, or empty bytes if it is missing or malformed."""
+    if len(request.keys() & {"body", "body_base64", "stored_body"}) != 1:
+        return b""
+    try:
+        if isinstance(text := request.get("body"), str):
+            return text.encode()
+        return base64.b64decode(request.get("body_base64", ""), validate=True)
+    except (TypeError, ValueError):
+        return b""
+
+
+def _body_field(body: bytearray) -> dict[str, str]:
+    """Return the response field for `body`. NUL marks binary data, which JSON inflates sixfold."""
+    try:
+        if 0 not in body:
+            return {"body": body.decode()}
+    except UnicodeDecodeError:
+        pass
+    return {"body_base64": base64.b64encode(body).decode()}
