@@ -28,6 +28,7 @@ from bench import (
     scale,
     steady,
     table,
+    transfers,
 )
 from bench.figure import NO_GOAL, Promise, Sample, as_json
 from bench.peers import contest
@@ -83,6 +84,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
                 *mailboxes.promises(options.long),
                 *documents.promises(options.long),
                 *first_answer.promises(),
+                *transfers.PROMISES,
             )
         wanted = set(options.only or [promise.key for promise in promises])
         if unknown := wanted - {promise.key for promise in promises}:

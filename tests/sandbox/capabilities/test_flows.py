@@ -7,7 +7,7 @@ import pytest
 
 from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec, McpServerSpec
-from sandbox.capabilities import FUNCTIONS, RISKS, a2a, blobs, mcp, on_cancel, reader
+from sandbox.capabilities import FUNCTIONS, RISKS, a2a, blobs, http_bodies, mcp, on_cancel, reader
 from sandbox.capabilities.base import Allow, Deny, Effect, HostCall, NodeState, Rules, no_flow
 from sandbox.capabilities.steps import RecordStep
 from sandbox.errors import PortRefused
@@ -68,6 +68,8 @@ def allowing(*lines, **changes):
         *FUNCTIONS.values(),
         a2a.ReplyToTask,
         blobs.UseBlob,
+        http_bodies.ReadBody,
+        http_bodies.WriteBody,
         on_cancel.OnCancel,
         reader.ReadFileText,
         reader.ReadPartText,
