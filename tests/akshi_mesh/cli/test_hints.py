@@ -258,6 +258,10 @@ RUNNING = {  # in this order
     "task cancel ID": "task cancel {task}",
     "task cancel X": "task cancel {task}",
     "whoami": "whoami",
+    "whoami --hex": "whoami --hex",
+    "secrets set relay --agent broker --endpoint X": (
+        "secrets set relay --agent broker --endpoint https://relay.example:443"
+    ),
     "audit bundle --task X --output FILE.tar.gz": "audit bundle --task {task} --output FILE.tar.gz",
     "audit verify PATH": "audit verify FILE.tar.gz",
     "audit verify X": "audit verify FILE.tar.gz",
