@@ -166,6 +166,7 @@ nav:
           - docs/spec/broker.md
           - docs/spec/iroh.md
           - docs/spec/mail.md
+          - docs/spec/devices.md
           - docs/spec/fleet.md
           - docs/spec/registrar.md
           - docs/spec/pools.md
