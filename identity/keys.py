@@ -105,6 +105,7 @@ class SignedFormat(enum.Enum):
     AGENT = b"akshi.agent/"  # docs/spec/envelope.md: an agent confirms its node
     PACKAGE = b"akshi.package/"  # docs/spec/package.md
     INVITATION = b"akshi.invitation/"  # docs/spec/handshake.md: proves knowledge of the secret
+    DEVICES = b"akshi.devices/"  # docs/spec/devices.md
 
 
 class SigningKey:
