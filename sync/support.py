@@ -49,6 +49,7 @@ class Feature(Enum):
     DEPLOY_ERRORS = ("deploy-errors", "show the errors of a deployed agent")
     STEPS = ("steps", "store a coding agent's steps")
     DEVICES = ("devices", "continue the conversation of another device")
+    DEVICE_GROUPS = ("device-groups", "belong to a device group")
     REASONS = ("reasons", "read the reason of an approval request as fields")
     CHOICES = ("choices", "choose among the rules that an approval request offers")
     STREAMS = ("streams", "share its models, or forward a port")

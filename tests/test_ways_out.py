@@ -77,7 +77,9 @@ WAYS = {
         " akshi_mesh/transport/interfaces.py"
         " akshi_mesh/transport/iroh_side/main.py"
     ),
-    "trust and discovery": "~discovery/* ~fleet/registrar_client.py ~trust/effects.py",
+    "trust and discovery": (
+        "~devices/service.py ~discovery/* ~fleet/registrar_client.py ~trust/effects.py"
+    ),
     "checks and logins": (
         "~inference/listing.py ~inference/needs.py ~mcp/login/* ~node/network_checks.py"
         " akshi_mesh/process/late_address.py"

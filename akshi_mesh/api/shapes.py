@@ -32,6 +32,7 @@ class PeerInfo(TypedDict):
         release: The release that the peer reported on its last link.
         lacks: Features that the peer is too old to support. `upgrade` is the hint for that.
         clock_ahead_ms: The peer's clock offset, or 0 unless it is large enough to block tasks.
+        device_role: The peer's role in the owner's device group, or empty.
     """
 
     did: str
@@ -54,6 +55,7 @@ class PeerInfo(TypedDict):
     lacks: list[str]
     upgrade: str
     clock_ahead_ms: NotRequired[int]
+    device_role: NotRequired[str]
 
 
 class AgentInfo(TypedDict):

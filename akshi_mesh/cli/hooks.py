@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import cache
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from akshi_mesh.feature import each
 from sync.hook import Hook
@@ -41,6 +41,10 @@ class CommandHooks:
         self.approval_in_words: Hook[[ApprovalInfo], tuple[str, list[str]]] = Hook()
         # Runs `join INVITATION --name --accept --start`. False if it is not a fleet invitation.
         self.join_fleet: Hook[[Session, str, str | None, bool, bool], bool] = Hook(lambda *_: False)
+        # Asks for consent, unless the last argument is true, and uses this or a public iroh relay.
+        self.use_relay: Hook[[Session, str | None, bool], None] = Hook()
+        # Prints a `NewInvitation` for one of the owner's devices, and how to use it.
+        self.print_invitation: Hook[[Session, Any], None] = Hook()
         # Offers to enable `[discovery] lan`, or enables it if the owner already agreed.
         self.offer_lan: Hook[[Session, bool], None] = Hook(lambda *_: None)
         # Warns if no member has a tag. The last argument is a fleet's DID, or empty for any fleet.

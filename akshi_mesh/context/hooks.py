@@ -171,6 +171,12 @@ def _no_pool(tag: str) -> None:
     raise NotFound(f"@{tag}: this node has no pools, so it cannot address a group of nodes by tag")
 
 
+def _no_device_groups(_group: bytes) -> None:
+    from akshi_mesh.api.errors import Denied
+
+    raise Denied("this installation does not support device groups")
+
+
 async def _no_model(_agent: str, _name: str) -> ModelTraits:
     from sandbox.errors import ActFailed, FaultCode
 
@@ -246,6 +252,24 @@ class NodeHooks:
         # Yields the requests that need the user's attention, and then each change.
         self.waiting: Hook[[], AsyncGenerator[Waiting]] = Hook()
         self._add_pool_hooks()
+        self._add_device_hooks()
+
+    def _add_device_hooks(self) -> None:
+        """Add the hooks that connect the owner's device group to other features."""
+        # Raises Denied if this node cannot join the group with this ID.
+        self.check_group: Hook[[bytes], None] = Hook(_no_device_groups)
+        # Joins a group, given a trusted member's key and the group's ID. Returns a message.
+        self.join_group: Hook[[bytes, bytes], Awaitable[str]] = Hook()
+        # A peer's role in the group, or empty if it is not a member.
+        self.device_role: Hook[[bytes], str] = Hook(lambda _peer: "")
+        # Sends the owner a notification that a device was added.
+        self.announce_device: Hook[[str], None] = Hook(lambda _sentence: None)
+        # The key that used an invitation: empty while it is open, None once it is void.
+        self.invited_peer: Hook[[bytes], bytes | None] = Hook(lambda _invitation: None)
+        # Withdraws the invitation with this hexadecimal ID, and the trust that it created.
+        self.undo_invitation: Hook[[str], object] = Hook()
+        # When a peer was last connected, or None.
+        self.last_seen_ms: Hook[[bytes], int | None] = Hook(lambda _peer: None)
 
     def _add_pool_hooks(self) -> None:
         """Add the hooks that pools use to find out which members can accept a task."""

@@ -1,13 +1,14 @@
 """The trusted nodes, as features see them; `features/trust/service.py` implements this."""
 
 import shlex
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple, Protocol
 
 from identity.keys import Did
 from identity.membership import Membership, RevocationList
 from identity.trust import Trusted, TrustStore
 from sandbox.formats.hints import RunOn
+from sync.hook import Hook
 
 
 class KnownMember(NamedTuple):
@@ -74,6 +75,9 @@ class Members(Protocol):
 
 class TrustedNodes(Protocol):
     """The currently trusted nodes, and the clock against which trust expires."""
+
+    # The names of the full devices in the owner's group that are no longer trusted, by key.
+    former_devices: Hook[[], Mapping[bytes, str]]
 
     @property
     def store(self) -> TrustStore: ...
@@ -147,6 +151,14 @@ class TrustedNodes(Protocol):
         """
 
     def remove(self, who: str) -> str: ...
+
+    def replace(self, store: TrustStore) -> None:
+        """Durably replace the whole trust store. Raises StorageUnavailable."""
+
+    def precede(
+        self, listener: Callable[[TrustStore, TrustStore], None], *, is_check: bool = False
+    ) -> None:
+        """Call `listener` before each change, which it can abort by raising. Checks run first."""
 
     def take_tag(self, who: str, tag: str, right: str | None = None) -> str: ...
 

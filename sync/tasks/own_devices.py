@@ -7,6 +7,7 @@ The agent's history contains only completed tasks. The owner's copy has the same
 conversation, so the usual conversation operations work on it. Call these methods in a transaction.
 """
 
+from collections.abc import Mapping
 from typing import Final
 
 from sync.clock import Moment
@@ -36,6 +37,8 @@ class OwnDevices:
 
     def __init__(self, table: ConversationTable, *, me: bytes) -> None:
         self.is_own: Hook[[bytes], bool] = Hook(lambda _peer: False)
+        # The names of removed devices, by key. The owner keeps their conversations.
+        self.former: Hook[[], Mapping[bytes, str]] = Hook(dict)
         self._table = table
         self._me = me
 
@@ -43,13 +46,16 @@ class OwnDevices:
         """Return whether `peer` is another of the owner's devices."""
         return peer != self._me and self.is_own(peer)
 
-    def share(self, *nodes: bytes) -> bool:
-        """Return whether all of `nodes` belong to this node's owner."""
-        return all(node == self._me or self.is_own(node) for node in nodes)
+    def share(self, device: bytes) -> bool:
+        """Return whether the conversations that `device` started belong to this node's owner."""
+        return device == self._me or self.is_own(device) or device in self.former()
 
     def refusal(self, peer: bytes, named: DeviceContext | None) -> str | None:
         """Return why `peer` may not continue the conversation `named`, or None if it may."""
-        return None if named is None or self.share(peer, named.device) else NOT_SHARED
+        if named is None:
+            return None
+        is_owner = peer == self._me or self.is_own(peer)
+        return None if is_owner and self.share(named.device) else NOT_SHARED
 
     def is_owners(self, task: ReceivedTask) -> bool:
         """Return whether a task is unfinished and was sent directly by the owner from another

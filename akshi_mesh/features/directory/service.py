@@ -252,6 +252,7 @@ def build(node: NodeContext) -> DirectoryService:
     node.router.on_message[DIRECTORY] = exchange.take
     sightings = Sightings(node.database, node.mesh.support.release_of, wall_ms)
     node.observers += exchange, sightings
+    node.hooks.last_seen_ms.fill(sightings.seen_ms)
     node.trust.listen(lambda _before, _after: exchange.forget(node.trust.is_trusted))
     node.hooks.card_seen.fill(profiles.keep_card)
     node.runs += profiles.run, exchange.run, sightings.run

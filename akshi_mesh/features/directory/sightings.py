@@ -36,10 +36,13 @@ class Sightings:
     def added_to(self, machine: Machine) -> Machine:
         """Return `machine` with its release, and the time when it was last seen."""
         key = Did.parse(machine.did).public_key
+        return replace(machine, release=self.release_of(key) or "", seen_ms=self.seen_ms(key))
+
+    def seen_ms(self, key: bytes) -> int | None:
+        """Return when a node was last connected, or None if it never was."""
         seen_ms = self.now_ms() if key in self._linked else self._unstored.get(key)
         sql = "SELECT seen_ms FROM directory_sightings WHERE peer = ?"
-        seen_ms = seen_ms or self.database.value(sql, (key,))
-        return replace(machine, release=self.release_of(key) or "", seen_ms=seen_ms)
+        return seen_ms or self.database.value(sql, (key,))
 
     def link_up(self, peer: bytes) -> None:
         self._linked.add(peer)

@@ -114,6 +114,21 @@ def invite(
     if any(right.startswith("inference:") for right in allow or ()):
         output.note("the invitation shares a model, so the other node needs release 0.5 or later")
     needs.note_missing(name, cap or (), spend)
+    _print_usage(made)
+
+
+def print_device_invitation(session: Session, made: operations.NewInvitation) -> None:
+    """Print the invitation that `devices add` created."""
+    if not session.as_json and any(map(_is_on_lan, made.addresses)):
+        command_hooks().offer_lan(session, False)
+    session.answer(made, text=made.line)
+    if not session.as_json:
+        _print_ways(made)
+        output.note("the other device needs release 0.5 or later")
+        _print_usage(made)
+
+
+def _print_usage(made: operations.NewInvitation) -> None:
     output.note(f"works once, until {output.when(made.until_ms)}")
     output.hint(f"copy the invitation; {run_on('the other machine')} akshi-node join")
 
@@ -161,7 +176,7 @@ def register_root(app: click.Group) -> None:
 def join(
     session: Session,
     typed: Annotated[
-        list[str] | None, Argument("LINE", help="The invitation from `invite` or `fleet invite`.")
+        list[str] | None, Argument("LINE", help="The invitation from the other machine.")
     ] = None,
     *,
     name: Annotated[
@@ -172,18 +187,19 @@ def join(
         bool, Option("--anywhere", help="Agree to the invitation's iroh relay without a prompt.")
     ] = False,
     accept: Annotated[
-        bool, Option(help="Grant the permissions that a fleet invitation proposes.")
+        bool, Option(help="Grant the permissions that a device or fleet invitation asks for.")
     ] = False,
     start: Annotated[
         bool, Option(help="After joining a fleet, start the node if it is stopped.")
     ] = False,
     lan: Lan = False,
 ) -> None:
-    """Join a node or a fleet with an invitation.
+    """Join your devices, a node or a fleet with an invitation.
 
     After joining a node, both nodes trust each other.
 
-    Prompts for the invitation from `invite` or `fleet invite`, or reads it from standard input.
+    Prompts for the invitation from `devices add`, `invite` or `fleet invite`, or reads it from
+    standard input.
 
     Example: akshi-node join --name alice
     """
@@ -200,9 +216,12 @@ def join(
         if lan:
             command_hooks().offer_lan(session, lan)
         return
+    consent.check_flags(anywhere=anywhere, direct=direct)
+    if not start and consent.agrees_to_group(line, yes=accept):
+        _join_devices(session, line, name=name, direct=direct, anywhere=anywhere, lan=lan)
+        return
     if accept or start:
         raise UsageError("--accept and --start only apply to fleet invitations; omit them")
-    consent.check_flags(anywhere=anywhere, direct=direct)
     if not direct and consent.agrees_to_line(session, line, yes=anywhere):
         joined = session.call(operations.join, line, name=name, anywhere=True)
     else:  # a node that still runs an older release rejects `anywhere`
@@ -212,8 +231,7 @@ def join(
         f"joined: {who}",
         f"there, this node may: {_rights(joined.may)}",
         f"here, it may: {_rights(joined.allow)}",
-        *(f"this node uses the broker {url}; see [mesh] brokers" for url in joined.brokers),
-        *(f"this node does not use the relay {url}" for url in joined.relays_left_out),
+        *_broker_lines(joined),
     ]
     session.answer(joined, text=text)
     is_own = "a2a:*" in joined.may  # the only sign of an own-device invitation
@@ -221,6 +239,29 @@ def join(
         command_hooks().offer_lan(session, lan)
     if not session.as_json:
         _print_next_steps(joined)
+
+
+def _join_devices(
+    session: Session, line: str, *, name: str | None, direct: bool, anywhere: bool, lan: bool
+) -> None:
+    anywhere = not direct and consent.agrees_to_line(session, line, yes=anywhere)
+    joined = session.call(
+        operations.join, line, name=name, direct=direct, anywhere=anywhere, as_device=True
+    )
+    text = [f"joined: {joined.did} ({joined.name})", joined.membership, *_broker_lines(joined)]
+    session.answer(joined, text=text)
+    if lan or (not session.as_json and _is_on_lan(joined.address)):
+        command_hooks().offer_lan(session, lan)
+    if not session.as_json:
+        _print_next_steps(joined)
+        output.hint("akshi-node devices list")
+
+
+def _broker_lines(joined: Joined) -> list[str]:
+    return [
+        *(f"this node uses the broker {url}; see [mesh] brokers" for url in joined.brokers),
+        *(f"this node does not use the relay {url}" for url in joined.relays_left_out),
+    ]
 
 
 def _pasted() -> str:

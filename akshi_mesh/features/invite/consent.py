@@ -1,4 +1,4 @@
-"""Ask the owner before `invite` or `join` lets this node use an iroh relay."""
+"""Ask the owner before `invite` or `join` lets this node use a relay or join a device group."""
 
 import sys
 import time
@@ -117,6 +117,20 @@ def agrees_to_line(session: Session, line: str, *, yes: bool) -> bool:
     new = [url for url in relays if url not in agreed]
     remedy = "to agree, add --anywhere; to join without it, add --direct"
     return not new or _ask(session, new, yes=yes, without_terminal=remedy)
+
+
+def agrees_to_group(line: str, *, yes: bool) -> bool:
+    """Return whether `line` is a device invitation and the owner agrees to join its group."""
+    try:
+        invitation = Invitation.parse(line)
+    except BadRequest:  # `join` reports it
+        return False
+    if not invitation.group or not (yes or sys.stdin.isatty()):
+        return False
+    output.note(
+        "the sender's devices will be able to use all agents and models here, and approve requests"
+    )
+    return yes or click.confirm("Is the invitation from your own device?", abort=True, err=True)
 
 
 def _agreed(session: Session) -> list[BrokerUrl]:

@@ -1,11 +1,14 @@
-"""Invalidate invitations when their peer is removed, or when a backup is restored."""
+"""Invalidate invitations after a removal or a restore, and share prompts with `devices`."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
+    from akshi_mesh.cli.hooks import CommandHooks
+    from akshi_mesh.cli.session import Session
     from akshi_mesh.context.hooks import HomeHooks
+    from akshi_mesh.features.invite.operations import NewInvitation
     from akshi_mesh.process.disk_reserve import DiskReserve
     from sync.storage.database import Database
 
@@ -14,6 +17,23 @@ def fill(hooks: HomeHooks) -> None:
     """Register the invitation hooks."""
     hooks.on_untrust.append(_forget_peer)
     hooks.on_restore.append(_withdraw_open)
+
+
+def fill_commands(hooks: CommandHooks) -> None:
+    hooks.use_relay.fill(_use_relay)
+    hooks.print_invitation.fill(_print_invitation)
+
+
+def _use_relay(session: Session, url: str | None, yes: bool) -> None:
+    from akshi_mesh.features.invite.consent import use_relay
+
+    use_relay(session, url, yes=yes)
+
+
+def _print_invitation(session: Session, made: NewInvitation) -> None:
+    from akshi_mesh.features.invite.commands import print_device_invitation
+
+    print_device_invitation(session, made)
 
 
 def _forget_peer(database: Database, peer: bytes, reserve: DiskReserve) -> None:

@@ -24,7 +24,7 @@ WAYS_MAX: Final = 3  # applies separately to brokers and to relaying peers
 RIGHTS_MAX: Final = 16
 BYTES_MAX: Final = 1_024  # a QR code holds twice as much
 NETWORK_LENGTH_MAX: Final = 64
-VERSION_MAX: Final = 2
+VERSION_MAX: Final = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,6 +36,7 @@ class Invitation(Record):
         brokers: brokers that also reach the inviting node.
         neighbours: peers that can relay to it; only set if it has no address or broker.
         version: the format version; see `version_for`.
+        group: the ID of the device group that the joining node is invited to, or empty.
     """
 
     BYTES_MAX: ClassVar = BYTES_MAX
@@ -48,6 +49,7 @@ class Invitation(Record):
     brokers: Annotated[tuple[BrokerUrl, ...], 6, Length(0, WAYS_MAX), OPTIONAL] = ()
     neighbours: Annotated[tuple[Did, ...], 7, Length(0, WAYS_MAX), OPTIONAL] = ()
     version: Annotated[int, 8, OPTIONAL] = 1
+    group: Annotated[bytes, 9, Length(KEY_BYTES), OPTIONAL] = b""
 
     def __post_init__(self) -> None:
         if not (self.addresses or self.brokers or self.neighbours):
@@ -57,9 +59,9 @@ class Invitation(Record):
         if self.version > VERSION_MAX:
             raise BadRequest(
                 f"the invitation was created by a later release (format {self.version})",
-                hint="upgrade akshi-node on this machine",
+                hint="install a newer release on this machine",
             )
-        if self.version < version_for(self.rights):
+        if self.version < version_for(self.rights, self.group):
             raise _invalid_invitation(f"format {self.version} cannot hold its permissions")
 
     def __str__(self) -> str:
@@ -78,8 +80,10 @@ class Invitation(Record):
             raise _invalid_invitation(malformed.why) from malformed
 
 
-def version_for(rights: Iterable[Right]) -> int:
-    """Return the lowest invitation format that can hold `rights`. Before 0.5, only 1 is read."""
+def version_for(rights: Iterable[Right], group: bytes = b"") -> int:
+    """Return the lowest invitation format for these fields. Before 0.5, only 1 is read."""
+    if group:
+        return 3
     return 2 if any(right.act == "inference" for right in rights) else 1
 
 

@@ -10,7 +10,7 @@ from akshi_mesh.api.shapes import Done
 if TYPE_CHECKING:
     from akshi_mesh.features.invite.service import InviteService
 
-JOIN_S = 75.0  # allows for timeouts on several addresses and a relay
+JOIN_S = 115.0  # allows for timeouts on several addresses and a relay, and for joining a group
 RELAY_S = 90.0  # the iroh helper starts slowly on a busy machine
 
 
@@ -58,6 +58,7 @@ class Joined:
         brokers: the invitation's brokers, which this node now uses.
         relays_left_out: the invitation's iroh relays that the owner did not consent to.
         relay_errors: why this node could not connect to an iroh relay in `brokers`.
+        membership: a message about the device group that this node joined, or empty.
     """
 
     did: str
@@ -69,6 +70,7 @@ class Joined:
     brokers: tuple[str, ...] = ()
     relays_left_out: tuple[str, ...] = ()
     relay_errors: tuple[str, ...] = ()
+    membership: str = ""
 
 
 operations = Operations("invite")
@@ -86,10 +88,12 @@ async def make(
     until_ms: int,
     direct: bool = False,
     approves: bool = False,
+    group: str | None = None,
 ) -> NewInvitation:
     """Create a single-use invitation that grants these permissions.
 
-    With `approves`, the invited node can answer approval requests for the owner.
+    With `approves`, the invited node can answer approval requests for the owner. `group` is the DID
+    of the device group that it is asked to join; see `devices_add`.
     """
     await invite.wait_at_brokers()
     return invite.make(
@@ -101,6 +105,7 @@ async def make(
         until_ms=until_ms,
         direct=direct,
         approves=approves,
+        group=group,
     )
 
 
@@ -119,12 +124,14 @@ async def join(
     name: str | None = None,
     direct: bool = False,
     anywhere: bool = False,
+    as_device: bool = False,
 ) -> Joined:
     """Join the node that created the invitation `line`, so that both trust each other.
 
-    `anywhere` means that the owner consents to the invitation's iroh relays.
+    `anywhere` means that the owner consents to the invitation's iroh relays. `as_device` is the
+    consent to join a device group, whose members get full access to this node.
     """
-    return await invite.join(line, name=name, direct=direct, anywhere=anywhere)
+    return await invite.join(line, name=name, direct=direct, anywhere=anywhere, as_device=as_device)
 
 
 @operations.reads()

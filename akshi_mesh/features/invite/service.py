@@ -11,13 +11,14 @@ If either node crashes midway, the invitation stays bound to the node that used 
 import secrets
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import nullcontext, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 import structlog
 
 from akshi_mesh.api.errors import BadRequest, Denied, NotFound, PeerSilent
+from akshi_mesh.context.hooks import NodeHooks
 from akshi_mesh.context.trusted_nodes import TrustedNodes
 from akshi_mesh.features.invite.invitation import (
     ADDRESSES_MAX,
@@ -137,6 +138,7 @@ class InviteService:
         dial_once: connects once to a possibly untrusted node; see `Links.dial_once`.
         draw: returns random bytes.
         ways: this node's brokers and direct peers.
+        hooks: reach the owner's device group.
     """
 
     def __init__(
@@ -152,6 +154,7 @@ class InviteService:
         dial_once: Callable[..., Awaitable[str]],
         draw: Callable[[int], bytes],
         ways: Ways | None = None,
+        hooks: NodeHooks | None = None,
     ) -> None:
         database.create(TABLES)
         self._database = database
@@ -164,6 +167,7 @@ class InviteService:
         self._dial_once = dial_once
         self._draw = draw
         self._ways = ways
+        self._hooks = hooks or NodeHooks()
         self._secrets: dict[bytes, bytes] = {}  # by inviting node, while this node joins it
 
     # --- for handshakes ---------------------------------------------------------------------------
@@ -269,6 +273,7 @@ class InviteService:
         spend: str | None = None,
         direct: bool = False,
         approves: bool = False,
+        group: str | None = None,
     ) -> NewInvitation:
         """Create an invitation, storing only its public key.
 
@@ -289,6 +294,7 @@ class InviteService:
                 f"{ADDRESSES_MAX} addresses"
             )
         scope = read_scope(caps, spend, self._trust.store)
+        group_id = Did.parse(group).public_key if group else b""
         secret = self._draw(INVITATION_SECRET_BYTES)
         key = invitation_key(secret).public_key
         self._trust.store.add(key, petname=name, rights=rights, caps=scope.caps)  # a dry run
@@ -306,10 +312,8 @@ class InviteService:
                 caps="\n".join(sorted(map(str, given))),
             )
         )
-        version = version_for(rights)
-        line = str(
-            Invitation(self._me, secret, self._network, at, rights, brokers, neighbours, version)
-        )
+        invitation = Invitation(self._me, secret, self._network, at, rights, brokers, neighbours)
+        line = str(replace(invitation, version=version_for(rights, group_id), group=group_id))
         places = (*at, *(url.address for url in brokers))
         is_local = not neighbours and all(place.is_local for place in places)
         through = tuple(map(str, brokers or neighbours))
@@ -345,7 +349,13 @@ class InviteService:
         )
 
     async def join(
-        self, line: str, *, name: str | None, direct: bool = False, anywhere: bool = False
+        self,
+        line: str,
+        *,
+        name: str | None,
+        direct: bool = False,
+        anywhere: bool = False,
+        as_device: bool = False,
     ) -> Joined:
         """Prove an invitation's secret to the node that created it, then trust that node.
 
@@ -358,7 +368,7 @@ class InviteService:
             Denied: the inviter rejected the invitation, refused for now, or is already trusted
                 under another name.
         """
-        invitation = self._read(line)
+        invitation = self._read(line, as_device=as_device)
         peer = invitation.inviter
         did = str(Did(invitation.inviter))
         named = [right for right in invitation.rights if right.act == "journal"]
@@ -388,6 +398,9 @@ class InviteService:
         allow = tuple(map(str, journals))
         self._keep(_Stored(key, peer, self._trust.now_ms(), None, name, " ".join(may), ""))
         self._trust.add(did, name=name, address=address, allow=allow)
+        membership = (
+            await self._hooks.join_group(peer, invitation.group) if invitation.group else ""
+        )
         trusted = self._trust.store.get(peer)
         unshared = [right.glob for right in exact if right not in journals]
         if self._ways:  # otherwise a broken relay would go unnoticed until it is needed
@@ -402,6 +415,7 @@ class InviteService:
             brokers=tuple(map(str, brokers)),
             relays_left_out=tuple(map(str, left_out)),
             relay_errors=self._ways.relay_errors(brokers) if self._ways else (),
+            membership=membership,
         )
 
     def _without_consent(self, urls: Sequence[BrokerUrl]) -> tuple[BrokerUrl, ...]:
@@ -409,7 +423,7 @@ class InviteService:
         agreed = self._ways.brokers() if self._ways else ()
         return tuple(url for url in urls if url.is_iroh and url not in agreed)
 
-    def _read(self, line: str) -> Invitation:
+    def _read(self, line: str, *, as_device: bool) -> Invitation:
         invitation = Invitation.parse(line)
         if invitation.network != self._network:
             raise BadRequest(
@@ -419,6 +433,13 @@ class InviteService:
             )
         if invitation.inviter == self._me:
             raise BadRequest("this node made the invitation itself; use it on another one")
+        if invitation.group:
+            if not as_device:
+                raise Denied(
+                    "this invitation gives its sender's devices full access to this node",
+                    hint="if they are all yours: akshi-node join --accept",
+                )
+            self._hooks.check_group(invitation.group)
         return invitation
 
     async def _show(
@@ -470,6 +491,12 @@ class InviteService:
             with suppress(Unanswered):
                 return await dial()
         return await dial()
+
+    def used_by(self, invitation: bytes) -> bytes | None:
+        """Return the key that used an invitation: empty while it is open, None once it is void."""
+        for row in self._rows("WHERE id = ? AND until_ms IS NOT NULL", invitation):
+            return row.peer or (None if self._is_over(row) else b"")
+        return None
 
     def listed(self) -> list[InvitationInfo]:
         """Return all invitations: unused ones first, then the most recently used."""
@@ -567,7 +594,10 @@ def build(node: "NodeContext") -> InviteService:
         dial_once=node.links.dial_once,
         draw=secrets.token_bytes,
         ways=Ways(node),
+        hooks=node.hooks,
     )
+    node.hooks.invited_peer.fill(service.used_by)
+    node.hooks.undo_invitation.fill(service.undo)
     node.links.authenticator.invitations.fill(lambda: service)
     node.expects.append(service.expects)
     return service

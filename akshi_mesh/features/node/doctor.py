@@ -258,7 +258,9 @@ def _running(session: Session, config: "Config | None") -> "Iterator[Finding]":
         if peer.get("clock_ahead_ms"):
             why = f"{time.strftime(TIME_FORMAT)}, which differs from the clock of {name}"
             yield failed("clock", why, "if this machine's clock is wrong: timedatectl set-ntp true")
-        if not peer["why"]:
+        if peer.get("device_role") and peer["state"] != "linked":  # a laptop is often off
+            yield passed(f"peer {name}", "offline")
+        elif not peer["why"]:
             older = older_release(peer)
             state = f"{peer['state']} through {peer['via']}" if peer["via"] else peer["state"]
             yield passed(f"peer {name}", state + (older and f"; {older}: {peer['upgrade']}"))

@@ -53,7 +53,7 @@ def locked_out(status: "NodeStatus", config: "Config | None") -> list[str]:
     if not _is_only_here(status) or (config is not None and config.mesh.brokers):
         return []
     away = [peer for peer in status["peers"] if peer["state"] != "linked" and peer["why"]]
-    return [peer["did"] for peer in away if not peer["address"]]
+    return [peer["did"] for peer in away if not (peer["address"] or peer.get("device_role"))]
 
 
 def opening(status: "NodeStatus") -> str:

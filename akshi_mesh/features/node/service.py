@@ -91,6 +91,7 @@ class Peers:
         clock: Callable[[], Moment],
         name_of: Callable[[bytes], str],
         has_discovery: Callable[[], bool],
+        device_role: Callable[[bytes], str] = lambda _peer: "",
     ) -> None:
         self._links = links
         self._addresses = addresses
@@ -99,6 +100,7 @@ class Peers:
         self._clock = clock
         self._name_of = name_of
         self._has_discovery = has_discovery
+        self._device_role = device_role
 
     def all(self) -> list[PeerInfo]:
         """Return all peers, ordered by name."""
@@ -182,6 +184,7 @@ class Peers:
             "lacks": lacks,
             "upgrade": upgrade_hint(self._name_of(key), RELEASE) if lacks else "",
             "clock_ahead_ms": self._mesh.clocks.ahead_ms(key),
+            "device_role": self._device_role(key),
         }
 
     def _via(self, link: LinkInfo | None) -> str | None:
@@ -473,6 +476,7 @@ def build(
         clock=now,
         name_of=node.name_of,
         has_discovery=node.hooks.has_discovery,
+        device_role=node.hooks.device_role,
     )
     service = NodeService(
         node.home,

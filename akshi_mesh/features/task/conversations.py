@@ -141,7 +141,8 @@ class OwnConversations:
     def is_shown(self, conversation: Conversation) -> bool:
         """Return whether to list a conversation for the owner.
 
-        A local copy is hidden once the node that started it is no longer the owner's device.
+        A local copy is hidden once the node that started it is no longer the owner's device,
+        unless it was a member of the owner's device group.
         """
         context = (
             DeviceContext.parse(conversation.context_id)
@@ -154,7 +155,8 @@ class OwnConversations:
 
     def context_of(self, device: str, name: str) -> str:
         """Return the context id for the conversation `name` that was started on `device`."""
-        did = (self.find(f"{device}/agent") or "").partition("/")[0]
+        former = {known: str(Did(key)) for key, known in self._devices.former().items()}
+        did = (self.find(f"{device}/agent") or former.get(device, "")).partition("/")[0]
         if not did.startswith("did:") or not name:
             why = f"no node is named {device[:80]!r}" if name else "a conversation needs a name"
             raise BadRequest(why, hint="akshi-node task conversations --all")

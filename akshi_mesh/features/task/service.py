@@ -726,6 +726,7 @@ def build(
         flushed=node.flusher.wait,
     )
     node.mesh.tasks.receiver.devices.is_own.fill(node.trust.is_own_device)
+    node.mesh.tasks.receiver.devices.former.fill(node.trust.former_devices)
     service.kept = OwnConversations(_forgetting(node), find=service.find, name_of=node.name_of)
     service.kept.set_retention(node.config.section(TasksConfig))
     node.warnings.append(service.kept.warnings)
@@ -751,7 +752,10 @@ def _forgetting(node: NodeContext) -> ForgetService:
         node.task_erased,
         node.hooks.has_served,
         node.hooks.erase_workspace,
-        lambda: list(filter(node.trust.is_own_device, node.trust.store.own_devices())),
+        lambda: [
+            *filter(node.trust.is_own_device, node.trust.store.own_devices()),
+            *node.trust.former_devices(),
+        ],
     )
     service = ForgetService(
         eraser, node.mesh, send=lambda peer, body: node.links.send(peer, FORGET, body), clock=now

@@ -25,6 +25,7 @@ from sandbox.rules.budget import Money
 from sandbox.rules.permissions import Permissions, client_in, permissions_of, permissions_of_client
 from sync.clock import latest_ms
 from sync.errors import StorageUnavailable, StoreFull, StoreReadOnly, store_error
+from sync.hook import Hook
 from sync.tasks.messages import REFUSED_RIGHT
 
 if TYPE_CHECKING:  # commands on a stopped node do not need these modules
@@ -93,6 +94,7 @@ class TrustManager:
         self._listeners: list[Listener] = []
         self._preceding: list[Listener] = []
         self.reserve: DiskReserve | None = None
+        self.former_devices: Hook[[], Mapping[bytes, str]] = Hook(dict)
 
     @property
     def store(self) -> TrustStore:
@@ -339,9 +341,12 @@ class TrustManager:
     def listen(self, listener: Listener) -> None:
         self._listeners.append(listener)
 
-    def precede(self, listener: Listener) -> None:
-        """Call `listener` before each change is written. If it raises, the change is aborted."""
-        self._preceding.append(listener)
+    def precede(self, listener: Listener, *, is_check: bool = False) -> None:
+        """Call `listener` before each change is written. If it raises, the change is aborted.
+
+        A check runs before the listeners that have side effects, such as writing the audit log.
+        """
+        self._preceding.insert(0 if is_check else len(self._preceding), listener)
 
     def replace(self, store: TrustStore) -> None:
         """Durably replace the trust store, then notify the listeners.
@@ -517,7 +522,9 @@ class WorkPermissions:
         proven = _node(run.originator)
         agent = self._first_agent(run.chain, run.agent)
         parties = {} if proven == self._me else {proven: self._of(proven, agent)}
-        if not run.chain and run.sender not in {proven, self._me}:  # a continued conversation
+        is_continued = not run.chain and run.sender not in {proven, self._me}
+        # The owner keeps the conversations of a device that was removed from the group.
+        if is_continued and _key(run.sender) not in self._trust.former_devices():
             parties[run.sender] = self._of(run.sender, agent)
         for hop in run.chain:
             claimed = _node(hop)

@@ -19,6 +19,7 @@ def unused_pages(
     is_used = {
         "/tools": any("mcp" in agent.get("capabilities", ()) for agent in agents),
         "/packages": any(agent.get("version") for agent in agents),
+        "/devices": any(peer.get("device_role") for peer in node["peers"]),
         "/machines": has_peers,
         "/peers": has_peers,
         "/browsers": has_browsers,

@@ -102,9 +102,15 @@ async def home(view: View) -> Response:
     return await trio.to_thread.run_sync(page)  # there may be hundreds of rows
 
 
+def _is_switched_off(peer: PeerInfo) -> bool:
+    """Return whether a peer is one of the owner's devices that is offline with no task waiting."""
+    is_missed = peer["tasks"]["queued"] > 0
+    return bool(peer.get("device_role")) and peer["state"] != "linked" and not is_missed
+
+
 def _peers(peers: list[PeerInfo]) -> Iterator[Health]:
     """Yield the peers that are down or, if none are, the number that are connected."""
-    wanted = [peer for peer in peers if peer["state"] != "idle"]
+    wanted = [peer for peer in peers if peer["state"] != "idle" and not _is_switched_off(peer)]
     down = [peer for peer in wanted if peer["state"] != "linked"]
     for peer in down[:NAMED_MAX]:
         queued = peer["tasks"]["queued"]

@@ -1,0 +1,177 @@
+"""Describe the group's devices to the owner."""
+
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from typing import Final
+
+import trio
+
+from akshi_mesh.api.errors import BadRequest, NotFound
+from akshi_mesh.context.node_context import NodeContext
+from akshi_mesh.feature import has
+from akshi_mesh.features.devices.operations import DeviceState, GroupDeviceInfo
+from akshi_mesh.features.devices.state import GroupState
+from akshi_mesh.transport.broker_url import BrokerUrl
+from identity.device_group import DeviceGroup
+from identity.device_records import DeviceRole, GroupDevice
+from identity.errors import AkshiError
+from identity.keys import Did
+from sandbox.formats.hints import run_on
+from sync.clock import DAY_MS
+from sync.support import Feature
+
+if has("directory", "operations"):
+    from akshi_mesh.features.directory import operations as directory_operations
+
+ANNOUNCED_MS: Final = DAY_MS  # how long `status` mentions a new device
+DROPPED_MS: Final = 7 * DAY_MS  # how long a dropped device stays listed
+AGENTS_S: Final = 3.0  # how long to wait for the devices to report their agents
+
+
+@dataclass(frozen=True, slots=True)
+class GroupListing:
+    """Combines the group's records with what the node knows about each device."""
+
+    state: GroupState
+    node: NodeContext
+
+    def devices(self) -> dict[bytes, GroupDeviceInfo]:
+        """Return the members, then the devices that have left, were dropped or have yet to join."""
+        group = self.state.group
+        members = self.state.members()
+        if group is None or not members:
+            return {}
+        found = {key: self._member(group, device) for key, device in members.items()}
+        for device in group.admitted:
+            if device.key not in found and device.key not in self.state.pending:
+                found[device.key] = self._info(device.key, device.role, "left")
+        paired = dict.fromkeys(self.node.trust.store.own_devices(), DeviceRole.FULL)
+        paired |= {
+            key: new.role for key, new in self.state.pending.items() if not new.is_invitation
+        }
+        for key, role in paired.items():
+            found.setdefault(key, self._info(key, role, "pending", self._next_step(key)))
+        for key in self._dropped():
+            note = f"if it is yours, add it again: akshi-node devices add {self.name_of(key)}"
+            found.setdefault(key, self._info(key, self.state.known[key].role, "dropped", note))
+        return found
+
+    async def with_agents(self) -> list[GroupDeviceInfo]:
+        """Return `devices`, with the agents that this node may use on each."""
+        found = self.devices()
+
+        async def ask(key: bytes) -> None:
+            with suppress(NotFound):  # it is not trusted
+                listings = await self.node.call(directory_operations.agents, str(Did(key)))
+                names = (agent.address.rpartition("/")[2] for agent in listings[0].agents)
+                found[key] = replace(found[key], agents=tuple(names))
+
+        with trio.move_on_after(AGENTS_S):
+            async with trio.open_nursery() as nursery:
+                for key in found if has("directory", "operations") else ():
+                    nursery.start_soon(ask, key)
+        return list(found.values())
+
+    def find(self, who: str) -> bytes:
+        """Return the key of the listed device with this name or DID."""
+        matches = {
+            key: info for key, info in self.devices().items() if who in (info.name, info.did)
+        }
+        if not matches:
+            raise NotFound("none of your devices has that name", hint="akshi-node devices list")
+        if len(matches) > 1:
+            choices = ", ".join(f"{info.did} ({info.state})" for info in matches.values())
+            raise BadRequest(f"several devices are named {who}", hint=f"use a DID: {choices}")
+        return next(iter(matches))
+
+    def name_of(self, key: bytes) -> str:
+        entry = self.node.trust.store.get(key)
+        if entry and entry.petname:
+            return entry.petname
+        if key in self.state.known:
+            return self.state.known[key].name
+        admitted = self.state.group.admitted if self.state.group else []
+        names = (device.name for device in reversed(admitted) if device.key == key)
+        return next(names, str(Did(key)))
+
+    def warnings(self) -> Iterator[str]:
+        """Yield the recent membership changes that the owner should check."""
+        if self.state.group and not self.state.members():
+            yield "this node is no longer in its device group; add it again from another device"
+            return
+        recent_ms = self.node.trust.now_ms() - ANNOUNCED_MS
+        new = [
+            known.name
+            for known in self.state.known.values()
+            if known.is_announced and not known.ended_ms and known.since_ms > recent_ms
+        ]
+        if new:
+            yield f"recently added to your devices: {', '.join(new)}; see: akshi-node devices list"
+        if dropped := ", ".join(map(self.name_of, self._dropped())):
+            yield f"dropped from your devices: {dropped}; see: akshi-node devices list"
+
+    def _dropped(self) -> list[bytes]:
+        recent_ms = self.node.trust.now_ms() - DROPPED_MS
+        return [
+            key
+            for key, known in self.state.known.items()
+            if known.is_dropped and known.ended_ms > recent_ms and key not in self.state.removed
+        ]
+
+    def _info(
+        self, key: bytes, role: DeviceRole, state: DeviceState, note: str = ""
+    ) -> GroupDeviceInfo:
+        known = self.state.known.get(key)
+        return GroupDeviceInfo(
+            str(Did(key)),
+            self.name_of(key),
+            str(role),
+            state,
+            since_ms=known.since_ms if known else None,
+            release=self.node.mesh.support.release_of(key) or "",
+            seen_ms=self.node.hooks.last_seen_ms(key),
+            note=note,
+        )
+
+    def _member(self, group: DeviceGroup, device: GroupDevice) -> GroupDeviceInfo:
+        key = device.key
+        contact = group.contact(key)
+        is_confirmed = key == self.node.me or (contact is not None and contact.epoch == group.epoch)
+        state: DeviceState = "online" if self.node.links.is_linked(key) else "offline"
+        note = ""
+        if key == self.node.me:
+            state = "here"
+        elif not self.node.trust.has_entry(key):
+            state = "blocked"
+            note = f"not trusted here; if it is yours: akshi-node devices accept {Did(key)}"
+        elif self.node.mesh.support.lacks(key, Feature.DEVICE_GROUPS):
+            note = "needs an upgrade to receive removals"
+        elif group.removed and not is_confirmed:
+            note = "has not confirmed the latest removal"
+        elif state == "offline" and contact:
+            note = self._missing_broker(contact.brokers)
+        return replace(
+            self._info(key, device.role, state, note),
+            added_by="" if device.sponsor == key else self.name_of(device.sponsor),
+            is_confirmed=is_confirmed,
+        )
+
+    def _missing_broker(self, brokers: tuple[str, ...]) -> str:
+        """Suggest one of a device's brokers, unless this node already shares one with it."""
+        if not brokers or any(str(url) in brokers for url in self.node.config.mesh.brokers):
+            return ""
+        try:
+            url = BrokerUrl.parse(brokers[-1])
+        except AkshiError:
+            return ""
+        if url.is_iroh:
+            return f"to reach it through its relay: akshi-node devices relay {url}"
+        return f"to reach it through its broker, add {url} to [mesh] brokers"
+
+    def _next_step(self, key: bytes) -> str:
+        if self.node.mesh.support.lacks(key, Feature.DEVICE_GROUPS):
+            return "needs an upgrade to join the group and receive removals"
+        if key in self.state.pending:
+            return f"{run_on('that device')} akshi-node devices accept {self.node.did}"
+        return f"to add it to the group: akshi-node devices add {self.name_of(key)} --paired"

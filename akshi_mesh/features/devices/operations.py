@@ -1,0 +1,148 @@
+"""Operations on the owner's device group. None of them receives the recovery code."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Annotated, Literal
+
+from akshi_mesh.api.operation import Operations
+from akshi_mesh.api.shapes import Done
+
+if TYPE_CHECKING:
+    from akshi_mesh.features.devices.service import DevicesService
+
+JOIN_S = 40.0  # allows for timeouts on several addresses before a relay is tried
+DeviceState = Literal["here", "online", "offline", "blocked", "pending", "left", "dropped"]
+
+
+@dataclass(frozen=True, slots=True)
+class GroupDeviceInfo:
+    """One of the owner's devices.
+
+    Attributes:
+        role: `full` or `host-only`.
+        state: `blocked` is a member that this node does not trust, `pending` is paired but has not
+            joined, and `dropped` was left out when another device was removed.
+        added_by: the device that added it; empty if the owner confirmed it with the recovery code.
+        since_ms: when this node first trusted it as a member.
+        seen_ms: when it was last connected to this node.
+        is_confirmed: it has applied every removal that this node knows of.
+        note: what the owner needs to know or do, or empty.
+    """
+
+    did: str
+    name: str
+    role: str
+    state: DeviceState
+    added_by: str = ""
+    since_ms: int | None = None
+    release: str = ""
+    seen_ms: int | None = None
+    agents: tuple[str, ...] = ()
+    is_confirmed: bool = False
+    note: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class GroupIdentity:
+    """The DIDs of this node and of its device group, if it is a member of one."""
+
+    did: str
+    group: str | None
+
+
+@dataclass(frozen=True, slots=True)
+class RemovalPlan:
+    """What a removal would do. `roster` is the record to sign with the group's recovery key.
+
+    `dropped` are the devices that a removed or departed device added, and that are not kept.
+    """
+
+    group: str
+    roster: bytes
+    removed: tuple[GroupDeviceInfo, ...]
+    dropped: tuple[GroupDeviceInfo, ...]
+    staying: tuple[GroupDeviceInfo, ...]
+
+
+operations = Operations("devices")
+
+
+@operations.reads()
+async def list_(devices: "DevicesService") -> list[GroupDeviceInfo]:
+    """List your devices, with their state and agents.
+
+    Example: akshi-node devices list
+    """
+    return await devices.listing.with_agents()
+
+
+@operations.reads()
+async def check_add(devices: "DevicesService", name: str, *, paired: bool = False) -> GroupIdentity:
+    """Check that a device with this name can be added, and return the group that it would join."""
+    return devices.check_add(name, paired=paired)
+
+
+@operations.changes()
+async def create(devices: "DevicesService", group: str, roster: bytes) -> Done:
+    """Create a device group from its DID and its first signed roster."""
+    devices.create(group, roster)
+    return {"note": "created a device group"}
+
+
+@operations.changes()
+async def add(
+    devices: "DevicesService",
+    name: str,
+    *,
+    invitation_id: str | None = None,
+    host_only: bool = False,
+    addresses: Sequence[str] = (),
+) -> Done:
+    """Let the node that uses an invitation, or else the peer called `name`, join the group.
+
+    `addresses` are additional addresses at which the members can reach this node.
+    """
+    devices.add(name, invitation_id, host_only=host_only, addresses=addresses)
+    return {"note": f"{name} can now join your devices"}
+
+
+@operations.changes(timeout_s=JOIN_S + 15)
+async def accept(
+    devices: "DevicesService", name: Annotated[str, "The name or DID of one of your devices."]
+) -> Done:
+    """Join the group of a paired device, or unblock a member.
+
+    The group's full devices can then use all agents and models here, and approve requests.
+
+    Example: akshi-node devices accept server
+    """
+    return {"note": await devices.accept(name)}
+
+
+@operations.reads()
+async def plan_removal(
+    devices: "DevicesService", names: Sequence[str], *, keep: Sequence[str] = ()
+) -> RemovalPlan:
+    """Draft the roster that removes these devices, and those that they added except `keep`."""
+    return devices.plan_removal(names, keep)
+
+
+@operations.changes(urgent=True)
+async def remove(devices: "DevicesService", roster: bytes) -> list[GroupDeviceInfo]:
+    """Apply and distribute a signed roster. Return the devices that have not confirmed it yet."""
+    return await devices.remove(roster)
+
+
+@operations.changes(urgent=True, timeout_s=JOIN_S)
+async def leave(
+    devices: "DevicesService",
+    *,
+    force: Annotated[bool, "Leave even if no other device can be told."] = False,
+) -> Done:
+    """Take this device out of its group.
+
+    It stops trusting the other devices, and they stop trusting it.
+
+    Example: akshi-node devices leave
+    """
+    return {"note": await devices.leave(force=force)}

@@ -1,0 +1,136 @@
+"""This node's copy of its device group, stored in security/devices.cbor."""
+
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Annotated, ClassVar, Final
+
+from identity.cbor import Between, Record
+from identity.device_group import DeviceGroup
+from identity.device_records import DeviceRole, GroupDevice, PublicKey, SignedStatement
+from identity.errors import FileMissing, IdentityError, KeyFileError, Malformed
+from identity.file_format import check_format, format_of
+from identity.files import move_away, read_private, write_private
+from identity.trust import DailySpend
+from sync.errors import StoreReadOnly, store_error
+
+FILE_NAME: Final = "devices.cbor"
+VERSION: Final = 1
+FILE_BYTES_MAX: Final = 4 << 20  # the limits on records allow about 1 MB
+
+
+@dataclass(frozen=True, slots=True)
+class KnownDevice(Record):
+    """A device for which the group has written a trust entry.
+
+    Attributes:
+        name: its local name.
+        since_ms: when the entry was written. Unlike a record's time, a thief cannot choose it.
+        ended_ms: when it stopped being a member, or 0.
+        is_announced: another device added it after this one had joined.
+        is_dropped: a roster left it out, although it had not left.
+    """
+
+    key: PublicKey
+    name: str
+    role: DeviceRole
+    since_ms: int
+    ended_ms: int = 0
+    is_announced: bool = False
+    is_dropped: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class PendingDevice(Record):
+    """A device that the owner is adding. `id` is an invitation's ID, or a paired node's key."""
+
+    id: bytes
+    is_invitation: bool
+    name: str
+    role: DeviceRole
+    epoch: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class _Content(Record):
+    BYTES_MAX: ClassVar = FILE_BYTES_MAX
+    VALUES_MAX: ClassVar = 16_384
+
+    group: Annotated[bytes, 1]
+    records: Annotated[tuple[SignedStatement, ...], 2]
+    known: Annotated[tuple[KnownDevice, ...], 3]
+    pending: Annotated[tuple[PendingDevice, ...], 4]
+    addresses: Annotated[tuple[str, ...], 5]
+    budget: Annotated[DailySpend | None, 6] = None
+
+
+@dataclass(frozen=True, slots=True)
+class _File(Record):
+    BYTES_MAX: ClassVar = FILE_BYTES_MAX
+
+    version: Annotated[int, 1, Between(VERSION, VERSION)]
+    content: Annotated[bytes, 2]
+
+
+class GroupState:
+    """The group's records and this node's notes about them. Call `save` after a change.
+
+    Attributes:
+        addresses: this node's addresses that the owner gave with `--address`.
+        budget: the daily budget that the group last gave to full devices.
+    """
+
+    def __init__(self, path: Path, *, me: bytes) -> None:
+        self._path = path
+        self._me = me
+        self._saved, self.group = _load(path)
+        self.known = {device.key: device for device in self._saved.known}
+        self.pending = {device.id: device for device in self._saved.pending}
+        self.addresses = self._saved.addresses
+        self.budget = self._saved.budget
+
+    def members(self) -> dict[bytes, GroupDevice]:
+        """Return the group's members, or nothing if this node is not one of them."""
+        members = self.group.members() if self.group else {}
+        return members if self._me in members else {}
+
+    def admitted_keys(self) -> set[bytes]:
+        """Return the members, and the devices that have left since the last roster."""
+        return {device.key for device in self.group.admitted} if self.group else set()
+
+    @property
+    def removed(self) -> frozenset[bytes]:
+        return self.group.removed if self.group else frozenset()
+
+    def save(self) -> None:
+        """Write any changes durably. Raises StorageUnavailable."""
+        content = _Content(
+            self.group.id if self.group else b"",
+            tuple(self.group.records()) if self.group else (),
+            tuple(self.known.values()),
+            tuple(self.pending.values()),
+            self.addresses,
+            self.budget,
+        )
+        if content == self._saved:
+            return
+        try:
+            write_private(self._path, _File(VERSION, content.encode()).encode())
+        except KeyFileError as failure:
+            raise StoreReadOnly(str(self._path), str(failure)) from failure
+        except OSError as failure:
+            raise store_error(str(self._path), failure) from failure
+        self._saved = content
+
+
+def _load(path: Path) -> tuple[_Content, DeviceGroup | None]:
+    try:
+        data = read_private(path, bytes_max=FILE_BYTES_MAX)
+    except FileMissing:
+        return _Content(b"", (), (), (), ()), None
+    check_format(str(path), format_of(data), newest=VERSION)
+    try:
+        content = _Content.decode(_File.decode(data).content)
+        return content, DeviceGroup(content.group, content.records) if content.group else None
+    except IdentityError as failure:
+        hint = f"{move_away(path)}; start the node, then: akshi-node devices accept NAME"
+        raise Malformed("device group", f"{path}: {failure}", hint=hint) from failure

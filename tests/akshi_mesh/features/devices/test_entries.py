@@ -1,0 +1,160 @@
+"""How a group's records become trust entries, and how both survive a restart."""
+
+import pytest
+
+from akshi_mesh.features.devices.contacts import dialable
+from akshi_mesh.features.devices.entries import GroupEntries
+from akshi_mesh.features.devices.exchange import GroupExchange, GroupMessage
+from akshi_mesh.features.devices.state import FILE_NAME, GroupState
+from akshi_mesh.features.trust.service import TrustService
+from identity import cbor
+from identity.device_records import DeviceContact, DeviceRole
+from identity.errors import Malformed, NewerFormat, TrustRefused
+from identity.trust import DailySpend
+from sync.errors import StoreFull
+from tests.device_groups import GROUP, admission, departure, key, new_group, removal, signer
+
+
+class Server:
+    def __init__(self, home):
+        self.home = home
+        self.path = home / "security" / FILE_NAME
+        self.path.parent.mkdir(mode=0o700)
+        self.budget = None
+        self.announced = []
+        self.withdrawn = []
+        self.restart()
+        self.state.group = new_group("server", "laptop", "desktop")
+        self.entries.apply(is_joining=True)
+
+    def restart(self):
+        self.trust = TrustService(
+            self.home,
+            now_ms=lambda: 1,
+            network=str,
+            withdraw=self.withdrawn.append,
+            pass_on=None,
+            has_forked=None,
+        )
+        self.state = GroupState(self.path, me=key("server"))
+        self.entries = GroupEntries(
+            self.state,
+            self.trust,
+            me=key("server"),
+            budget=lambda: self.budget,
+            reserved_names=lambda: ["auditor"],
+            announce=self.announced.append,
+        )
+        self.trust.precede(self.entries.refuse_removed, is_check=True)
+        self.entries.apply()
+
+    def receive(self, make, *names, **fields):
+        assert self.state.group.add(make(self.state.group, *names, **fields))
+        self.entries.apply()
+
+    def entry(self, name):
+        return self.trust.store.get(key(name))
+
+
+@pytest.fixture
+def server(tmp_path):
+    return Server(tmp_path)
+
+
+def did(name):
+    return str(signer(name).did)
+
+
+def test_only_a_full_member_is_an_own_device(server):
+    server.trust.add(did("rented"), allow=["a2a:*", "journal:notes"], approves=True)
+    server.receive(admission, "laptop", "rented", role=DeviceRole.HOST_ONLY)
+    assert server.trust.is_own_device(key("laptop"))
+    assert server.entry("laptop").covers("inference", "big")
+    assert not server.trust.is_own_device(key("rented"))
+    assert list(map(str, server.entry("rented").rights)) == ["journal:notes"]
+    assert server.announced == ["laptop added rented to your devices"]
+
+
+@pytest.mark.parametrize("name", ["desktop", "server", "bob", "auditor"])
+def test_a_new_device_cannot_take_over_a_name(server, name):
+    server.trust.add(did("bob"), name="bob")
+    server.trust.remove("desktop")
+    server.receive(admission, "laptop", "extra", called=name)
+    assert server.entry("extra").petname == f"{name}-{did('extra')[-8:]}"
+
+
+@pytest.mark.parametrize("way", ["removed", "revoked", "left"])
+def test_a_distrusted_member_cannot_return_through_new_keys(server, way):
+    match way:
+        case "removed":
+            server.trust.remove("laptop")
+        case "revoked":
+            server.trust.revoke(key("laptop"))
+        case "left":
+            server.receive(departure, "laptop")
+    server.restart()
+    server.receive(admission, "laptop", "extra")
+    server.receive(admission, "extra", "another")
+    server.receive(admission, "another", "laptop", added_ms=1)
+    assert [entry.petname for entry in server.trust.store] == ["desktop"]
+
+
+def test_a_removal_also_ends_trust_that_did_not_come_from_the_group(server):
+    server.trust.add("laptop", allow=["journal:notes"])
+    server.trust.add(did("older"), approves=True)
+    server.receive(removal, "laptop", "older", "grantee")
+    assert server.entry("laptop") is server.entry("older") is None
+    assert key("grantee") in server.withdrawn
+    server.restart()
+    assert server.entries.former_devices() == {key("laptop"): "laptop"}
+    with pytest.raises(TrustRefused):
+        server.trust.add(did("laptop"))
+
+
+def test_a_removal_applies_even_if_the_records_cannot_be_saved(server, monkeypatch):
+    def fail(*_):
+        raise OSError(28, "No space left on device")
+
+    with monkeypatch.context() as patch:
+        patch.setattr("akshi_mesh.features.devices.state.write_private", fail)
+        with pytest.raises(StoreFull):
+            server.receive(removal, "laptop")
+    server.restart()
+    assert server.entry("laptop") is None
+
+
+def test_the_budget_follows_the_agents_unless_the_owner_set_one(server):
+    server.trust.add("desktop", spend="1.00EUR/day")
+    for amount in ("5.00EUR/day", "2.00EUR/day"):
+        server.budget = DailySpend.parse(amount)
+        server.restart()
+        assert server.entry("laptop").scope.spend == server.budget
+    assert str(server.entry("desktop").scope.spend) == "1.00EUR/day"
+
+
+@pytest.mark.parametrize(("content", "error"), [({1: 2}, NewerFormat), ({1: 1}, Malformed)])
+def test_an_unreadable_file_is_reported(server, content, error):
+    server.path.write_bytes(cbor.dumps(content))
+    with pytest.raises(error):
+        server.restart()
+
+
+def test_another_peer_gets_no_records_and_no_countersignature(server):
+    sent = []
+    exchange = GroupExchange(
+        server.state,
+        signer("server"),
+        send=lambda _peer, body: sent.append(GroupMessage.decode(body)) is None,
+        offer_for=lambda _peer: None,
+        on_records=None,
+    )
+    exchange.link_up(key("bob"))
+    offer = admission(server.state.group, "bob", "server")
+    exchange.receive(key("bob"), GroupMessage(GROUP, wants_all=True, offer=offer).encode())
+    assert sent == [GroupMessage(is_complete=True)]
+
+
+def test_unsafe_addresses_in_a_contact_are_filtered_out():
+    unsafe = ("127.0.0.1:1", "[::ffff:7f00:1]:1", "[fe80::1]:1", "0.0.0.0:1", "a.example:1", "?")
+    contact = DeviceContact(key("laptop"), 1, bytes(16), (*unsafe, "192.0.2.1:4820"), ())
+    assert list(map(str, dialable(contact, hostnames=False, loopback=False))) == ["192.0.2.1:4820"]
