@@ -6,7 +6,7 @@ from functools import cache
 import pytest
 from structlog.testing import capture_logs
 
-from tests.verify import allowlist, approvals, delivery, ends, envelopes, journals, placing
+from tests.verify import allowlist, approvals, delivery, devices, ends, envelopes, journals, placing
 from tests.verify.tlc import HOLDS, MODELS, VIOLATED, Graph, Instance, states_found
 from tests.verify.walk import Differs, planted, walk
 
@@ -14,7 +14,7 @@ pytestmark = pytest.mark.slow("verify")
 
 ALL = {
     one.MODEL.name: one.MODEL
-    for one in (allowlist, approvals, delivery, ends, envelopes, journals, placing)
+    for one in (allowlist, approvals, delivery, devices, ends, envelopes, journals, placing)
 }
 
 # Each of these takes as long as all other walks of its model, or longer.
