@@ -213,7 +213,6 @@ class Links:
         self._transports = {name: make(self.authenticator) for name, make in transports.items()}
         self._relay = self._make_relay(key.public_key, passes_on=passes_on)
         self._dialer = self._make_dialer(key, random, started_ms=wall_ms())
-        self.brokers = self._dialer.brokers
         self.streams = self._make_multiplexer()
         self._first_brokers: Sequence[BrokerUrl] = ()  # until `run` begins
         self._nursery: trio.Nursery | None = None
@@ -228,6 +227,10 @@ class Links:
         self._down_since: dict[bytes, float] = {}  # peers without a link
         self._stalls = Stalls()
         self._loop_shares: dict[bytes, LoopShare] = {}  # by quota owner, so new keys add no share
+
+    @property
+    def brokers(self) -> Brokers:
+        return self._dialer.brokers
 
     def _make_relay(self, me: bytes, *, passes_on: bool) -> Relay:
         return Relay(
