@@ -1,6 +1,6 @@
 """Typed hooks, which let code call a feature that it is not allowed to import.
 
-    node.hooks.schedules.fill(lambda: service.schedules)      # in the feature's `build`
+    node.hooks.schedules.fill(service.rules_by_agent)         # in the feature's `build`
     node.hooks.schedules()                                    # anywhere else, later
 
 A `Hook` has exactly one implementation, and filling it twice is an error. An unfilled hook behaves
@@ -107,6 +107,14 @@ class Waiting:
     is_held: bool = False  # shown in a chat, so the notification is deferred
 
 
+class ScheduledRuns(NamedTuple):
+    """A schedule's `notify` setting, and the IDs of its recent tasks, newest first."""
+
+    schedule: str  # AGENT or AGENT/NAME
+    notify: str | None
+    task_ids: tuple[bytes, ...]
+
+
 class Member(NamedTuple):
     """A node that can be selected by tag: a fleet member, or a peer that the owner has labeled."""
 
@@ -189,6 +197,9 @@ class NodeHooks:
     def __init__(self) -> None:
         # Each agent's schedule. Use `str` to format one.
         self.schedules: Hook[[], Mapping[str, object]] = Hook(dict)
+        self.scheduled_runs: Hook[[], Sequence[ScheduledRuns]] = Hook(tuple)
+        # Whether a command, page or program has recently fetched this task's failure.
+        self.is_failure_seen: Hook[[bytes], bool] = Hook(lambda _task_id: False)
         # The model route names, the [embeddings] model, and the embedding model that agents use.
         self.model_routes: Hook[[], Sequence[str]] = Hook(tuple)
         self.encoder: Hook[[], Encoder | None] = Hook(lambda: None)

@@ -141,6 +141,29 @@ class TaskLists:
             found += [row[0] for row in rows]
         return found
 
+    def new_of_owner(
+        self, devices: Collection[bytes], after: tuple[int, int] | None
+    ) -> tuple[list[bytes], tuple[int, int]]:
+        """Return the owner's tasks that were stored since the cursor `after`, and the next cursor.
+
+        None starts at the end. This reads at most the newest OPEN_ROWS rows of each table.
+        """
+        sent = self._database.value("SELECT coalesce(max(number), 0) FROM tasks_sent")
+        received = self._database.value("SELECT coalesce(max(number), 0) FROM tasks_received")
+        if after is None or after == (sent, received):
+            return [], (sent, received)
+        rows = self._database.rows(
+            "SELECT id FROM tasks_sent WHERE number > ? AND origin_task IS NULL AND client IS NULL",
+            (max(after[0], sent - OPEN_ROWS),),
+        )
+        found = [task_id for (task_id,) in rows]
+        rows = self._database.rows(
+            "SELECT id, peer FROM tasks_received WHERE number > ?",
+            (max(after[1], received - OPEN_ROWS),),
+        )
+        found += [task_id for task_id, peer in rows if peer in devices]
+        return found, (sent, received)
+
     def made_by(self, origin_task: bytes, limit: int) -> list[SentTask]:
         """Return the subtasks that `origin_task` sent, oldest first and without their results."""
         rows = self._database.rows(

@@ -262,6 +262,12 @@ class TaskViews:
         """
         return self._lists.open_of_owner(devices, limit)
 
+    def new_of_owner(
+        self, devices: Collection[bytes], after: tuple[int, int] | None
+    ) -> tuple[Sequence[bytes], tuple[int, int]]:
+        """Return the tasks that the owner has sent since the cursor `after`, and a new cursor."""
+        return self._lists.new_of_owner(devices, after)
+
     def of_client(self, wanted: OfClient, before: Place) -> ClientTasks:
         """Return one page of a client's tasks, most recently updated first."""
         return self._lists.of_client(wanted, before)

@@ -196,7 +196,7 @@ def _subjects(config: Config) -> dict[str, dict[str, Texts]]:
         lists = _settings(spec.labels or LabelRules())
         agent |= {f"labels.{key}": texts for key, texts in lists.items()}
         for name, shape in _shapes("AGENT_SECTIONS"):
-            agent[name] = _texts(config.of_agents(shape).get(spec.name))
+            agent[name] = _texts(config.agent_sections.get(shape, {}).get(spec.name))
         for server in spec.mcp_servers:
             found[f"mcp server {spec.name}/{server.name}"] = _settings(server)
     for source in config.secrets:

@@ -38,8 +38,8 @@ def set_(
 ) -> None:
     """Set up ntfy or a webhook, and send a test.
 
-    You are then notified when a request needs approval, an agent asks a question, or a long task
-    finishes. Nothing is saved unless the test succeeds.
+    You are then notified when a request needs approval, an agent asks a question, a long task
+    finishes, or an unattended task fails. Nothing is saved unless the test succeeds.
 
     Example: akshi-node notify set --ntfy https://ntfy.example.net/akshi-7f3a9c1e
     """

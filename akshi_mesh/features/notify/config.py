@@ -10,7 +10,7 @@ from sandbox.rules.defaults import Defaults, defaults_of
 from sandbox.rules.endpoint import Url
 
 Format = Literal["json", "text"]
-Event = Literal["approval", "question", "end"]
+Event = Literal["approval", "question", "end", "failure"]
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,7 +12,12 @@ TEXT_CHARS_MAX: Final = 400  # per sentence or value
 NAMED_MAX: Final = 10  # events listed per notification; the rest are only counted
 # Ntfy turns 4,096 bytes or more into an attachment; leave space for the link.
 TEXT_BYTES_MAX: Final = 3_000
-_TITLES: Final = {"approval": "asks", "question": "has a question", "end": "is done"}
+_TITLES: Final = {
+    "approval": "asks",
+    "question": "has a question",
+    "end": "is done",
+    "failure": "failed",
+}
 # Syntax that chat apps interpret: link and image targets, HTML entities, and group mentions.
 _MARKUP: Final = re.compile(
     r"(?i)\](?=[(\[:])|!(?=\[)|&(?=#|\w{1,32};)|@(?=(?:all|channel|everyone|here|room)\b)"
@@ -32,6 +37,7 @@ class NotifyEvent:
         path: the dashboard page that shows the event.
         parts: the named arguments of an approval request.
         is_private: `sentence` and `parts` may contain private data, so URLs must be defanged.
+        schedule: the ID of the schedule that started the task, or empty.
     """
 
     kind: Event
@@ -41,6 +47,7 @@ class NotifyEvent:
     path: str
     parts: tuple[tuple[str, str], ...] = ()
     is_private: bool = False
+    schedule: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -53,3 +53,9 @@ async def off(notify: "NotifyService") -> Done:
     """
     await notify.turn_off()
     return {"note": "notifications are turned off"}
+
+
+@operations.reads()
+async def is_on(notify: "NotifyService") -> bool:
+    """Return whether notifications have a destination."""
+    return notify.is_on

@@ -1,4 +1,4 @@
-"""Send a notification when something needs the user's attention, or a long task finishes.
+"""Send a notification when something needs the user's attention, or a task finishes or fails.
 
     requests ──▶ `_collect` ──────┬─▶ events ─▶ `_send_notifications` ──▶ webhook, desktop
     tasks ─────▶ `_watch_tasks` ──┘
@@ -29,6 +29,7 @@ from akshi_mesh.features.notify.config import Event, Format, NotifyConfig
 from akshi_mesh.features.notify.message import Notice, NotifyEvent, notice_of
 from akshi_mesh.features.notify.operations import SentTest
 from akshi_mesh.features.notify.tasks import TaskEventPoller
+from akshi_mesh.features.notify.unattended import UnattendedPoller
 from akshi_mesh.http.client import post
 from akshi_mesh.process.config_change import config_file, set_in_node
 from akshi_mesh.process.containment import contained
@@ -68,6 +69,7 @@ class NotifyService:
         secrets: adds credentials to requests.
         cleaned: redacts secrets from a string.
         tasks: detects task events.
+        unattended: detects the outcomes of scheduled tasks, and failures that nobody has seen.
         dashboard: returns the base URL for links, or an empty string.
         keep: saves [notify] settings and reloads the node.
     """
@@ -80,6 +82,7 @@ class NotifyService:
         secrets: SecretsPort,
         cleaned: Callable[[str], str],
         tasks: TaskEventPoller | None = None,
+        unattended: UnattendedPoller | None = None,
         dashboard: Callable[[], str] = str,
         keep: Callable[[Mapping[str, object]], Awaitable[None]] | None = None,
     ) -> None:
@@ -88,6 +91,7 @@ class NotifyService:
         self._secrets = secrets
         self._cleaned = cleaned
         self._tasks = tasks
+        self._unattended = unattended
         self._dashboard = dashboard
         self._keep = keep
         self._events: dict[tuple[str, str], NotifyEvent] = {}  # not sent yet, by kind and path
@@ -106,12 +110,16 @@ class NotifyService:
                     nursery.start_soon(self._send_notifications)
                     if "approval" in self._config.events:
                         nursery.start_soon(self._collect)
-                    if self._tasks is not None and {"question", "end"} & {*self._config.events}:
+                    if self._tasks is not None:
                         nursery.start_soon(self._watch_tasks, self._tasks)
                 await self._is_changed.wait()
                 nursery.cancel_scope.cancel()
             self._events.clear()
             self._notified.clear()  # notify the new destination of pending requests
+
+    @property
+    def is_on(self) -> bool:
+        return self._config.is_on
 
     def change(self, config: NotifyConfig) -> None:
         """Apply a reloaded configuration."""
@@ -179,16 +187,29 @@ class NotifyService:
                 self._enqueue(event, is_open=request.is_open, is_held=request.is_held)
 
     async def _watch_tasks(self, tasks: TaskEventPoller) -> NoReturn:
+        if self._unattended is not None:
+            with contained("notify.failed"):
+                self._unattended.reset()
         while True:
             with contained("notify.failed"):
-                long_s = self._config.long_task_secs
-                details = self._config.details
-                for event, is_open in tasks.poll(long_s=long_s, details=details):
-                    if event.kind in self._config.events:
-                        self._enqueue(event, is_open=is_open)
-            for key in [key for key in self._events if key[0] == "end"][:-ENDS_MAX]:
-                del self._events[key]
+                self._poll_tasks(tasks)
+            for kind in ("end", "failure"):
+                for key in [key for key in self._events if key[0] == kind][:-ENDS_MAX]:
+                    del self._events[key]
             await wait_tick(POLL_S)
+
+    def _poll_tasks(self, tasks: TaskEventPoller) -> None:
+        config = self._config
+        unattended = self._unattended
+        for event in unattended.poll(config) if unattended else ():
+            self._enqueue(event, is_open=True)
+        if {"question", "end"}.isdisjoint(config.events):
+            return
+        for event, is_open in tasks.poll(long_s=config.long_task_secs, details=config.details):
+            if event.kind == "end" and unattended and unattended.covers(bytes.fromhex(event.id)):
+                continue
+            if event.kind in config.events:
+                self._enqueue(event, is_open=is_open)
 
     def _enqueue(self, event: NotifyEvent, *, is_open: bool, is_held: bool = False) -> None:
         key = event.kind, f"{event.path} {event.id}"
@@ -226,6 +247,9 @@ class NotifyService:
                     del self._events[key]
                     if event.kind == "approval":  # later updates to it must not notify again
                         self._notified.add(key)
+            if self._unattended is not None:
+                with contained("notify.failed"):
+                    self._unattended.delivered(batch.values())
             failures = 0
             await trio.sleep(PAUSE_S)
 
@@ -316,6 +340,9 @@ def build(node: NodeContext) -> NotifyService:
         secrets=node.secrets,
         cleaned=node.cleaned,
         tasks=tasks,
+        unattended=UnattendedPoller(
+            node.database, tasks, node.hooks.scheduled_runs, node.hooks.is_failure_seen
+        ),
         dashboard=node.hooks.dashboard_url,
         keep=partial(set_in_node, config_file(node.config, node.home), reload, "notify"),
     )

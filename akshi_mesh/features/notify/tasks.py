@@ -63,27 +63,32 @@ class TaskEventPoller:
                     self._asked[task_id] = asked
                 if asked != before.get(task_id, ""):
                     if before.get(task_id):
-                        yield self._event("question", view, ""), False
+                        yield self.event("question", view, ""), False
                     if question:
                         yield self._question(view, question.message, details=details), True
-                if _is_long(view, long_s) and not self._is_git_request(view):
+                if is_long(view, long_s) and not self.is_git_request(view):
                     how = (
                         "has finished" if view.state is TaskState.COMPLETED else "could not finish"
                     )
-                    yield self._event("end", view, f"{how} “{view.title}”"), True
+                    yield self.event("end", view, f"{how} “{view.title}”"), True
 
     def _question(self, view: TaskView, message: str, *, details: bool) -> NotifyEvent:
-        # A remote node does not report its task's label, so assume that the text is private.
-        is_private = not self._is_here(view) or self.has_private_data(view.id)
+        is_private = self.may_be_private(view)
         if is_private and not details:
-            return self._event("question", view, "has a question for you")
-        event = self._event("question", view, f"asks you: {_text_of(message)}")
+            return self.event("question", view, "has a question for you")
+        event = self.event("question", view, f"asks you: {_text_of(message)}")
         return replace(event, is_private=is_private)
+
+    def may_be_private(self, view: TaskView) -> bool:
+        """Return whether text from the task may contain private data."""
+        # A remote node does not report its task's label, so assume that the text is private.
+        return not self._is_here(view) or self.has_private_data(view.id)
 
     def _is_here(self, view: TaskView) -> bool:
         return view.role == "received" or view.peer == self.me
 
-    def _event(self, kind: Event, view: TaskView, what: str) -> NotifyEvent:
+    def event(self, kind: Event, view: TaskView, what: str) -> NotifyEvent:
+        """Return an event whose sentence is the agent's name followed by `what`."""
         who = view.agent if self._is_here(view) else f"{view.agent} on {self.name_of(view.peer)}"
         return NotifyEvent(kind, view.id.hex(), view.agent, f"{who} {what}", self._path(view))
 
@@ -91,7 +96,7 @@ class TaskEventPoller:
         found = self.views.continued_by(view.id)
         return self.views.conversations.get(sent_conversation(*found, None).key) if found else None
 
-    def _is_git_request(self, view: TaskView) -> bool:
+    def is_git_request(self, view: TaskView) -> bool:
         """Return whether the task is a git checkout or push, which the user is already watching."""
         conversation = self._conversation(view)
         return conversation is not None and any(
@@ -111,7 +116,7 @@ class TaskEventPoller:
         return f"/chat/{node}/{view.agent}?c={quote(name, '')}"
 
 
-def _is_long(view: TaskView, long_s: float) -> bool:
+def is_long(view: TaskView, long_s: float) -> bool:
     """Return whether the task finished after at least `long_s` seconds, and was not cancelled."""
     if view.ended_ms is None or view.state is TaskState.CANCELED:
         return False

@@ -1,19 +1,42 @@
-"""Output formatting for `schedule list` and `schedule run`."""
+"""Output formatting for the `schedule` commands."""
 
 import click
 
 from akshi_mesh.cli import output
-from akshi_mesh.cli.derived import operation_command
+from akshi_mesh.cli.derived import Given, derived_command, operation_command
+from akshi_mesh.cli.session import Session
+from akshi_mesh.feature import has
 from akshi_mesh.features.schedule import operations
 from akshi_mesh.features.schedule.operations import ScheduleInfo
 from sync.tasks.states import FINAL_STATES, TaskState
 
-EMPTY = "no agent has a schedule; add [agents.schedule] to an agent in runtime.toml"
+EMPTY = "no agent has a schedule; create one with `schedule add`"
 
 
 def register(app: click.Group) -> None:
     operation_command(app, operations.list_, _print_schedules)
     operation_command(app, operations.run, _print_started)
+    derived_command(app, operations.add, _show_added)
+    operation_command(app, operations.remove, _print_removed)
+
+
+def _show_added(session: Session, schedule: ScheduleInfo, _: Given) -> None:
+    first = "" if schedule.next_ms is None else f", next {output.when(schedule.next_ms)}"
+    session.answer(schedule, text=f"added {_id_of(schedule)}: {schedule.rule}{first}")
+    if schedule.notify != "never" and has("notify", "operations"):
+        from akshi_mesh.features.notify import operations as notify_operations
+
+        if not session.call(notify_operations.is_on):
+            output.note("no notifications are set up, so you will not be told if a run fails")
+            output.hint("akshi-node notify set --ntfy URL")
+
+
+def _print_removed(schedule: ScheduleInfo) -> None:
+    output.print_lines(f"removed {_id_of(schedule)}")
+
+
+def _id_of(schedule: ScheduleInfo) -> str:
+    return f"{schedule.agent}/{schedule.name}" if schedule.name else schedule.agent
 
 
 def _print_schedules(schedules: list[ScheduleInfo]) -> None:
@@ -25,7 +48,7 @@ def _print_schedules(schedules: list[ScheduleInfo]) -> None:
 
 def _row(schedule: ScheduleInfo) -> tuple[str, ...]:
     return (
-        schedule.agent,
+        _id_of(schedule),
         schedule.rule,
         f"next {output.when(schedule.next_ms)}" if schedule.next_ms is not None else "",
         _last(schedule),

@@ -1,15 +1,23 @@
-"""[agents.schedule] in runtime.toml: when the node sends an agent a task automatically."""
+"""Schedules in runtime.toml: when the node sends an agent a task automatically.
+
+An agent may have one [agents.schedule], whose ID is the agent's name, and several
+[[agents.schedules]], whose IDs are AGENT/NAME.
+"""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Annotated, Final
+from datetime import tzinfo
+from typing import Annotated, Final, Literal, cast
 
 from akshi_mesh.config.model import Config, Name
-from akshi_mesh.config.section import Section, WrongValue
+from akshi_mesh.config.section import Distinct, Section, WrongValue
 from akshi_mesh.features.schedule.times import Cron, Interval, Times
 from identity.cbor import Length
+from sandbox.errors import MalformedInput
+from sandbox.rules.time_zone import LOCAL, zone_named
 
 TEXT_CHARACTERS_MAX = 8_000  # at most 32 KB, which fit into a task
+SCHEDULES_MAX = 64  # per agent; each is checked on every poll
 TEXT_DEFAULT = "Do your scheduled task."
 ONE_RULE = 'a schedule needs exactly one rule: every = "15m", cron or on_journal'
 
@@ -26,10 +34,25 @@ class ScheduleConfig:
     cron: Cron | None = None
     on_journal: Name | None = None
     text: Annotated[str, Length(1, TEXT_CHARACTERS_MAX)] = TEXT_DEFAULT
+    timezone: str | None = None
+    notify: Literal["failure", "always", "never"] | None = None  # None follows [notify] events
 
     def __post_init__(self) -> None:
         if sum(rule is not None for rule in (self.every, self.cron, self.on_journal)) > 1:
             raise WrongValue(why=ONE_RULE)
+        if self.timezone is None:
+            return
+        if self.every or self.on_journal:
+            raise WrongValue("timezone", why="timezone only applies to cron; remove it")
+        try:
+            zone_named(self.timezone)
+        except MalformedInput as unknown:
+            raise WrongValue("timezone", why=unknown.why) from unknown
+
+    @property
+    def zone(self) -> tzinfo | None:
+        """The time zone of `cron`, or None for the machine's."""
+        return zone_named(self.timezone or LOCAL)
 
     @property
     def times(self) -> Times | None:
@@ -37,25 +60,58 @@ class ScheduleConfig:
         return self.every or self.cron
 
     def __str__(self) -> str:
-        return str(self.times or f"on journal {self.on_journal}")
+        rule = str(self.times or f"on journal {self.on_journal}")
+        return f"{rule} ({self.timezone})" if self.timezone else rule
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NamedSchedule(ScheduleConfig):
+    """[[agents.schedules]]: one of an agent's schedules."""
+
+    name: Name
+
+
+_Named = Annotated[tuple[NamedSchedule, ...], Length(0, SCHEDULES_MAX), Distinct("name")]
 
 
 SECTIONS: Final[Mapping[str, type]] = {}
-AGENT_SECTIONS: Final = {"schedule": ScheduleConfig}
+AGENT_SECTIONS: Final = {"schedule": ScheduleConfig, "schedules": _Named}
+
+
+def schedules_of(config: Config) -> dict[str, ScheduleConfig]:
+    """Return the schedules of all agents, by ID."""
+    schedules = config.of_agents(ScheduleConfig)
+    for spec in config.agents:
+        for schedule in _named(config, spec.name):
+            schedules[f"{spec.name}/{schedule.name}"] = schedule
+    return schedules
+
+
+def agent_of(schedule_id: str) -> str:
+    """Return the name of the agent that a schedule belongs to."""
+    return schedule_id.partition("/")[0]
+
+
+def _named(config: Config, agent: str) -> tuple[NamedSchedule, ...]:
+    by_agent = config.agent_sections.get(cast(type, _Named), {})
+    return cast(tuple[NamedSchedule, ...], by_agent.get(agent, ()))
 
 
 def check(root: Section, config: Config) -> None:
     """Report schedules that have no trigger, or are triggered by an unknown journal."""
     # Each agent has a journal with its own name.
     known = {journal.name for journal in config.journals} | {spec.name for spec in config.agents}
-    schedules = config.of_agents(ScheduleConfig)
+    unnamed = config.of_agents(ScheduleConfig)
+    tables: dict[tuple[str | int, ...], ScheduleConfig] = {}
     for number, spec in enumerate(config.agents):
-        schedule = schedules.get(spec.name)
-        if schedule is None:
-            continue
+        if spec.name in unnamed:
+            tables["agents", number, "schedule"] = unnamed[spec.name]
+        for index, named in enumerate(_named(config, spec.name)):
+            tables["agents", number, "schedules", index] = named
+    for path, schedule in tables.items():
         journal = schedule.on_journal
         if schedule.times is None and journal is None:
-            root.wrong("agents", number, "schedule", why=ONE_RULE)
+            root.wrong(*path, why=ONE_RULE)
         elif journal is not None and journal not in known:
             why = f'no journal {journal!r}; add [[journals]] name = "{journal}"'
-            root.wrong("agents", number, "schedule", "on_journal", why=why)
+            root.wrong(*path, "on_journal", why=why)

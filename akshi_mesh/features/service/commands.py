@@ -183,6 +183,8 @@ def _variables(config: "Config") -> dict[str, str]:
     found = {
         name: str(Path(os.environ[name]).absolute()) for name in _KEPT_PATHS if os.getenv(name)
     }
+    if zone := os.getenv("TZ"):  # schedules and the assistant's date follow it
+        found["TZ"] = zone
     servers = [server for agent in config.agents for server in agent.mcp_servers]
     if "PATH" in os.environ and any(
         server.argv and "/" not in server.argv[0] for server in servers

@@ -6,6 +6,7 @@ peer access. It is therefore quoted, escaped and truncated, and never used as a 
 
 import json
 import os
+from collections import deque
 from collections.abc import (
     Awaitable,
     Callable,
@@ -134,12 +135,13 @@ class TaskService:
         self.watcher = TaskWatcher(
             self.mesh,
             wait_changed=self.wait_changed,
-            info=self._info,
+            info=self._shown,
             question=self._question,
             placed=self.explainer.placed,
             flushed=self.flushed,
         )
         self._traced: dict[bytes, str] = {}  # trace context by task id, oldest first
+        self.seen_failures: deque[bytes] = deque(maxlen=REPORTED_MAX)
         self._reported: dict[bytes, str] = {}  # last returned question id by task id, oldest first
 
     async def send(
@@ -373,7 +375,13 @@ class TaskService:
             raise Denied(f"agent {name} does not run: {problem.why}", hint=problem.hint)
 
     def get(self, caller: Caller, task_id: str) -> TaskInfo:
-        return self._info(self.view(caller, task_id))
+        return self._shown(self.view(caller, task_id))
+
+    def _shown(self, view: TaskView) -> TaskInfo:
+        """Return a task to a caller who is watching it, and so needs no failure notification."""
+        if view.is_ended and view.state is not TaskState.COMPLETED:
+            self.seen_failures.append(view.id)
+        return self._info(view)
 
     def steps(self, caller: Caller, task_id: str, *, after: int, limit: int) -> list[AgentStep]:
         view = self.view(caller, task_id)
@@ -413,8 +421,10 @@ class TaskService:
         self, view: TaskView, wait_s: float, is_over: Callable[[], object] = bool
     ) -> TaskInfo:
         """Return the task once it ends, asks a question or satisfies `is_over`, or on timeout."""
-        if wait_s <= 0 or view.is_ended:
+        if wait_s <= 0:
             return self._info(view)
+        if view.is_ended:
+            return self._shown(view)
         traceparent = self._traced.get(view.id)
         tracer = self.tracer if traceparent else OFF
         with continuing(traceparent), tracer.span(f"wait {view.agent}"):
@@ -424,7 +434,7 @@ class TaskService:
                     view = self.mesh.tasks.views.get(view.id)
         if waited.cancelled_caught and wait_s >= LONG_WAIT_S:
             await self.explainer.renew(view)
-        return self._info(view)
+        return self._shown(view)
 
     async def own(
         self,
@@ -730,6 +740,7 @@ def build(
     service.kept = OwnConversations(_forgetting(node), find=service.find, name_of=node.name_of)
     service.kept.set_retention(node.config.section(TasksConfig))
     node.warnings.append(service.kept.warnings)
+    node.hooks.is_failure_seen.fill(lambda task_id: task_id in service.seen_failures)
     _set_ports(node)
     node.client_removed.insert(0, service.release)
     return service

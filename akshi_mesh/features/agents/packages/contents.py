@@ -35,7 +35,9 @@ _PACKED: Final = frozenset(
     {"name", "source", "wasm_path", "wasm_cid", "tier", "version", "description"}
     | {"capabilities", "endpoints", "peers", "spend", "limits", "default_limits", "schedule"}
 )
+_LOCAL_SCHEDULE_KEYS: Final = frozenset({"timezone", "notify"})
 _NOT_PACKED: Final = {
+    "schedules": "its named schedules",
     "filesystem": "its directories",
     "mcp_servers": "the commands, tools and paths of its MCP servers",
     "defaults": "its release defaults (agents add --defaults)",
@@ -147,7 +149,11 @@ def manifest_of(
     limits.pop("database_mb", None)  # disk usage is up to each node's owner
     if limits.get("memory_mb", 0) >= PACKAGE_MEMORY_MB:  # a packaged agent gets that much anyway
         del limits["memory_mb"]
-    schedule = written.get("schedule", {})
+    schedule = {
+        key: value
+        for key, value in written.get("schedule", {}).items()
+        if key not in _LOCAL_SCHEDULE_KEYS
+    }
     return Manifest(
         *(signer, spec.name, version, description, contents.main, rights_of(spec), daily, files),
         limits=WantedLimits(**limits) if limits else None,
@@ -161,6 +167,8 @@ def not_packed(spec: AgentSpec, written: Mapping[str, Any]) -> tuple[str, ...]:
     found = [_NOT_PACKED.get(key, key) for key in written if key not in _PACKED]
     if "on_journal" in written.get("schedule", {}):
         found.append("its schedule, which is triggered by a local journal")
+    elif _LOCAL_SCHEDULE_KEYS.intersection(written.get("schedule", {})):
+        found.append("the time zone and notifications of its schedule")
     if "database_mb" in written.get("limits", {}):
         found.append("the size of its database")
     if written.get("limits", {}).get("memory_mb", 0) > PACKAGE_MEMORY_MB:

@@ -39,6 +39,10 @@ def test_schedule_rules_are_read() -> None:
         ('cron = "0 0 */31 * mon#5"\n', "there is no such day"),
         ('on_journal = "nots"\n', "no journal 'nots'; add [[journals]] name = \"nots\""),
         ('every = "1h"\ntext = ""\n', "expects 1 to 8000 characters"),
+        ('cron = "0 7 * * *"\ntimezone = "Asia"\n', "unknown time zone 'Asia'"),
+        ('every = "1h"\ntimezone = "UTC"\n', "timezone only applies to cron"),
+        ('every = "1h"\n[[agents.schedules]]\nname = "a"\n', "needs exactly one rule"),
+        ('every = "1h"\n' + '[[agents.schedules]]\nname = "a"\nevery = "1h"\n' * 2, "'a'"),
         ('every = "1h"\nat = "7:00"\n', "unknown key 'at'"),
     ],
 )

@@ -17,6 +17,7 @@ CONFIG = (
     + '[agents.schedule]\non_journal = "notes"\ntext = "read"\n'
     + agent("ticker", "echo")
     + '[agents.schedule]\nevery = "1s"\ntext = "tick"\n'
+    + agent("clerk", "echo")
     + agent("daily", "echo")
     + '[agents.schedule]\ncron = "0 7 * * *"\n'
 )
@@ -82,3 +83,29 @@ def test_schedule_commands(node: Node) -> None:
     refused = node.type("schedule", "run", "nobody")
     assert refused.code == 2
     assert "agent 'nobody' has no schedule" in refused.err
+
+
+def test_named_schedules_are_added_run_and_removed(node: Node) -> None:
+    config = node.home / "runtime.toml"
+    before = config.read_text()
+    add = ("schedule", "add", "clerk", "Good morning")
+    tokyo = ("--cron", "0 7 29 2 *", "--timezone", "Asia/Tokyo")
+    added = node.must(*add, *tokyo, "--json")
+    assert added.objects[0]["next_ms"] % 86_400_000 == 22 * 3_600_000
+    assert "no notifications are set up" in added.err
+    node.must("schedule", "add", "clerk", "Report", "--every", "7d", "--name", "weekly")
+    for options, why in {
+        (): "exactly one of",
+        tokyo: "clerk/1 already exists",
+        (*tokyo[:3], "Tokyo"): "unknown time zone",
+        ("--every", "1h", *tokyo[2:]): "only applies with --cron",
+        ("--every", "1h", "--name", "a/b"): "letters, digits",
+        ("--on-journal", "nothing"): "no journal",
+    }.items():
+        refused = node.type(*add, *options)
+        assert (refused.code, why in refused.err) == (2, True), refused
+    task = node.must("schedule", "run", "clerk/weekly").out.strip()
+    assert "Report" in node.must("task", "watch", task).out
+    node.must("schedule", "remove", "clerk/1")
+    node.must("schedule", "remove", "clerk/weekly")
+    assert config.read_text().split() == before.split()

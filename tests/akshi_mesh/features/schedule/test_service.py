@@ -330,3 +330,17 @@ def test_a_clock_that_was_ahead_for_a_moment_starts_nothing_after_a_restart() ->
     node.restart()
     node.poll()
     assert node.service.all()[0].next_ms == START_MS + HOUR_S * 1_000
+
+
+def test_an_agents_schedules_run_independently_in_their_time_zones() -> None:
+    zones = {"digest/tokyo": "Asia/Tokyo", "digest/oslo": "Europe/Oslo"}
+    cron = Cron.parse("0 7 * * *")
+    node = Node(**{name: ScheduleConfig(cron=cron, timezone=zone) for name, zone in zones.items()})
+    node.poll()  # at 08:00 UTC
+    for hours, started in ((13, 0), (1, 1), (7, 1), (1, 2)):
+        node.passes(hours * 3_600)
+        node.restart()
+        node.poll()
+        assert len(node.tasks()) == started
+    with pytest.raises(NotFound, match="choose from: digest/tokyo, digest/oslo"):
+        node.service.start_now("digest")

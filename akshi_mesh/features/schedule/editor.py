@@ -1,0 +1,85 @@
+"""Add and remove schedules in runtime.toml, and apply the change to the running node."""
+
+import itertools
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import trio
+
+from akshi_mesh.errors import UsageError
+from akshi_mesh.features.schedule.times import Cron, Interval
+from akshi_mesh.process.config_change import changing, undone_on_failure
+from sandbox.errors import MalformedInput
+from sandbox.rules.time_zone import zone_named
+
+if TYPE_CHECKING:
+    from akshi_mesh.config.edit import ConfigEdit
+
+
+@dataclass(frozen=True, slots=True)
+class ScheduleEditor:
+    """Edits the file at `path`. After an error, the file is unchanged."""
+
+    path: Path
+    reload: Callable[[], Awaitable[object]]
+
+    async def add(self, agent: str, settings: Mapping[str, str | None]) -> str:
+        """Add an [[agents.schedules]] table with the settings that are not None. Return its ID."""
+        table = {key: value for key, value in settings.items() if value is not None}
+        _check(table)
+        edit = await self._apply(lambda edit: _append(edit, agent, table))
+        added = edit.get((*edit.agent(agent), "schedules"))[-1]
+        return f"{agent}/{added['name']}"
+
+    async def remove(self, schedule_id: str) -> None:
+        await self._apply(lambda edit: _remove(edit, schedule_id))
+
+    async def _apply(self, change: "Callable[[ConfigEdit], None]") -> "ConfigEdit":
+        def write() -> "ConfigEdit":
+            with changing(self.path) as edit:
+                change(edit)
+            return edit
+
+        edit = await trio.to_thread.run_sync(write)
+        with undone_on_failure(edit):
+            await self.reload()
+        return edit
+
+
+def _check(table: Mapping[str, str]) -> None:
+    """Report common mistakes by option name, rather than by a line that was never written."""
+    if len(table.keys() & {"every", "cron", "on_journal"}) != 1:
+        raise UsageError("expected exactly one of --cron, --every and --on-journal")
+    if "timezone" in table and "cron" not in table:
+        raise UsageError("--timezone only applies with --cron")
+    for key, parse in (("every", Interval.parse), ("cron", Cron.parse), ("timezone", zone_named)):
+        try:
+            if key in table:
+                parse(table[key])
+        except MalformedInput as malformed:
+            raise UsageError(f"--{key}: {malformed}") from malformed
+
+
+def _append(edit: "ConfigEdit", agent: str, table: Mapping[str, str]) -> None:
+    key_path = (*edit.agent(agent), "schedules")
+    existing = {other.pop("name", ""): other for other in edit.get(key_path, [])}
+    for name, other in existing.items():
+        if name == table.get("name") or other == table:
+            why = f"schedule {agent}/{name} already exists; remove it, or choose another --name"
+            raise UsageError(why)
+    unused = next(name for name in map(str, itertools.count(1)) if name not in existing)
+    edit.append(key_path, {"name": unused, **table})
+
+
+def _remove(edit: "ConfigEdit", schedule_id: str) -> None:
+    agent, _, name = schedule_id.partition("/")
+    if not name:
+        edit.remove((*edit.agent(agent), "schedule"))
+        return
+    key_path = (*edit.agent(agent), "schedules")
+    names = [table.get("name") for table in edit.get(key_path, [])]
+    if name in names:
+        # An empty `schedules = []` would make a later [[agents.schedules]] an error.
+        edit.remove((*key_path, names.index(name)) if len(names) > 1 else key_path)
