@@ -39,6 +39,9 @@ FACT_CHARS_MAX: Final = 500  # short enough to review in an approval request
 class AssistantPort(Protocol):
     """Stores what assistants keep between tasks. Writes use the open transaction."""
 
+    def local_zone_name(self) -> str:
+        """Return the name of the machine's time zone, or "" if it is unknown."""
+
     def save_tool_history(self, task: "TaskRun", text: str) -> None:
         """Store a task's tool calls and results for the later tasks of its conversation."""
 
@@ -102,7 +105,10 @@ class ReadDate(_AssistantCall):
         return Allow()
 
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
-        return _response(describe_date(context.wall_ms(), context.agent.timezone or LOCAL))
+        port = context.ports.assistant
+        local_name = port.local_zone_name() if port else ""
+        zone = context.agent.timezone or LOCAL
+        return _response(describe_date(context.wall_ms(), zone, local_name=local_name))
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,8 +1,6 @@
 """Time zone names in the settings of agents and schedules."""
 
-import os
 from datetime import datetime, tzinfo
-from pathlib import Path
 from typing import Final
 
 from sandbox.errors import MalformedInput
@@ -25,19 +23,15 @@ def zone_named(name: str) -> tzinfo | None:
         ) from unknown
 
 
-def describe_date(at_ms: int, zone: str) -> str:
+def describe_date(at_ms: int, zone: str, *, local_name: str = "") -> str:
     """Return the date at Unix time `at_ms` and the time zone, as text for a system prompt.
 
     The time of day is omitted, because it would invalidate the provider's prompt cache every turn.
+    `local_name` is the name of the machine's time zone, if known.
+
+    >>> describe_date(82_800_000, "Asia/Tokyo")
+    'Today is Friday, 1970-01-02. The time zone is Asia/Tokyo (UTC+0900).'
     """
     moment = datetime.fromtimestamp(at_ms / 1_000).astimezone(zone_named(zone))
-    name = (_machine_zone_name() or moment.tzname()) if zone == LOCAL else zone
+    name = (local_name or moment.tzname()) if zone == LOCAL else zone
     return f"Today is {moment:%A, %Y-%m-%d}. The time zone is {name} (UTC{moment:%z})."
-
-
-def _machine_zone_name() -> str:
-    """Return the IANA name of the machine's time zone, or "" if it is unknown."""
-    setting = os.environ.get("TZ", "/etc/localtime").removeprefix(":")
-    if setting.startswith("/"):
-        return str(Path(setting).resolve()).partition("/zoneinfo/")[2]
-    return setting

@@ -1,7 +1,9 @@
 """The node's `AssistantPort`: facts per sender, and tool history per conversation."""
 
+import os
 from collections.abc import Callable
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Final
 
 from akshi_mesh.process.machine_clock import wall_ms
@@ -32,6 +34,12 @@ class AssistantStore:
     database: Database
     received: Callable[[bytes], ReceivedTask | None]
     label_bits: Callable[[bytes], LabelBits | None]
+
+    def local_zone_name(self) -> str:
+        setting = os.environ.get("TZ", "/etc/localtime").removeprefix(":")
+        if setting.startswith("/"):
+            return str(Path(setting).resolve()).partition("/zoneinfo/")[2]
+        return setting
 
     @refuse_without_storage()
     def save_tool_history(self, task: TaskRun, text: str) -> None:
