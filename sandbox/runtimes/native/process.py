@@ -59,8 +59,8 @@ from sandbox.runtimes.native.loopback.a2a_link import A2ALink
 from sandbox.runtimes.native.loopback.calls import refusal
 from sandbox.runtimes.native.loopback.endpoints import TOO_LARGE
 from sandbox.runtimes.native.loopback.naming import TaskFinder
-from sandbox.runtimes.native.loopback.network import LOOPBACK, JailSockets, ProgramNetwork
-from sandbox.runtimes.native.loopback.server import WebRequest, WebResponse
+from sandbox.runtimes.native.loopback.network import JailSockets, ProgramNetwork
+from sandbox.runtimes.native.loopback.server import LOOPBACK, WebRequest, WebResponse
 from sandbox.runtimes.native.loopback.tasks import ProgramTask, TaskTable, text_of
 from sandbox.runtimes.native.output import AgentLines, ProgramLog, ProgramOutput
 from sandbox.runtimes.native.program import Program, running
