@@ -27,6 +27,7 @@ from bench import (
     real_work,
     scale,
     steady,
+    streams,
     table,
     transfers,
 )
@@ -76,6 +77,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         elif options.long:
             promises = (
                 *distance.promises(options.long),
+                *streams.promises(options.long),
                 *anywhere.promises(options.long),
                 *steady.promises(options.long),
                 *fleet.promises(options.long),
