@@ -87,6 +87,17 @@ IfExists = Annotated[
     Option(help="What --save does if a file exists: number the new one, overwrite it, or fail."),
 ]
 Conversation = Annotated[str, Option(metavar="NAME", help="Name of the conversation.")]
+OptionalConversation = Annotated[
+    str | None, Option(metavar="NAME", help="Start or continue the conversation with this name.")
+]
+ScopeOption = Annotated[
+    list[str] | None,
+    Option(metavar="CAP", help="Let the task use only this capability; repeatable."),
+]
+Metadata = Annotated[
+    str | None,
+    Option(metavar="JSON", help="A JSON object passed to the agent along with the text."),
+]
 
 
 def register(app: CommandGroup) -> None:
@@ -120,23 +131,14 @@ def send(
     timeout: Timeout = "30s",
     expires: Expires = None,
     message_id: MessageId = None,
-    scope: Annotated[
-        list[str] | None,
-        Option(metavar="CAP", help="Let the task use only this capability; repeatable."),
-    ] = None,
+    scope: ScopeOption = None,
     file: Files = None,
     data: Data = None,
     save: Save = None,
     if_exists: IfExists = "rename",
-    conversation: Annotated[
-        str | None,
-        Option(metavar="NAME", help="Start or continue the conversation with this name."),
-    ] = None,
+    conversation: OptionalConversation = None,
     device: Device = None,
-    metadata: Annotated[
-        str | None,
-        Option(metavar="JSON", help="A JSON object passed to the agent along with the text."),
-    ] = None,
+    metadata: Metadata = None,
     stream: Stream = None,
     at_least_once: AtLeastOnce = False,
     interrupt: Interrupt = False,

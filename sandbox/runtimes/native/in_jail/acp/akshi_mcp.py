@@ -36,7 +36,7 @@ _PROJECT_SETTINGS = {
     "claude-agent-acp": (".mcp.json",),
 }
 _PROXIED_NAME = re.compile(r"(?:akshi\.internal/mcp|AKSHI_MCP_URL\}?)/([A-Za-z0-9_.-]{1,64})")
-_URL = re.compile(r"https?://[^\s\"'\\]{1,2040}")
+_SETTINGS_URL = re.compile(r"https?://[^\s\"'\\]{1,2040}")
 _INTERNAL_ERROR = -32_603
 
 
@@ -67,7 +67,7 @@ def servers_to_connect(settings: Iterable[str]) -> dict[str, str]:
         return {}
     text = "\n".join(settings)
     known_names = set(_PROXIED_NAME.findall(text))
-    known_hashes = {url_hash(url) for url in _URL.findall(text)}
+    known_hashes = {url_hash(url) for url in _SETTINGS_URL.findall(text)}
     return {
         name: f"{os.environ['AKSHI_MCP_URL']}/{name}"
         for name, hashed in url_hashes.items()
