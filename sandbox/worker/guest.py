@@ -162,8 +162,9 @@ class _GuestRun:
             result = self._calls.answer(name, arguments)
             is_alive = self.failure is None
             if is_alive and self._progress and self._progress.is_made(name, arguments, result):
-                self._fuel_before = self.fuel_used
-                self.store.set_fuel(self._fuel)
+                extra_fuel = self._calls.decoding_fuel
+                self._fuel_before = self.fuel_used + extra_fuel
+                self.store.set_fuel(self._fuel + extra_fuel)
             return result
         except BaseException as failure:  # raised by Guest.run
             self.failure = failure

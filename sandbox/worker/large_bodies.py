@@ -18,23 +18,31 @@ from sandbox.worker.calls import Argument
 
 # A guest needs this many times a body's size: for the JSON, the base64 string and the bytes.
 GUEST_COPIES: Final = 4
+# The base64 decoder of the C SDK and of `wasi:http` would exhaust the default fuel on a large body.
+DECODING_FUEL_PER_BYTE: Final = 2_000
 _FETCH: Final = "http-fetch.fetch"
 _ACCEPT: Final = "accept_stored_body"
 _STORED_RESPONSE: Final = '{"stored_body":'  # the node writes this key first
 
 
 class LargeBodies:
-    """Wraps the host call handler `answer` of a guest that has `memory_bytes` of memory."""
+    """Wraps the host call handler `answer` of a guest that has `memory_bytes` of memory.
+
+    Attributes:
+        decoding_fuel: The extra fuel that the guest may need to decode the latest result.
+    """
 
     def __init__(
         self, answer: Callable[[str, tuple[Argument, ...]], str | Fault], memory_bytes: int
     ) -> None:
+        self.decoding_fuel = 0
         self._answer = answer
         self._memory_bytes = memory_bytes
         self._to_inline: set[int] = set()  # background requests whose guest expects a whole body
 
     def answer(self, function: str, arguments: tuple[Argument, ...]) -> str | Fault:
         """Perform one host call for the guest."""
+        self.decoding_fuel = 0
         try:
             match function, arguments:
                 case "http-fetch.fetch", (str(text),):
@@ -109,6 +117,7 @@ class LargeBodies:
             why = f"the response has {stored.size_bytes} bytes: raise memory_mb to {needed_mb}"
             raise PortRefused(FaultCode.UNKNOWN, why)
         response |= _body_field(self._load(stored))
+        self.decoding_fuel = DECODING_FUEL_PER_BYTE * stored.size_bytes
         return json.dumps(response, ensure_ascii=False, separators=(",", ":"))
 
     def _load(self, stored: StoredBody) -> bytearray:

@@ -155,7 +155,8 @@ def _task_steps(_: "Database") -> None:
 def _assistant_memory(_: "Database") -> None:
     """Format 12: add assistants' facts and tool history, named schedules and their notifications.
 
-    An older release would neither erase the former nor keep the latter.
+    An older release would neither erase the former nor keep the latter. It would also replay a
+    stored HTTP response as an empty one.
     """
 
 
