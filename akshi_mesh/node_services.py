@@ -218,13 +218,15 @@ class NodeServices(NodeContext):
         watch_clock(self, on_step=maintenance.renew_attestations)
         self.http = Fetcher(self.secrets)
         self.early_runs.append(self.http.run)
+        permissions = WorkPermissions(self.did, self.trust, client_of=self.tasks.sent.client_of)
+        self.hooks.model_permissions.fill(permissions.for_model)
         self._agent_host = AgentHost(
             self,
             zygote,
             start_zygote=start_zygote,
             refusal=refusal,
             secrets=known,
-            permissions=WorkPermissions(self.did, self.trust, client_of=self.tasks.sent.client_of),
+            permissions=permissions,
             search=self.journal.journal_search,
             approvals=self._approvals.local,
             note_past=self._audit.note_past,

@@ -37,6 +37,7 @@ if TYPE_CHECKING:
     from sandbox.models.traits import ModelTraits
     from sandbox.ports import SecretsPort
     from sandbox.rules.budget import Money, SpendPolicy
+    from sandbox.rules.permissions import Permissions
     from sandbox.runtimes.native.process import ProgramProcess
     from sync.storage.database import Database
     from sync.tasks.label_bits import LabelBits
@@ -210,6 +211,10 @@ class NodeHooks:
         self.spent_today: Hook[[], SpentToday] = Hook(lambda: (False, ()))
         # The budget of an API client, such as `client.editor`.
         self.budget_of_client: Hook[[str], SpendPolicy | None] = Hook(lambda _: None)
+        # The same for the account of a peer that calls this node's models.
+        self.budget_of_peer: Hook[[str], SpendPolicy | None] = Hook(lambda _: None)
+        # The limits on a peer's calls to a model that is shared with it.
+        self.model_permissions: Hook[[bytes, str], tuple[Permissions, ...]] = Hook()
         # The token hash of `did:key:…/client.NAME`, or empty for another node's client.
         self.token_of_client: Hook[[str], bytes] = Hook(lambda _: b"")
         # The kinds of data that a running task has read, or None if its agent has no labels.

@@ -595,8 +595,9 @@ class Attempt:
             return
         if not spend.holds(task_id=task_id, number=number):
             return
-        if step.fault is None:
-            spend.commit(task_id=task_id, number=number, actual=self.context.calls[number].spent)
+        spent = self.context.calls[number].spent
+        if step.fault is None or spent is not None:  # a failed call may know its cost, too
+            spend.commit(task_id=task_id, number=number, actual=spent)
         elif step.fault.code is FaultCode.UNKNOWN:
             # The payment may have gone through, so the reservation must not be released.
             spend.lose(task_id=task_id, number=number)

@@ -907,6 +907,17 @@ def _written(calls: Sequence[AskedCall]) -> list[dict[str, Any]]:
 on_text: ContextVar[Callable[[str], None] | None] = ContextVar("on_text", default=None)
 
 
+class ResponseInterrupted(ActFailed):
+    """A peer's response broke off. `estimate` is booked instead of the whole reservation.
+
+    An estimate is safe here, because the peer books the real cost against its own limit.
+    """
+
+    def __init__(self, why: str, estimate: Money | None) -> None:
+        super().__init__(FaultCode.UNKNOWN, why)
+        self.estimate = estimate
+
+
 class ModelPort(Protocol):
     """The node's access to language models."""
 
@@ -1014,9 +1025,13 @@ class AskModel(CallWithoutTarget):
             raise ActFailed(FaultCode.UNAVAILABLE, "this node has no models")
         # Without `waited`: only the port knows whether a cancelled request had left the node.
         with context.paying(), self._streaming(context):
-            answered = await context.wait_with_clock_paused(
-                self._ask(context, context.ports.models, target)
-            )
+            try:
+                answered = await context.wait_with_clock_paused(
+                    self._ask(context, context.ports.models, target)
+                )
+            except ResponseInterrupted as interrupted:
+                context.spent = interrupted.estimate
+                raise
         context.spent = answered.cost
         if context.agent.hide_reasoning and not self.prompt.embed:
             answer = json.loads(answered.json)

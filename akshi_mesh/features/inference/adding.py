@@ -60,6 +60,8 @@ class RouteEditor:
         if not all(map(_is_flat, tables)):
             raise BadRequest("the model's route settings must be strings or numbers")
         checked = read_route(route, key)
+        if checked.node and key is not None:
+            raise BadRequest("a peer's model needs no API key")
         is_paid = checked.price is not None
 
         def put(edit: ConfigEdit) -> None:
@@ -110,6 +112,8 @@ class RouteEditor:
     async def _tested(self, route: Mapping[str, Any], key: str | None) -> RouteTest:
         draft = {setting: value for setting, value in route.items() if setting != "api_key"}
         test = await self.trials.try_new(draft, key)
+        if not test.ok and "node" in route:
+            raise CommandFailed(f"{test.why}; nothing was changed")
         if not test.ok:
             url = read_route(route, None).url
             raise CommandFailed(

@@ -1,4 +1,4 @@
-"""Let API clients call models, treating each as an agent with only the inference capability.
+"""Let API clients and peers call models, each as an agent with only the inference capability.
 
     prompt ─▶ Attempt ─▶ gate: model permission, rate, risk, budget, approval; audit
                           └─▶ Router
@@ -12,7 +12,7 @@ import math
 import secrets
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Final, NoReturn
 
@@ -37,7 +37,7 @@ from sandbox.pacing.rate import Rate
 from sandbox.pacing.signal import Signal
 from sandbox.ports import Ports, RememberedAnswer, TaskRun
 from sandbox.rules.approvals import RiskTable
-from sandbox.rules.budget import Money, SpendPolicy
+from sandbox.rules.budget import MICRO_MAX, Money, SpendPolicy
 from sandbox.rules.names import CLIENT
 from sandbox.rules.permissions import Permissions, permissions_of_client
 from sync.storage.database import Database
@@ -84,16 +84,43 @@ class _NoMemory:
         """Skip recording that a task started, because API client requests are never replayed."""
 
 
+@dataclass(frozen=True, slots=True)
+class PeerAccount:
+    """A peer that calls one of this node's models.
+
+    Attributes:
+        name: the client name under which its prompts are audited and rate-limited.
+        rate: its rate limit, or None for that of API clients.
+        permissions: returns the current limits of the peer, then of those whose budget it shares.
+    """
+
+    name: str
+    did: str
+    rate: Rate | None
+    permissions: Callable[[], tuple[Permissions, ...]]
+
+    @property
+    def currency(self) -> str | None:
+        """The currency of the peer's budget, or None if it has no budget."""
+        daily = self.permissions()[0].spend_per_day
+        return daily.currency if daily else None
+
+
 class _OwnPermissions:
-    """Supplies the permissions for an API client's model request, from its scope alone."""
+    """Supplies the permissions for a model request, from a client's scope or a peer's account."""
+
+    def __init__(self) -> None:
+        self.peers: dict[bytes, PeerAccount] = {}  # by the task ID of each prompt in progress
 
     def permissions(self, run: TaskRun) -> tuple[Permissions, ...]:
+        if run.id in self.peers:
+            return self.peers[run.id].permissions()
         assert run.scope is not None, "a client has a scope"
         return (permissions_of_client(run.agent.removeprefix(CLIENT), run.scope),)
 
 
 class ModelClients:
-    """Handles prompts from API clients.
+    """Handles prompts from API clients and peers.
 
     Args:
         ports: the interfaces to the rest of the node. They are not read until the first prompt, by
@@ -124,6 +151,7 @@ class ModelClients:
         self._rate: Rate | None = None  # the prompt rate limit per client
         self._host_context: HostContext | None = None
         self._contexts: dict[str, AgentContext] = {}
+        self._permissions = _OwnPermissions()
 
         self._asked = Signal()
         self._streams: trio.Nursery | None = None
@@ -155,12 +183,13 @@ class ModelClients:
         if not isinstance(model, str):
             return ModelReply(None, FaultCode.INVALID, "model: expected the name of a route")
         try:
-            argument = await argument_of(request)
+            call = await _host_call(request)
         except MalformedInput as malformed:
             return ModelReply(None, FaultCode.INVALID, malformed.why)
-        await trio.lowlevel.checkpoint()  # each pass over a long prompt takes milliseconds
-        original = request.original if isinstance(request, ProgramPrompt) else None
-        answer = await self._answer(caller, Call(0, AskModel.name, (argument,), original=original))
+        spend = caller.work.spend if caller.work else None
+        task = self._task(caller.name, self._me, Scope.of(caller.models, spend))
+        policy = SpendPolicy(Money(spend.micro, spend.currency)) if spend else None
+        answer = await self._answer(self._context(task.agent, self._rate, policy), task, call)
         if not isinstance(answer, Fault):
             return ModelReply(json.loads(answer))
         if model not in self.models(caller):
@@ -169,6 +198,30 @@ class ModelClients:
             return ModelReply(None, answer.code, answer.why)
         facts = (refusal.status, refusal.code, refusal.param, refusal.retry_after_s, refusal.words)
         return ModelReply(None, answer.code, answer.why, *facts)
+
+    async def prompt_for_peer(self, peer: PeerAccount, request: dict[str, Any]) -> Answer:
+        """Call a model for a peer, and return the gate's result. Raises MalformedInput."""
+        call = await _host_call(request)
+        task = self._task(peer.name, peer.did, None)
+        self._permissions.peers[task.id] = peer
+        try:
+            context = self._context(
+                task.agent, peer.rate or self._rate, self.budget_of_peer(task.agent)
+            )
+            return await self._answer(context, task, call)
+        finally:
+            del self._permissions.peers[task.id]
+
+    def budget_of_peer(self, agent: str) -> SpendPolicy | None:
+        """Return the policy of a peer's account, if it has a budget and a prompt in progress.
+
+        The account itself is unlimited. The gate enforces the budget in the peer's permissions,
+        which also counts the peer's tasks.
+        """
+        for peer in self._permissions.peers.values():
+            if agent == f"{CLIENT}{peer.name}" and (currency := peer.currency):
+                return SpendPolicy(Money(MICRO_MAX, currency))
+        return None
 
     async def stream(self, caller: Caller, request: dict[str, Any]) -> AsyncGenerator[ModelPart]:
         """Like `prompt`, but yield the response text as it arrives.
@@ -220,13 +273,12 @@ class ModelClients:
             for context in self._contexts.values():
                 self._write(context.audit_writer.close)
 
-    async def _answer(self, caller: Caller, call: Call) -> Answer:
-        """Handle an API client's model call under the same rules as an agent's.
+    async def _answer(self, context: AgentContext, task: TaskRun, call: Call) -> Answer:
+        """Handle a model call under the same rules as an agent's.
 
         Its cost is accounted for even if the call is cancelled.
         """
-        task = self._task(caller)
-        attempt = Attempt(self._context(caller), task)
+        attempt = Attempt(context, task)
         answer: Answer | None = None
 
         async def stop_if_cancelled() -> None:
@@ -251,29 +303,22 @@ class ModelClients:
         assert answer is not None, "only a cancellation skips it"
         return answer
 
-    def _task(self, caller: Caller) -> TaskRun:
-        spend = caller.work.spend if caller.work else None
+    def _task(self, name: str, originator: str, scope: Scope | None) -> TaskRun:
         return TaskRun(
             id=secrets.token_bytes(TASK_ID_BYTES),
-            agent=f"{CLIENT}{caller.name}",
-            sender=self._me,
-            originator=self._me,
+            agent=f"{CLIENT}{name}",
+            sender=originator,
+            originator=originator,
             chain=(),
             message_json="{}",
             expires_ms=self._wall_ms() + WAIT_MS,
-            scope=Scope.of(caller.models, spend),
+            scope=scope,
         )
 
-    def _context(self, caller: Caller) -> AgentContext:
+    def _context(self, agent: str, rate: Rate | None, policy: SpendPolicy | None) -> AgentContext:
         """Return the state shared by all of a client's requests, such as its rate limiter."""
-        spend = caller.work.spend if caller.work else None
-        spec = AgentSpec(
-            f"{CLIENT}{caller.name}",
-            "",
-            frozenset({Capability.INFERENCE}),
-            rates={Capability.INFERENCE: self._rate} if self._rate else {},
-            spend=SpendPolicy(Money(spend.micro, spend.currency)) if spend else None,
-        )
+        rates = {Capability.INFERENCE: rate} if rate else {}
+        spec = AgentSpec(agent, "", frozenset({Capability.INFERENCE}), rates=rates, spend=policy)
         context = self._contexts.get(spec.name)
         if context is None:
             if len(self._contexts) >= CONTEXTS_MAX:
@@ -287,9 +332,8 @@ class ModelClients:
     def _make_host_context(self) -> HostContext:
         if self._host_context is None:
             memory = _NoMemory(self._database, self._ports.memory.flushed)
-            permissions = _OwnPermissions()
             self._host_context = HostContext(
-                replace(self._ports, memory=memory, permissions=permissions),
+                replace(self._ports, memory=memory, permissions=self._permissions),
                 me=self._me,
                 resolve=lambda _: None,
                 wall_ms=self._wall_ms,
@@ -304,6 +348,14 @@ class ModelClients:
             record()
         except (PortRefused, AuditUnavailable) as error:
             log.warning("audit.unavailable", why=str(error), hint=error.hint)
+
+
+async def _host_call(request: dict[str, Any]) -> Call:
+    """Return the `inference.prompt` call for `request`. Raises MalformedInput."""
+    argument = await argument_of(request)
+    await trio.lowlevel.checkpoint()  # each pass over a long prompt takes milliseconds
+    original = request.original if isinstance(request, ProgramPrompt) else None
+    return Call(0, AskModel.name, (argument,), original=original)
 
 
 def _may(caller: Caller, model: str) -> bool:

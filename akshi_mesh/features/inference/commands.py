@@ -31,7 +31,7 @@ def add(
         Argument(
             "PROVIDER",
             help="openai, anthropic, gemini, xai, openrouter, deepseek, azure, ollama, llama.cpp;"
-            " or the URL of a server.",
+            " the URL of a server; or NODE/MODEL for a model that a peer shares.",
         ),
     ],
     *,
@@ -80,7 +80,8 @@ def add(
 
     This asks for the key, suggests prices, sends a test prompt and saves the route.
 
-    The key is read from a hidden prompt or from standard input.
+    The key is read from a hidden prompt or from standard input. A peer's model needs no key,
+    and has the peer's prices.
 
     Example: akshi-node models add anthropic --model claude-sonnet-5
     """
@@ -137,7 +138,7 @@ def _route_row(route: RouteInfo) -> Sequence[str]:
     return (
         route.name,
         route.provider,
-        route.model,
+        f"{route.node}/{route.model}" if route.node else route.model,
         "local" if route.is_local else "remote",
         f"{route.price_in} in, {route.price_out} out{tier}" if route.price_in else "free",
         "default" if route.is_default else "",

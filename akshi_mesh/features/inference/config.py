@@ -34,6 +34,10 @@ TIERS_MAX: Final = 8
 MODEL_CHARS_MAX: Final = 128
 TIMEOUT_S_MAX: Final = 3_600
 CONCURRENCY_MAX: Final = 65_536
+BORROWED_CONCURRENCY: Final = 64  # half of the streams that a peer accepts
+# The URL of a peer's model. It is never contacted, is not local, and matches no secret's endpoint.
+_NO_URL: Final = Url.parse("https://peer.invalid")
+_LENDER_SETTINGS: Final = ("base_url", "api_key", "local", "num_ctx", "omit_fields", "silence_secs")
 _VARIABLE: Final = re.compile(r"\$\{([A-Za-z_][A-Za-z0-9_]{0,63})\}")
 # The node relies on these fields to reserve the cost and to parse the response.
 _OWN_FIELDS: Final = frozenset(
@@ -105,8 +109,12 @@ class RouteConfig:
     vectors: bool | None = None
     context_tokens: Annotated[int, Between(1, CONTEXT_TOKENS_MAX)] | None = None
     images: bool | None = None
+    node: Model | None = None
 
     def __post_init__(self) -> None:
+        if self.node is not None:
+            self._check_borrowed()
+            return
         known = PROVIDERS[self.provider]
         # "openai" is also the name of a protocol. A key for another service must not go to OpenAI.
         if self.base_url is None and (self.provider == "openai" or known.base_url is None):
@@ -139,6 +147,16 @@ class RouteConfig:
         except MalformedInput as malformed:
             raise WrongValue("api_key", why=f"'api_key': {malformed}") from malformed
 
+    def _check_borrowed(self) -> None:
+        keys = [key for key in _LENDER_SETTINGS if getattr(self, key)]
+        if self.extra_body != "{}":
+            keys.append("extra_body")
+        for key in keys:
+            raise WrongValue(
+                key, why=f"{key!r} cannot be combined with 'node'; set it on that node"
+            )
+        self._check_prices()
+
     def _check_prices(self) -> None:
         if (self.price_in is None) != (self.price_out is None):
             raise WrongValue(why="'price_in' and 'price_out' must be set together")
@@ -158,7 +176,7 @@ class RouteConfig:
 
     @property
     def lacks_prices(self) -> bool:
-        return self.price_in is None and not self.spec().is_local
+        return self.price_in is None and self.node is None and not self.spec().is_local
 
     @property
     def why_prices(self) -> str:
@@ -170,6 +188,8 @@ class RouteConfig:
     @property
     def url(self) -> Url:
         """The configured `base_url`, or the provider's default."""
+        if self.node is not None:
+            return _NO_URL
         return self.base_url or Url.parse(PROVIDERS[self.provider].base_url or "")
 
     @property
@@ -196,6 +216,8 @@ class RouteConfig:
         is_ollama = known.protocol == "ollama"
         cuts = {"truncate": True, "shift": True} if defaults.cuts_prompts and is_ollama else {}
         concurrency = known.concurrency if defaults.limits_concurrency else CONCURRENCY_DEFAULT
+        if self.node is not None:
+            concurrency = BORROWED_CONCURRENCY
         return RouteSpec(
             name=self.name,
             provider=known.protocol,
@@ -207,6 +229,7 @@ class RouteConfig:
             vectors=self.vectors,
             context_tokens=self.context_tokens,
             images=self.images,
+            node=self.node or "",
             is_elastic=self.max_tokens is None,
             timeout_s=timeout_s or math.inf,
             silence_s=self.silence_secs,

@@ -76,7 +76,7 @@ def route_for(
     route = Route(
         name=spec.name,
         model=spec.model,
-        origin=spec.base_url.origin,
+        origin=spec.origin,
         is_local=spec.is_local,
         max_tokens=tokens if spec.is_elastic else min(tokens, spec.max_tokens),
         is_elastic=spec.is_elastic,

@@ -59,6 +59,7 @@ class RouteInfo:
         tiers_above: the prompt lengths, in tokens, above which different prices apply.
         stated_percent: the highest cost that the provider reported, relative to these prices.
             Reservations are scaled by it.
+        node: the peer that serves the model, if it is borrowed.
     """
 
     name: str
@@ -75,6 +76,7 @@ class RouteInfo:
     problem: str
     tiers_above: tuple[int, ...] = ()
     stated_percent: int = 100
+    node: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -231,7 +233,7 @@ async def propose(
     model: str | None = None,
     settings: dict[str, Any] | None = None,
 ) -> ProposedRoute:
-    """Suggest a route for a provider name or URL. With `model`, also suggest prices."""
+    """Suggest a route for a provider, a URL or NODE/MODEL. With `model`, also suggest prices."""
     return await inference.propose(provider, url=url, name=name, model=model, settings=settings)
 
 

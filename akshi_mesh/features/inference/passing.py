@@ -70,6 +70,8 @@ def restrictions_for(spec: RouteSpec, prompt: Prompt) -> Table:
     wanted = prompt.original.restrictions if prompt.original else {}
     if not wanted:
         return {}
+    if spec.node:  # the lender checks them against its provider
+        return wanted
     host = provider_at(spec.base_url)
     extra = json.loads(spec.extra_body)
     makers = {GEO: "anthropic", PROVIDER: "openrouter"}
@@ -97,7 +99,9 @@ def wants_marks(spec: RouteSpec, prompt: Prompt) -> bool:
     """
     passed = prompt.original.passed if prompt.original else None
     if spec.provider == "anthropic":
-        is_claude = spec.dialect == "anthropic" or "claude" in spec.model
+        is_claude = spec.dialect == "anthropic" or "claude" in (
+            spec.like if spec.node else spec.model
+        )
         is_wanted = is_claude and not (passed and passed.api == "messages")
     else:
         is_claude = spec.dialect == "openrouter" and "claude" in (spec.like or spec.model)

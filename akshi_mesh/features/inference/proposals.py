@@ -1,7 +1,7 @@
 """Suggest a route's name, URL, limits and prices from a provider name or URL."""
 
 import re
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from datetime import UTC, date, datetime
 from typing import Any, Final
 
@@ -23,6 +23,7 @@ from akshi_mesh.features.inference.routes import is_loopback
 from sandbox.capabilities.inference import Price
 from sandbox.rules.budget import Money
 from sandbox.rules.endpoint import Url
+from sandbox.rules.names import NAME_PATTERN
 
 THINKING_TOKENS: Final = 16_384  # `max_tokens` for reasoning models
 PATIENT_S: Final = 600  # reasoning can take minutes, as can loading a model from a slow disk
@@ -83,6 +84,25 @@ async def propose(
     )
 
 
+def split_peer_model(given: str, is_petname: Callable[[str], bool]) -> tuple[str, str] | None:
+    """Return the node and model if `given` is NODE/MODEL or NODE, and not a provider or URL.
+
+    >>> is_petname = {"server", "gpu.lan"}.__contains__
+    >>> split_peer_model("server/llama.cpp", is_petname), split_peer_model("gpu.lan/v1", is_petname)
+    (('server', 'llama.cpp'), None)
+    """
+    node, slash, model = given.partition("/")
+    if given.lower() in {*PROVIDERS, *_ALIASES} or (model and not NAME_PATTERN.fullmatch(model)):
+        return None
+    if node.startswith("did:key:") or "@" in node:
+        is_peer = True
+    elif re.search("[.:]", given):  # it could be a URL without a scheme
+        is_peer = is_petname(node) and model not in {"", "v1", "api"}
+    else:
+        is_peer = bool(slash) or is_petname(node)
+    return (node, model) if is_peer else None
+
+
 def _resolve_provider(given: str, given_url: str | None) -> tuple[ProviderName, Url, bool]:
     """Return the provider, its base URL, and whether it is a hosted service that needs a key."""
     word = given.lower()
@@ -137,7 +157,7 @@ def price_notes(route: RouteConfig, today: date | None = None) -> list[str]:
     """Return warnings about list prices that exceed the route's, and about upcoming changes."""
     own = route.price
     today = today or datetime.now(UTC).date()
-    if own is None or own.million_in.currency != "USD":
+    if own is None or route.node or own.million_in.currency != "USD":
         return []
     seller = provider_at(route.url) or (None if route.provider == "openai" else route.provider)
     listed = _listed(

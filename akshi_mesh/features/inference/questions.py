@@ -54,6 +54,12 @@ def add(session: Session, new: NewRoute) -> None:
     if proposed.is_taken and not new.replace:
         name = proposed.route["name"]
         raise UsageError(f"model {name} already exists; add --name OTHER, or --replace")
+    how = {"default": new.default, "replace": new.replace, "test": not new.no_test}
+    if "node" in proposed.route:
+        if new.key_env:
+            raise UsageError("a peer's model needs no API key; omit --key-env")
+        _print_added(session, session.call(operations.add, proposed.route, None, **how))
+        return
     _note_environment(session, new, Url.parse(proposed.route["base_url"]))
     key = _key(new, proposed)
     if not new.model:
@@ -63,7 +69,6 @@ def add(session: Session, new: NewRoute) -> None:
         route = _priced(route, yes=new.yes)
     if new.key_env:
         route["api_key"] = f"${{{new.key_env}}}"
-    how = {"default": new.default, "replace": new.replace, "test": not new.no_test}
     _print_added(session, session.call(operations.add, route, key, **how))
 
 
@@ -151,7 +156,8 @@ def _priced(route: dict[str, Any], *, yes: bool) -> dict[str, Any]:
 def _print_added(session: Session, added: AddedRoute) -> None:
     route = added.route
     test = added.test
-    lines = [f"added {route['name']}: {route['model']} at {route['base_url']}"]
+    place = f"on {route['node']}" if "node" in route else f"at {route['base_url']}"
+    lines = [f"added {route['name']}: {route['model']} {place}"]
     if added.budget:
         lines.append(f"a million tokens cost {route['price_in']} in, {route['price_out']} out")
         lines += (
@@ -167,6 +173,8 @@ def _print_added(session: Session, added: AddedRoute) -> None:
     session.answer(result, text=lines)
     for note in added.price_notes:
         output.note(f"{note}; the route keeps its prices until you change them")
+    if "node" in route:
+        output.note(f"{route['node']} can read the prompts to this model, and writes its responses")
     if route.get("vectors"):
         output.note(
             "`documents` agents will send all of their text to this model for semantic search"

@@ -8,8 +8,8 @@ A request is only retried if the provider has certainly not processed it: after 
 after status 429, 503 or 529, or in another format if the first was rejected. Any other failure
 after the first byte is sent has the code `unknown`, since the provider may charge for it.
 
-Agents only see the error messages of local models. A remote provider might echo part of an API key,
-which redaction would miss. The owner sees the messages of both.
+Agents only see the error messages of local models and peers. A remote provider might echo part of
+an API key, which redaction would miss. The owner sees all messages.
 """
 
 import math
@@ -32,6 +32,8 @@ from akshi_mesh.features.inference.exchange import NO_SUCH_PATH, Exchange, Promp
 from akshi_mesh.features.inference.limits import lower_limit, route_for
 from akshi_mesh.features.inference.passing import may_take_prompt, passed_to, wants_marks
 from akshi_mesh.features.inference.relay import PassedExchange
+from akshi_mesh.features.inference.remote.borrower import BorrowedPrompt
+from akshi_mesh.features.inference.remote.wire import OpenStream, refuse_while_stopped
 from akshi_mesh.features.inference.routes import PLAIN, RESPONSES, RouterSpec, RouteSpec
 from akshi_mesh.features.inference.side_process import SideProcess, SideProcessLost
 from akshi_mesh.features.inference.text_stream import TextStream, before_stops, in_utf8
@@ -175,6 +177,12 @@ class RouteState:
     billing: Billing = field(default_factory=Billing)
     traits: RouteTraits = field(default_factory=RouteTraits)
 
+    def report(self, problem: str) -> None:
+        """Record a failure for the owner, and log it unless it is a repeat."""
+        if problem != self.problem:
+            self.problem = problem
+            log.warning("inference.refused", model=self.spec.name, why=problem)
+
 
 class Router:
     """Routes prompts to models (the node's `ModelPort`).
@@ -190,6 +198,7 @@ class Router:
         self.connections = ProviderConnections()
         self.states: dict[str, RouteState] = {}
         self.encoder: EncoderRoute | None = None
+        self.open_stream: OpenStream = refuse_while_stopped
         self._secrets = secrets
         # Keyed by agent and route, so that one agent's failures cannot block another agent.
         self._unavailable_until: dict[tuple[str, str], float] = {}
@@ -207,7 +216,8 @@ class Router:
 
     def preload_dialects(self) -> None:
         """Have the helper process load the routes' dialects, or stop it if no route has one."""
-        self.side.need({state.spec.dialect for state in self.states.values()} - {PLAIN})
+        dialects = {state.spec.dialect for state in self.states.values() if not state.spec.node}
+        self.side.need(dialects - {PLAIN})
 
     def _state_for(self, spec: RouteSpec) -> RouteState:
         """Return the runtime state for a model route, starting afresh if its settings changed.
@@ -305,7 +315,9 @@ class Router:
             states = [self.states[self.route(agent, prompt).name]]
         else:
             states = [self.states[route] for route in (profile.prefer, profile.fallback) if route]
-        found = [await state.traits.get(state.spec, self._secrets) for state in states]
+        found = [
+            await state.traits.get(state.spec, self._secrets, self.open_stream) for state in states
+        ]
         return reduce(ModelTraits.shared_with, found)
 
     def _chosen(self, agent: str, profile: RouteProfile, prompt: Prompt) -> Route:
@@ -402,19 +414,30 @@ class Router:
         sent = RequestContext(allowed)
         halt = _Halt(allowed)
         received = None
+        borrowed = None
         _record_limit(prompt.original, route)
         if halt.why is None:
             async with halt.watched(), queued_for(state.turns):
                 with share.charged():
                     context = self._context(agent, state, route, prompt, sent)
-                    attempts = _Attempts(context, state, self.side, clean, prompt.original)
-                    received = await attempts.run()
-                    route = attempts.route
+                    if state.spec.node:
+                        borrowed = BorrowedPrompt(context, prompt, self.open_stream)
+                        received = await _ask_peer(borrowed, state, clean)
+                        route = borrowed.route
+                        _record_limit(prompt.original, route)
+                    else:
+                        attempts = _Attempts(context, state, self.side, clean, prompt.original)
+                        received = await attempts.run()
+                        route = attempts.route
         if received is None:
             raise _lost(route.name, sent, halt.why)
         state.problem = ""
         with after_the_act(), share.charged():
-            cost = state.billing.cost(state.spec, route, received.counts)
+            cost = (
+                borrowed.cost
+                if borrowed
+                else state.billing.cost(state.spec, route, received.counts)
+            )
             return await _answer(route, prompt, received, cost, clean)
 
     def _context(
@@ -463,6 +486,17 @@ class Router:
 
 
 Clean = Callable[[str], Awaitable[str]]  # removes secrets
+
+
+async def _ask_peer(borrowed: BorrowedPrompt, state: RouteState, clean: Clean) -> PartialAnswer:
+    """Return a peer's response. A failure is redacted, and recorded for the owner."""
+    try:
+        return await borrowed.run()
+    except ActFailed as failure:
+        with after_the_act():
+            failure.why = await clean(failure.why)
+        state.report(failure.why)
+        raise
 
 
 class _Attempts:
@@ -612,10 +646,7 @@ class _Attempts:
             words = (await self._clean(words))[:WORDS_CHARS_MAX]
         except PortRefused:  # withhold the message, but keep the original error code
             words = ""
-        problem = f"{what}: {words}" if words else what
-        if problem != self._state.problem:
-            self._state.problem = problem
-            log.warning("inference.refused", model=self._spec.name, why=problem)
+        self._state.report(f"{what}: {words}" if words else what)
         return words
 
 

@@ -45,6 +45,7 @@ class RouteSpec:
         cuts_embeddings: let Ollama truncate overlong embedding input instead of rejecting it.
         vectors: whether to use the model for semantic search, if configured.
         context_tokens, images: the context window and image support, if configured.
+        node: the name or DID of the peer that serves the model, or empty.
     """
 
     name: str
@@ -73,6 +74,12 @@ class RouteSpec:
     vectors: bool | None = None
     context_tokens: int | None = None
     images: bool | None = None
+    node: str = ""
+
+    @property
+    def origin(self) -> str:
+        """Where prompts go, as shown in audit records and payments."""
+        return f"node:{self.node}" if self.node else self.base_url.origin
 
     @property
     def only_embeds(self) -> bool:

@@ -1,25 +1,35 @@
 """Construct the node's `ModelPort` and its supporting services."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import structlog
 
+from akshi_mesh.api.errors import NotFound
 from akshi_mesh.config.model import Config
 from akshi_mesh.context.hooks import home_hooks
+from akshi_mesh.errors import UsageError
 from akshi_mesh.features.inference.clients import ModelClients
 from akshi_mesh.features.inference.config import RouteProfile, RouterConfig
 from akshi_mesh.features.inference.encoder import EncoderRoute
 from akshi_mesh.features.inference.needs import ModelNeeds
 from akshi_mesh.features.inference.operations import ProposedRoute
-from akshi_mesh.features.inference.proposals import propose
+from akshi_mesh.features.inference.proposals import propose, split_peer_model
+from akshi_mesh.features.inference.remote.lender import Lender
+from akshi_mesh.features.inference.remote.offers import propose_borrowed
+from akshi_mesh.features.inference.remote.wire import refuse_while_stopped
 from akshi_mesh.features.inference.router import Router
 from akshi_mesh.features.inference.routes import RouterSpec
 from akshi_mesh.features.inference.side_process import SideProcess
 from akshi_mesh.features.inference.trials import Trials
 from akshi_mesh.process.config_change import config_file
 from akshi_mesh.process.machine_clock import wall_ms
+from akshi_mesh.transport.streams.errors import StreamRefused
+from akshi_mesh.transport.streams.stream import LinkStream
+from identity.errors import Malformed
+from identity.files import load_trust
 from sandbox.ports import SecretsPort
 
 if TYPE_CHECKING:
@@ -61,15 +71,41 @@ class InferenceService:
     ) -> ProposedRoute:
         """Suggest the settings for a new model from the user's input. Raises UsageError."""
         names = [route.name for route in self.trials.section.routes]
+        if peer_model := split_peer_model(provider, self._is_petname):
+            node, named = peer_model
+            if url or (named and model):
+                raise UsageError(f"{provider[:80]} names a peer's model; omit --url and --model")
+            router = self.trials.router
+            open_stream = router.open_stream if router else refuse_while_stopped
+            return await propose_borrowed(
+                open_stream, node, named or model, name=name, settings=settings or {}, names=names
+            )
         return await propose(
             provider, given_url=url, name=name, model=model, settings=settings or {}, names=names
         )
+
+    def _is_petname(self, name: str) -> bool:
+        return load_trust(self.node.home.path).by_petname(name) is not None
+
+
+async def _open_stream(
+    node: "NodeContext", name: str, service: str, arguments: Mapping[str, Any]
+) -> LinkStream:
+    """Open a stream to the peer with this name or DID. Raises StreamRefused."""
+    try:
+        peer = node.trust.find(name)
+    except (NotFound, Malformed) as failure:
+        raise StreamRefused(str(failure)) from failure
+    if not node.trust.may_dial(peer):
+        raise StreamRefused("the node is not a trusted peer")
+    return await node.links.streams.open(peer, service, arguments)
 
 
 def build(node: "NodeContext") -> InferenceService:
     """Construct the service of a running node."""
     hidden = (str(node.home.security), str(node.home.database_path))
     router = Router(RouterSpec(), node.secrets, SideProcess(hidden))
+    router.open_stream = partial(_open_stream, node)
     if (encoder := node.hooks.encoder()) is not None:
         router.encoder = EncoderRoute(encoder)
     clients = ModelClients(
@@ -109,6 +145,8 @@ def build(node: "NodeContext") -> InferenceService:
     )
     node.hooks.needs.append(needs.lacks)
     node.runs += [router.side.run, router.connections.run, clients.run, needs.run]
+    node.runs.append(Lender(node, router, clients).run)
+    node.hooks.budget_of_peer.fill(clients.budget_of_peer)
     node.hooks.vector_model.fill(lambda: router.vector_model)
     node.warnings.append(warnings)
     node.ports.models = router

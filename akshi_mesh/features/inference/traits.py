@@ -16,6 +16,8 @@ import trio
 from akshi_mesh.features.inference.limits import TOKENS_OF_PROGRAMS
 from akshi_mesh.features.inference.listing import get_json
 from akshi_mesh.features.inference.providers import sees_images
+from akshi_mesh.features.inference.remote.offers import fetch_info
+from akshi_mesh.features.inference.remote.wire import OpenStream
 from akshi_mesh.features.inference.routes import RouteSpec
 from sandbox.errors import MalformedInput, PortRefused
 from sandbox.models import traits
@@ -45,11 +47,13 @@ class RouteTraits:
     _fresh_until_s: float = -math.inf
     _asking: trio.Lock = field(default_factory=trio.Lock)
 
-    async def get(self, spec: RouteSpec, secrets: SecretsPort) -> ModelTraits:
+    async def get(
+        self, spec: RouteSpec, secrets: SecretsPort, open_stream: OpenStream
+    ) -> ModelTraits:
         """Return the model's token limits and image support, guessing any that are unknown."""
         written = StatedTraits(spec.context_tokens or spec.num_ctx, takes_images=spec.images)
         if written.context_tokens is None or written.takes_images is None:
-            await self._refresh(spec, secrets)
+            await self._refresh(spec, secrets, open_stream)
         known = written.over(self._stated)
         context = known.context_tokens
         if context is None and not spec.is_local:
@@ -62,16 +66,27 @@ class RouteTraits:
             has_images = sees_images(spec.like or spec.model)
         return ModelTraits(context, limit, has_images)
 
-    async def _refresh(self, spec: RouteSpec, secrets: SecretsPort) -> None:
+    async def _refresh(
+        self, spec: RouteSpec, secrets: SecretsPort, open_stream: OpenStream
+    ) -> None:
         async with self._asking:
             if trio.current_time() < self._fresh_until_s:
                 return
             stated = _NOTHING
             with trio.move_on_after(ANSWER_S), LoopShare().charged():
-                stated = await _ask_server(spec, secrets)
+                if spec.node:
+                    stated = await _ask_peer(spec, open_stream)
+                else:
+                    stated = await _ask_server(spec, secrets)
             self._stated = stated.over(self._stated)
             is_lasting = spec.price is not None and stated != _NOTHING
             self._fresh_until_s = trio.current_time() + (PAID_FRESH_S if is_lasting else FRESH_S)
+
+
+async def _ask_peer(spec: RouteSpec, open_stream: OpenStream) -> StatedTraits:
+    with suppress(PortRefused):
+        return traits.read_listing(await fetch_info(open_stream, spec.node, spec.model), spec.model)
+    return _NOTHING
 
 
 async def _ask_server(spec: RouteSpec, secrets: SecretsPort) -> StatedTraits:

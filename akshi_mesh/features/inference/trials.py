@@ -70,7 +70,8 @@ class Trials:
                 name=route.name,
                 provider=written.provider,
                 model=route.model,
-                base_url=str(route.base_url),
+                base_url=route.origin if route.node else str(route.base_url),
+                node=route.node or None,
                 dialect=route.dialect,
                 is_local=route.is_local,
                 is_default=route.name == spec.default_route,
@@ -105,6 +106,7 @@ class Trials:
         # Use the node's helper process, so that it is already running once the route is saved.
         draft = Router(RouterSpec((spec,)), secrets)
         draft.side = self.router.side
+        draft.open_stream = self.router.open_stream
         test = await self._ask(draft, spec)
         if not test.ok:
             self.router.preload_dialects()

@@ -19,7 +19,17 @@ from identity.errors import KeyFileError
 from identity.files import load_trust, save_trust
 from identity.grants import Grant, GrantHop
 from identity.keys import Did
-from identity.trust import EVERY_MEMBER, NOTHING, Fleet, Right, Scope, TagLine, Trusted, TrustStore
+from identity.trust import (
+    EVERY_MEMBER,
+    NOTHING,
+    CapRight,
+    Fleet,
+    Right,
+    Scope,
+    TagLine,
+    Trusted,
+    TrustStore,
+)
 from sandbox.formats.hints import run_on
 from sandbox.rules.budget import Money
 from sandbox.rules.permissions import Permissions, client_in, permissions_of, permissions_of_client
@@ -74,6 +84,9 @@ class TrustManager:
 
     Expiry is checked against the latest time seen so far, so a small backward clock step does not
     revive expired trust. Only the correction of a clock that was far ahead does.
+
+    Methods that take an `agent` and an `act` apply to the model of that name if `act` is
+    "inference".
     """
 
     members: "MemberBook"  # set by the builder; only used if the store has fleets
@@ -119,7 +132,7 @@ class TrustManager:
     def _member(self, key: bytes) -> KnownMember | None:
         return self.members.get(key) if self._store.fleets else None
 
-    def _lines(self, key: bytes, agent: str | None = None) -> tuple[TagLine, ...]:
+    def _lines(self, key: bytes, agent: str | None = None, act: str = "a2a") -> tuple[TagLine, ...]:
         """Return the permission rules that apply to a fleet member through its tags.
 
         With `agent`, return only the rules that allow tasks to that agent.
@@ -128,7 +141,7 @@ class TrustManager:
         if member is None:
             return ()
         lines = self._store.fleets[member.fleet].lines_for(member.tags)
-        return tuple(line for line in lines if agent is None or line.covers("a2a", agent))
+        return tuple(line for line in lines if agent is None or line.covers(act, agent))
 
     def may_dial(self, public_key: bytes) -> bool:
         """Return whether a node is trusted, or could still prove to be a fleet member."""
@@ -196,19 +209,21 @@ class TrustManager:
         is_public = own is not None and (own.fleet, own.appointment.name) == (fleet.key, fleet.name)
         return f"akshi-node trust add {fleet if is_public else fleet.did} --tag {shlex.quote(tag)}"
 
-    def shared_amount(self, public_key: bytes, agent: str) -> tuple[Fleet, TagLine] | None:
+    def shared_amount(
+        self, public_key: bytes, agent: str, act: str = "a2a"
+    ) -> tuple[Fleet, TagLine] | None:
         """Return the fleet tag whose daily budget a member uses, or None if it uses its own."""
         member = self._member(public_key)
-        scope = self.scope(public_key, agent)
+        scope = self.scope(public_key, agent, act)
         if member is None or scope is None or scope.spend is None:
             return None
-        entry, grant = self._allowing(public_key, agent)
+        entry, grant = self._allowing(public_key, agent, act)
         if any(
             source and source.scope.spend == scope.spend for source in (entry, grant and grant.last)
         ):
             return None
         line = next(
-            rule for rule in self._lines(public_key, agent) if rule.scope.spend == scope.spend
+            rule for rule in self._lines(public_key, agent, act) if rule.scope.spend == scope.spend
         )
         return self._store.fleets[member.fleet], line
 
@@ -230,31 +245,31 @@ class TrustManager:
             raise NotFound(f"no trusted node is named {who!r}", hint="akshi-node trust list")
         return trusted.public_key
 
-    def scope(self, public_key: bytes, agent: str | None = None) -> Scope | None:
+    def scope(self, public_key: bytes, agent: str | None = None, act: str = "a2a") -> Scope | None:
         """Return the capability scope for a node's tasks to `agent`, or None if it may send none.
 
         A trust entry, grant or tag rule only contributes its scope to the agents that it allows
         itself. Combining them therefore never gives an agent a capability that no single source
         allows for it. If `agent` is None, all sources count.
         """
-        entry, grant = self._allowing(public_key, agent)
+        entry, grant = self._allowing(public_key, agent, act)
         scopes = [source.scope for source in (entry, grant and grant.last) if source]
-        lines = self._lines(public_key, agent)
+        lines = self._lines(public_key, agent, act)
         if lines or (agent is None and self._member(public_key)):
             scopes.append(_merge_rules(lines).scope)
         return reduce(Scope.join, scopes) if scopes else None
 
-    def money_links(self, public_key: bytes, agent: str) -> tuple[GrantHop, ...]:
+    def money_links(self, public_key: bytes, agent: str, act: str = "a2a") -> tuple[GrantHop, ...]:
         """Return the earlier delegations in the grant that gives a node its budget for `agent`.
 
         The result is empty if the budget does not come from a delegated grant.
         """
-        entry, grant = self._allowing(public_key, agent)
+        entry, grant = self._allowing(public_key, agent, act)
         if grant is None or grant.last.scope.spend is None:
             return ()
         if entry and entry.scope.join(grant.last.scope).spend == entry.scope.spend:
             return ()  # its trust entry has at least that budget
-        if self.shared_amount(public_key, agent):
+        if self.shared_amount(public_key, agent, act):
             return ()  # its fleet tag has a larger budget
         return grant.links[:-1]
 
@@ -262,7 +277,9 @@ class TrustManager:
         """Return whether the trust file lets a node send tasks to `agent`."""
         return bool(self._allowing(public_key, agent)[0] or self._lines(public_key, agent))
 
-    def _allowing(self, key: bytes, agent: str | None) -> tuple[Trusted | None, Grant | None]:
+    def _allowing(
+        self, key: bytes, agent: str | None, act: str = "a2a"
+    ) -> tuple[Trusted | None, Grant | None]:
         """Return a node's (trust entry, grant). Each is None unless it allows tasks to `agent`.
 
         If `agent` is None, any valid entry or grant is returned.
@@ -271,9 +288,9 @@ class TrustManager:
         entry = self._entry(key, now_ms)
         grant = self._shown(key, now_ms)
         if agent is not None:
-            if entry and not _allows(entry.rights, agent):
+            if entry and not _allows(entry.rights, agent, act):
                 entry = None
-            if grant and not _allows(grant.last.rights, agent):
+            if grant and not _allows(grant.last.rights, agent, act):
                 grant = None
         return entry, grant
 
@@ -420,9 +437,9 @@ def _joined(
     return replace(trusted, rights=rights, scope=scope)
 
 
-def _allows(rights: Collection[Right], agent: str) -> bool:
-    """Return True if `rights` allow tasks to `agent`."""
-    return any(right.covers("a2a", agent) for right in rights)
+def _allows(rights: Collection[Right], target: str, act: str) -> bool:
+    """Return True if `rights` allow `act` on the agent or model `target`."""
+    return any(right.covers(act, target) for right in rights)
 
 
 class PeerPolicy:
@@ -537,6 +554,18 @@ class WorkPermissions:
             return tuple(parties.values())
         return (*parties.values(), self._of_task(run, run.scope))
 
+    def for_model(self, peer: bytes, model: str) -> tuple[Permissions, ...]:
+        """Return the limits on a peer's direct calls to `model`: its own, then shared budgets."""
+        did = str(Did(peer))
+        scope = self._trust.scope(peer, model, "inference")
+        if scope is None:
+            return (Permissions(did, gone=f"may not use model {model} any more"),)
+        own = permissions_of(did, Scope.of([CapRight("inference", model)], scope.spend))
+        parties = {did: own}
+        for giver in self._grantors(did, model, own, "inference"):
+            parties.setdefault(giver.who, giver)
+        return tuple(parties.values())
+
     def scope_of(
         self, agent: str, originator: str, chain: tuple[str, ...], scope: Scope | None
     ) -> Scope | None:
@@ -582,19 +611,21 @@ class WorkPermissions:
         self._made[did, agent] = scope, self._trust.store, permissions
         return permissions
 
-    def _grantors(self, did: str, agent: str, its: Permissions) -> Iterator[Permissions]:
+    def _grantors(
+        self, did: str, agent: str, its: Permissions, act: str = "a2a"
+    ) -> Iterator[Permissions]:
         """Yield the parties that delegated a daily budget to `did`, who are also charged.
 
         Otherwise a grant holder could multiply its budget by creating keys, and a fleet by adding
         members.
         """
-        if shared := self._trust.shared_amount(_key(did), agent):
+        if shared := self._trust.shared_amount(_key(did), agent, act):
             fleet, line = shared
             who = f"the tag {line.tag} of {fleet.did}"
             yield Permissions(
                 who, its.caps, its.spend_per_day, self._trust.command_of(fleet, line.tag)
             )
-        for link in self._trust.money_links(_key(did), agent):
+        for link in self._trust.money_links(_key(did), agent, act):
             giver = str(Did(link.holder))
             own = self._trust.scope(link.holder) or NOTHING
             amount = link.scope.join(own).spend

@@ -23,7 +23,7 @@ PROVIDERS: Final = {
     "deepseek": "DeepSeek",
     "openrouter": "OpenRouter",
     "azure": "Azure OpenAI",
-    "": "Another server, by its address",
+    "": "Another server, by its address or NODE/MODEL",
 }
 PRICES: Final = ("price_in", "price_out")
 OFFERED_MAX: Final = 500
@@ -69,14 +69,14 @@ async def add(view: View) -> Response:
     provider = provider or url or ""
     model = view.typed("model")
     proposed = await view.call(operations.propose, provider, **given)
-    key = _key(view, proposed.route["base_url"])
+    key = _key(view, proposed.route.get("base_url", ""))
     replace = "replace" in view.form
     if proposed.is_taken and not replace:
         name = proposed.route["name"]
         raise BadRequest(f"a model named {name} already exists; choose another name, or replace it")
     if key is None and proposed.needs_key and not proposed.is_taken:
         raise BadRequest(f"{proposed.route['name']} needs an API key")
-    if not model:
+    if not model and "node" not in proposed.route:
         offered = await view.call(operations.offered, proposed.route, key)
         if len(offered) != 1:
             return await new(view, offered=offered[:OFFERED_MAX], at=proposed.route["base_url"])

@@ -363,3 +363,12 @@ def test_any_bytes_of_a_message_read_back_or_are_refused(good):
             assert type(good).decode(changed).encode() == changed
             read += 1
     assert read > 50
+
+
+def test_a_shared_model_uses_only_the_budget_of_the_tag_that_allows_it(node):
+    node.trust.add("acme", tags=["ci"], spend="9EUR/day", caps=["inference"])
+    node.trust.add("acme", tags=["gpu"], allow=["inference:big"], spend="2EUR/day")
+    key = node.member("ci", "gpu")
+    budgets = {party.who: str(party.spend_per_day) for party in node.work.for_model(key, "big")}
+    assert budgets == {str(Did(key)): "2.00EUR", f"the tag gpu of {node.acme.did}": "2.00EUR"}
+    assert refusal(node.work.for_model(key, "other"), Use(Capability.INFERENCE, "other"))
