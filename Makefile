@@ -180,7 +180,7 @@ machines: $(DEV) ## boot a small server and an ARM64 machine in QEMU, and cut th
 	$(BIN)/python -m pytest --slow machines
 
 # As root, in network namespaces without a way out.
-homes: $(DEV) nftables iroh-relay ## link two nodes through a real iroh relay, behind nine pairs of routers
+homes: $(DEV) nftables iroh-relay model ## link two nodes through a real iroh relay, behind nine pairs of routers
 	$(BIN)/python -m pytest -rP --slow homes
 
 $(IMAGE): sandbox/microvm/image.py

@@ -63,6 +63,7 @@ nav:
   - Guides:
       - Use:
           - Models: docs/howto/models.md
+          - Another device's model: docs/howto/remote-models.md
           - Assistant and chat: docs/howto/assistant.md
           - Documents (RAG): docs/howto/documents.md
           - Coding agents: docs/howto/coding-agent.md
@@ -163,6 +164,7 @@ nav:
           - docs/spec/directory.md
           - docs/spec/relay.md
           - docs/spec/streams.md
+          - docs/spec/remote-models.md
           - docs/spec/broker.md
           - docs/spec/iroh.md
           - docs/spec/mail.md

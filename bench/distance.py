@@ -53,6 +53,7 @@ class _Delay:
     """The proxy's one-way delay, which can be changed while it runs."""
 
     one_way_s: float
+    connect_s: float = 0.0  # models the TCP handshake, which is instant on loopback
 
 
 async def _carry(source: trio.SocketStream, sink: trio.SocketStream, delay: _Delay) -> None:
@@ -75,6 +76,7 @@ async def _delaying_proxy(address: str, delay: _Delay) -> AsyncIterator[str]:
     host, _, port = address.rpartition(":")
 
     async def connect(near: trio.SocketStream) -> None:
+        await trio.sleep(delay.connect_s)
         with contextlib.suppress(OSError, ExceptionGroup):  # A node has exited.
             async with (
                 await trio.open_tcp_stream(host, int(port)) as far,

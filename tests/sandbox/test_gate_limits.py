@@ -81,3 +81,29 @@ def test_a_call_goes_to_no_other_target_without_its_record_and_its_money(steps, 
         states=(HERE, PAID),
     )
     assert heard == AWAY.fault
+
+
+@pytest.mark.parametrize("fallback", [PAID, THERE], ids=["paid", "free"])
+def test_reservation_is_released_when_a_fallback_replaces_a_paid_target(fallback):
+    preferred = replace(HERE, cost=EUROS)
+    is_paid = fallback is PAID
+    exchange = [(Settle(PROMPT, AWAY.fault), None), (Reserve(PROMPT, PAID), None)]
+    steps = [
+        begun(PROMPT)[0],
+        (Begin(durable=True), None),
+        (ALLOWED, True),
+        (Reserve(PROMPT, preferred), None),
+        *begun(PROMPT)[-2:],
+        (Perform(PROMPT, "small"), AWAY),
+        (Begin(durable=is_paid), None),
+        (ALLOWED, True),
+        *(exchange if is_paid else ()),
+        (Commit(), None),
+        (Perform(PROMPT, fallback.target), "{}"),
+        (Begin(durable=True), None),
+        (Settle(PROMPT, None if is_paid else AWAY.fault), None),
+        (Audit(AuditEvent.DONE, PROMPT), True),
+        (Conclude(PROMPT, b"o{}"), None),
+        (Commit(), None),
+    ]
+    assert answer(PROMPT, steps, states=(preferred, fallback)) == "{}"

@@ -403,29 +403,6 @@ def test_act_is_not_tried_elsewhere_if_forbidden_or_possibly_done(
     assert heard == refused.fault
 
 
-def test_a_call_that_has_reserved_money_happens_nowhere_else() -> None:
-    paid = replace(HERE, cost=EUROS)
-    heard = answer(
-        PROMPT,
-        [
-            (Recall(2), None),
-            (Begin(True), None),
-            (Audit(AuditEvent.ALLOWED, PROMPT), True),
-            (Reserve(PROMPT, paid), None),
-            (Remember(PROMPT, BEGUN), None),
-            (Commit(), None),
-            (Perform(PROMPT, "small"), AWAY),
-            (Begin(True), None),
-            (Settle(PROMPT, AWAY.fault), None),
-            (Audit(AuditEvent.FAILED, PROMPT, AWAY.fault), True),
-            (Conclude(PROMPT, b"funavailable it is not there"), None),
-            (Commit(), None),
-        ],
-        states=(paid, THERE),
-    )
-    assert heard == AWAY.fault
-
-
 def test_a_prompt_whose_answer_is_lost_is_judged_and_asked_again():
     conversation = [
         *begun(PROMPT),
