@@ -221,7 +221,9 @@ def join(
         _join_devices(session, line, name=name, direct=direct, anywhere=anywhere, lan=lan)
         return
     if accept or start:
-        raise UsageError("--accept and --start only apply to fleet invitations; omit them")
+        raise UsageError(
+            "--start needs a fleet invitation, and --accept a fleet or device invitation"
+        )
     if not direct and consent.agrees_to_line(session, line, yes=anywhere):
         joined = session.call(operations.join, line, name=name, anywhere=True)
     else:  # a node that still runs an older release rejects `anywhere`

@@ -123,7 +123,9 @@ def agrees_to_group(line: str, *, yes: bool) -> bool:
     """Return whether `line` is a device invitation and the owner agrees to join its group."""
     try:
         invitation = Invitation.parse(line)
-    except BadRequest:  # `join` reports it
+    except BadRequest:
+        if yes:  # otherwise `join` would blame --accept for a truncated invitation
+            raise
         return False
     if not invitation.group or not (yes or sys.stdin.isatty()):
         return False
