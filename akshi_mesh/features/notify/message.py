@@ -3,7 +3,7 @@
 import re
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, Literal
 
 from akshi_mesh.features.notify.config import Event
 from sandbox.formats.plain_text import replace_unprintable
@@ -17,6 +17,7 @@ _TITLES: Final = {
     "question": "has a question",
     "end": "is done",
     "failure": "failed",
+    "device": "was added",
 }
 # Syntax that chat apps interpret: link and image targets, HTML entities, and group mentions.
 _MARKUP: Final = re.compile(
@@ -40,7 +41,7 @@ class NotifyEvent:
         schedule: the ID of the schedule that started the task, or empty.
     """
 
-    kind: Event
+    kind: Event | Literal["device"]
     id: str
     who: str
     sentence: str
@@ -97,7 +98,7 @@ def notice_of(
     if len(text.encode()) > TEXT_BYTES_MAX:
         text = text.encode()[:TEXT_BYTES_MAX].decode(errors="ignore") + "…"
     link = f"{dashboard}/open{events[0].path}" if dashboard else ""
-    task_ids = tuple(event.id for event in events if event.kind != "approval")
+    task_ids = tuple(event.id for event in events if event.kind not in ("approval", "device"))
     return Notice(title, f"{text}\n{link}" if link else text, ids, task_ids, link)
 
 

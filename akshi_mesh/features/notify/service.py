@@ -167,6 +167,12 @@ class NotifyService:
         assert self._keep is not None, "the node runs"
         await self._keep({"webhook": None, "desktop": None})
 
+    def announce_device(self, sentence: str) -> None:
+        """Report a new member of the device group, which a thief could have added."""
+        if self._config.is_on:
+            event = NotifyEvent("device", sentence, "A device", sentence, "/devices")
+            self._enqueue(event, is_open=True)
+
     async def _collect(self) -> None:
         async with aclosing(self._changes()) as changes:
             async for request in changes:
@@ -348,6 +354,7 @@ def build(node: NodeContext) -> NotifyService:
     )
     node.follow(lambda config: service.change(config.section(NotifyConfig)))
     node.runs.append(service.run)
+    node.hooks.announce_device.fill(service.announce_device)
     return service
 
 
@@ -367,7 +374,7 @@ async def _show_on_desktop(message: Notice) -> None:
     command = "akshi-node approvals list"
     if not count:
         title = "Updates on your tasks" if message.task_ids else message.title
-        command = "akshi-node task list"
+        command = "akshi-node task list" if message.task_ids else "akshi-node status"
     argv = ["notify-send", "--app-name=Akshi", title, command]
     try:
         with trio.fail_after(ANSWER_S):

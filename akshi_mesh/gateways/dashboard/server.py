@@ -90,7 +90,7 @@ PAIRED_S: Final = 400 * 86_400  # the longest that browsers keep a cookie; each 
 LIMITED: Final = re.compile(r"/(chat|approvals)(/.*)?|/tasks/\{id\}(/cancel|/file)?|/logout")
 # Links in notifications. Each contains an ID, so another site cannot guess one and open a page.
 OPENED: Final = re.compile(
-    r"/open(/approvals/\w[\w:]*/apr-[0-9a-f]{16}|/tasks/[0-9a-f]{32,64}"
+    r"/open(/approvals/\w[\w:]*/apr-[0-9a-f]{16}|/tasks/[0-9a-f]{32,64}|/devices"
     r"|/chat/[\w@][\w:@.-]*/\w[\w.-]*\?c=[\w%.~-]+)",
     re.ASCII,
 )

@@ -298,3 +298,18 @@ def test_a_value_keeps_its_lines_and_none_looks_like_a_line_of_the_node():
     )
     notice = notice_of([event], node="server", dashboard="", cleaned=str)
     assert notice.text == "server: a wants to\n  text: milk\n    server:  ok"
+
+
+async def test_a_new_device_is_announced(autojump_clock):
+    sent = []
+
+    class Recording(NotifyService):
+        async def _send(self, message):
+            sent.append(message)
+
+    config = NotifyConfig(desktop=True, name="server", events=())
+    notify = Recording(config, None, secrets=None, cleaned=str)
+    notify.announce_device("laptop added extra to your devices")
+    with trio.move_on_after(60):
+        await notify.run()
+    assert sent == [Notice("A device was added", "server: laptop added extra to your devices", ())]
