@@ -260,7 +260,7 @@ class Router:
     def vector_model(self) -> str:
         """The embedding model that the name `vectors` resolves to, or "" if there is none."""
         if (spec := self._for_vectors()) is not None:
-            return spec.model
+            return spec.like if spec.node and spec.like else spec.model
         return self.encoder.route.model if self.encoder else ""
 
     def _for_vectors(self) -> RouteSpec | None:

@@ -18,7 +18,7 @@ from akshi_mesh.features.inference.relay import AnswerRelay
 from akshi_mesh.features.inference.remote import wire
 from akshi_mesh.features.inference.remote.offers import expected_prices
 from akshi_mesh.features.inference.remote.requests import write_request
-from akshi_mesh.features.inference.remote.wire import MessageReader, OpenStream
+from akshi_mesh.features.inference.remote.wire import OpenStream, WireReader
 from akshi_mesh.transport.streams.errors import StreamRefused, StreamReset
 from akshi_mesh.transport.streams.stream import LinkStream
 from sandbox.capabilities.inference import Prompt, ResponseInterrupted
@@ -104,7 +104,7 @@ class BorrowedPrompt:
 
     async def _exchange(self, stream: LinkStream, request: bytes) -> Json:
         """Send `request`, stream the text to the caller, and return the final message."""
-        reader = MessageReader(stream)
+        reader = WireReader(stream)
         greeted = trio.Event()
 
         async def send() -> None:
@@ -198,7 +198,7 @@ class BorrowedPrompt:
 class _LenderResponse:
     """Iterates over the text in a lender's messages, until the final message is in `result`."""
 
-    def __init__(self, reader: MessageReader) -> None:
+    def __init__(self, reader: WireReader) -> None:
         self.result: Json = {}
         self.events = 0  # the number of server-sent events in the text
         self._reader = reader

@@ -191,7 +191,7 @@ class Lender:
         self, stream: LinkStream, spec: RouteSpec, load: _PeerLoad, emit: Callable[[Json], None]
     ) -> None:
         """Read the request, and pass each message of the response to `emit`."""
-        reader = wire.MessageReader(stream, LONG_BODY_BYTES_MAX)
+        reader = wire.WireReader(stream, LONG_BODY_BYTES_MAX)
         response_id = secrets.token_hex(ID_BYTES)
         read = partial(read_request, model=spec.name, id=response_id, created_s=wall_ms() // 1_000)
         try:

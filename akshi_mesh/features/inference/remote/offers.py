@@ -9,7 +9,7 @@ from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.errors import CommandFailed
 from akshi_mesh.features.inference.operations import ProposedRoute
 from akshi_mesh.features.inference.remote import wire
-from akshi_mesh.features.inference.remote.wire import MessageReader, OpenStream
+from akshi_mesh.features.inference.remote.wire import OpenStream, WireReader
 from akshi_mesh.features.inference.routes import PLAIN, RouteSpec
 from akshi_mesh.transport.streams.errors import StreamReset
 from sandbox.capabilities.inference import Price
@@ -24,7 +24,7 @@ INFO_BYTES_MAX: Final = 32 << 10
 _PRICES: Final = ("price_in", "price_out", "price_cached", "price_cache_write")
 # The only settings that a lender may choose. Others could redirect prompts or read an API key.
 _ADOPTED: Final = (
-    *("provider", "like", "dialect", "max_tokens", "pass_through", "prompt_cache", "vectors"),
+    *("provider", "like", "dialect", "max_tokens", "pass_through", "prompt_cache"),
     *(*_PRICES, "price_tiers"),
 )
 
@@ -80,7 +80,7 @@ async def fetch_info(open_stream: OpenStream, node: str, model: str | None) -> J
     """Return a peer's `model-info` result. Raises RequestFailed."""
     try:
         async with await open_stream(node, wire.INFO_SERVICE, {"model": model}) as stream:
-            reader = MessageReader(stream, INFO_BYTES_MAX)
+            reader = WireReader(stream, INFO_BYTES_MAX)
             message = await reader.read_within(wire.GREETING_S)
             with trio.fail_after(INFO_S):
                 while "models" not in message:
@@ -104,7 +104,7 @@ async def propose_borrowed(
     """Suggest a route to a peer's `model`, or to its only one. `names` are already in use.
 
     Raises:
-        UsageError: the peer does not share this model, or `settings` has prices.
+        UsageError: the peer does not share this model, or `settings` do not suit it.
         CommandFailed: the peer is offline, or shares no model.
     """
     if settings.keys() & _PRICES:
@@ -125,6 +125,12 @@ async def propose_borrowed(
         raise NotFound(
             f"{problem}; this node may use: {', '.join(shared) or 'none'}",
             hint=f"akshi-node models add {node}/MODEL",
+        )
+    if offered.get("vectors") and not settings.get("vectors"):
+        # Such a route receives all indexed documents, so the lender must not be the one to decide.
+        raise BadRequest(
+            f"{node}/{model} is an embedding model, so {node} would receive all indexed documents",
+            hint="to agree, add --vectors",
         )
     adopted = {key: offered[key] for key in _ADOPTED if key in offered}
     route = {"name": name or model, "node": node, "model": model, **adopted, **settings}

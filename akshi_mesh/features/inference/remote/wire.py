@@ -38,7 +38,7 @@ def pack_message(text: str) -> bytes:
     return len(data).to_bytes(LENGTH_BYTES) + data
 
 
-class MessageReader:
+class WireReader:
     """Reads messages of at most `bytes_max` bytes. Methods raise StreamReset or MalformedInput."""
 
     def __init__(self, stream: trio.abc.ReceiveStream, bytes_max: int = MESSAGE_BYTES_MAX) -> None:

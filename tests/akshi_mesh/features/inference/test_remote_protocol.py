@@ -8,6 +8,7 @@ from dataclasses import replace
 import pytest
 import trio
 
+from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.features.inference.config import RouteConfig
 from akshi_mesh.features.inference.remote import wire
 from akshi_mesh.features.inference.remote.offers import covers_price, describe, propose_borrowed
@@ -182,3 +183,9 @@ async def test_context_window_comes_from_the_lender(autojump_clock):
 )
 def test_lower_or_malformed_prices_do_not_cover_the_lenders(prices):
     assert not covers_price(prices, Price(DOLLAR, DOLLAR))
+
+
+async def test_lender_cannot_opt_in_to_receiving_documents(autojump_clock):
+    lender = ScriptedLender({}, {"models": ["big"], "route": {"vectors": True}})
+    with pytest.raises(BadRequest, match="embedding model"):
+        await propose_borrowed(lender.open, "server", "big", name=None, settings={}, names=())
