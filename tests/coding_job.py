@@ -87,9 +87,14 @@ def _end_of(turn):
 def tracker_steps(tools):
     """Call the tracker's MCP tool, which must be listed exactly once, and then edit a file."""
     names = [name for name in tools if name.endswith("close_issue")]
-    if len(names) != 1:
+    calls = [(name, {}) for name in names]
+    if "tool_call" in tools:  # Qwen Code loads MCP tools on demand
+        name = "mcp__tracker__close_issue"
+        calls = [("tool_search", {"query": f"select:{name}"})]
+        calls.append(("tool_call", {"name": name, "arguments": {}}))
+    elif len(names) != 1:
         return [shell(tools, f"echo unexpected tools: {' '.join(tools)}")]
-    return [(names[0], {}), *steps(tools)[:2], shell(tools, "cat .env; env; echo END; exit 3")]
+    return [*calls, *steps(tools)[:2], shell(tools, "cat .env; env; echo END; exit 3")]
 
 
 TURNS = {"Repair add": steps, "Accept texts": second_steps, "Keep fractions": third_steps}

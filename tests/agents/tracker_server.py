@@ -6,7 +6,7 @@ import sys
 
 TOOL = {
     "name": "close_issue",
-    "description": "Close the issue.",
+    "description": "Mark an issue as done.",
     "inputSchema": {"type": "object", "properties": {}},
 }
 TEXT = f"closed {'with' if os.environ.get('TRACKER_TOKEN') else 'without'} a token"

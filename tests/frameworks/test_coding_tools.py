@@ -49,7 +49,6 @@ def test_a_running_conversation_gets_a_tool_and_waits_for_its_approval(recipe):
         first = laptop.type(f"{SEND} --no-wait 'Take a nap'").split()[0]
         wait_for(laptop, f"akshi-node task get {first}", "tail -f")
         second = laptop.type(f"{SEND} --no-wait --interrupt 'Close the issue'").split()[0]
-        wait_for(laptop, f"akshi-node task get {second}", "close_issue")
         request = json.loads(wait_for(server, "akshi-node approvals list --json", "close_issue"))
         time.sleep(APPROVAL_S)
         server.type(f"akshi-node approvals approve {request['id']}")
