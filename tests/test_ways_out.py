@@ -53,7 +53,7 @@ WAYS = {
     "payments": "~spend/service.py ~spend/webhook.py",
     "prompts and embeddings": (
         "~inference/connections.py ~inference/exchange.py ~inference/router.py"
-        " ~inference/remote/* ~inference/service.py"
+        " ~inference/lender.py ~inference/remote/* ~inference/service.py"
     ),
     "tasks, replies and files for other nodes": "~blob/service.py",
     "agents with a `url`": "~agents/running/on_cancel.py ~directory/service.py",

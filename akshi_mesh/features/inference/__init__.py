@@ -7,7 +7,8 @@ A configured model is called a route. Start with `router.py`.
     side_process.py  runs `side/`, a helper process in which pydantic-ai handles provider APIs
     providers.py     the providers that the node knows by name
     clients.py       prompts from API clients, under the same rules as for agents
-    remote/          uses a peer's models, and shares this node's
+    remote/          uses a peer's models
+    lender.py        shares this node's models with peers
     traits.py        a model's context window and image support
     trials.py        the owner's test prompts
     proposals.py     suggests a route and prices for a provider

@@ -14,10 +14,10 @@ from akshi_mesh.errors import UsageError
 from akshi_mesh.features.inference.clients import ModelClients
 from akshi_mesh.features.inference.config import RouteProfile, RouterConfig
 from akshi_mesh.features.inference.encoder import EncoderRoute
+from akshi_mesh.features.inference.lender import Lender
 from akshi_mesh.features.inference.needs import ModelNeeds
 from akshi_mesh.features.inference.operations import ProposedRoute
 from akshi_mesh.features.inference.proposals import propose, split_peer_model
-from akshi_mesh.features.inference.remote.lender import Lender
 from akshi_mesh.features.inference.remote.offers import propose_borrowed
 from akshi_mesh.features.inference.remote.wire import refuse_while_stopped
 from akshi_mesh.features.inference.router import Router
