@@ -156,7 +156,7 @@ def list_(session: Session) -> None:
 
 
 def _row(device: GroupDeviceInfo) -> Sequence[str]:
-    state = "this device" if device.state == "here" else device.state
+    state: str = "this device" if device.state == "here" else device.state
     if device.state == "offline" and device.seen_ms:
         state = f"last seen {output.when(device.seen_ms)}"
     return device.name, device.role, device.release or "-", state, ",".join(device.agents) or "-"
