@@ -40,7 +40,7 @@ from akshi_mesh.http.dial import (
 from akshi_mesh.http.proxy import Proxy, proxy_for
 from akshi_mesh.transport.tls import client_tls
 from sandbox.errors import AuditUnavailable, FaultCode, PortRefused, RequestFailed
-from sandbox.pacing.rate import LoopShare, settle
+from sandbox.pacing.rate import BulkShare, LoopShare, settle
 from sandbox.rules.endpoint import Address, Url
 
 USER_AGENT: Final = "akshi-mesh"
@@ -131,7 +131,7 @@ class HttpClient:
         self._lookup = lookup or Resolver()
         self._idle: dict[tuple[str, bool, Proxy | None], list[HttpConnection]] = {}
         # A separate budget for large transfers, so that they do not delay small requests.
-        self.bulk_share = LoopShare(takes_idle_time=lambda: True)
+        self.bulk_share = BulkShare()
         self.idle_max = KEPT_MAX  # the size of the pool
         self.share = LoopShare()  # event loop budget for processing responses
 

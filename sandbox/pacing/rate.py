@@ -45,6 +45,9 @@ IDLE_POLL_S: Final = 0.001  # the interval for checking whether the loop is idle
 IDLE_POLLS_MAX: Final = 4
 # After this much work, yield to other tasks. An idle node answers a command in about that time.
 TURN_MS: Final = 0.5
+# A large transfer works this long between pauses. Pausing after each read costs more than the read.
+BULK_STRETCH_MS: Final = 1.0
+BULK_WAIT_S: Final = 0.01  # the longest wait for idle time before the next stretch
 
 
 class TokenBucket:
@@ -275,6 +278,27 @@ class LoopShare:
                 await trio.sleep(IDLE_POLL_S * max(1, self._waiting / IDLE_POLLS_MAX))
         finally:
             self._waiting -= 1
+
+
+class BulkShare(LoopShare):
+    """The event loop time budget for one party's large transfers, which also use idle time.
+
+    Concurrent transfers take turns, so that only one of them polls for an idle loop.
+    """
+
+    __slots__ = ("_turn",)
+
+    def __init__(self) -> None:
+        import trio
+
+        super().__init__(takes_idle_time=lambda: True, stretch_ms=BULK_STRETCH_MS)
+        self._turn = trio.StrictFIFOLock()
+
+    async def _sleep_until_idle(self, longest_s: float) -> None:
+        async with self._turn:
+            # Idle time leaves a large debt. Cap the wait, or a busy node would stall the transfer.
+            await super()._sleep_until_idle(min(longest_s, BULK_WAIT_S))
+        self._unbroken_ms = 0.0
 
 
 async def settle() -> None:

@@ -18,7 +18,7 @@ import trio
 
 from sandbox.errors import MalformedInput
 from sandbox.pacing.keep_alive import COMMENT, StreamWork, send_stream
-from sandbox.pacing.rate import LoopShare, settle
+from sandbox.pacing.rate import BulkShare, LoopShare, settle
 
 REQUESTS_MAX: Final = 64  # concurrent requests per process; matches a task's limit on open calls
 HEAD_BYTES_MAX: Final = 32 << 10
@@ -117,7 +117,7 @@ class LongBodies:
     bytes_max: int = BODY_BYTES_MAX
     turn: trio.Lock = field(default_factory=trio.Lock)
     streams_others: bool = False
-    bulk_share: LoopShare = field(default_factory=lambda: LoopShare(takes_idle_time=lambda: True))
+    bulk_share: LoopShare = field(default_factory=BulkShare)
 
 
 async def serve_connection(
