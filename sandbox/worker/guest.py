@@ -20,7 +20,7 @@ from sandbox.worker import contract, marshalling, settings
 from sandbox.worker.calls import Argument, GuestCalls
 from sandbox.worker.channel import Channel
 from sandbox.worker.compose import complete
-from sandbox.worker.large_bodies import LargeBodies
+from sandbox.worker.large_bodies import BodyChunker
 
 WARNING_CHARS_MAX: Final = 300
 FUNCTIONS_MAX: Final = 5  # stack frames to show for a trap, innermost first
@@ -142,7 +142,7 @@ class _GuestRun:
         self.failure: BaseException | None = None
         self.ended: GuestReturned | None = None  # set if the guest ends the task through a call
         self.warned = ""  # the last warning in its log, which often explains a trap
-        self._calls = LargeBodies(calls.answer, limits.memory_bytes)
+        self._calls = BodyChunker(calls.answer, limits.memory_bytes)
 
     def call(self, name: str, arguments: tuple[Argument, ...]) -> str | Fault:
         """Perform one host call. Never raises, because the caller is wasm."""

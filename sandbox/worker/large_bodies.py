@@ -25,7 +25,7 @@ _ACCEPT: Final = "accept_stored_body"
 _STORED_RESPONSE: Final = '{"stored_body":'  # the node writes this key first
 
 
-class LargeBodies:
+class BodyChunker:
     """Wraps the host call handler `answer` of a guest that has `memory_bytes` of memory.
 
     Attributes:

@@ -11,7 +11,7 @@ from sandbox.errors import FaultCode
 from sandbox.formats.stored_body import READ_BYTES, READ_URL, WRITE_URL
 from sandbox.hostcall import AttemptLimits, Call
 from sandbox.worker.guest import WasmEngine, _GuestRun
-from sandbox.worker.large_bodies import DECODING_FUEL_PER_BYTE, LargeBodies
+from sandbox.worker.large_bodies import DECODING_FUEL_PER_BYTE, BodyChunker
 
 FETCH = "http-fetch.fetch"
 URL = "https://example.org/"
@@ -42,13 +42,13 @@ class EchoNode:
 
 @pytest.mark.parametrize("body", [{"body": "é" * 300_000}, {"body_base64": "////" * 300_000}])
 def test_a_background_request_sends_and_receives_a_whole_body(body):
-    guest = LargeBodies(EchoNode().answer, 16 << 20)
+    guest = BodyChunker(EchoNode().answer, 16 << 20)
     number = guest.answer("task.start", (FETCH, json.dumps([json.dumps({"url": URL, **body})])))
     assert json.loads(guest.answer("task.take", (int(number),))) == body
 
 
 def test_a_response_that_cannot_fit_is_a_fault_rather_than_a_trap():
-    guest = LargeBodies(EchoNode().answer, 2 << 20)
+    guest = BodyChunker(EchoNode().answer, 2 << 20)
     fault = guest.answer(FETCH, (json.dumps({"url": URL, "body": "x" * (1 << 20)}),))
     assert fault.code is FaultCode.UNKNOWN
     assert "memory_mb" in fault.why
@@ -68,6 +68,6 @@ def test_only_default_fuel_grows_with_the_response(renews, extra):
     )
 )
 def test_a_request_replays_against_what_an_older_sdk_recorded(fields):
-    guest = LargeBodies(lambda _, arguments: arguments[0], 16 << 20)
+    guest = BodyChunker(lambda _, arguments: arguments[0], 16 << 20)
     sent = guest.answer(FETCH, (json.dumps({**fields, "accept_stored_body": True}),))
     assert Call.of_guest(0, FETCH, (sent,)) == Call.of_guest(0, FETCH, (json.dumps(fields),))

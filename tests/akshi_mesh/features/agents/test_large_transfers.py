@@ -140,6 +140,7 @@ def test_parses_a_6_mb_feed(node, server):
     assert ask(node, "script", f"feed {server.url}/feed") == "6000"
 
 
+@pytest.mark.job("night")
 def test_downloads_and_saves_a_10_mb_pdf(node, server, tmp_path):
     ask(node, "script", f"pdf {server.url}/10000000", "--save", str(tmp_path))
     assert (tmp_path / "report.pdf").read_bytes() == content_of("/10000000")
@@ -162,6 +163,7 @@ def test_native_round_trip(node, server, how, size):
 
 
 @needs_jail
+@pytest.mark.job("night")
 def test_an_oversized_native_upload_is_refused(node, server):
     assert "32 MiB" in ask(node, "native", f"oversized {server.url}/1")
 
