@@ -224,7 +224,8 @@ class ForgetFact(_ChangeMemory):
 
 
 MEMORY_FUNCTIONS: Final[tuple[type[HostCall], ...]] = (RecallFacts, RememberFact, ForgetFact)
+_TASK_FUNCTIONS: Final[tuple[type[HostCall], ...]] = (ReadDate, LoadToolHistory, SaveToolHistory)
 BY_URL: Final[Mapping[bytes, type[HostCall]]] = {
     ORIGIN + function.name.partition(".")[2].encode(): function
-    for function in (ReadDate, LoadToolHistory, SaveToolHistory, *MEMORY_FUNCTIONS)
+    for function in _TASK_FUNCTIONS + MEMORY_FUNCTIONS
 }
