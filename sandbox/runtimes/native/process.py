@@ -375,8 +375,11 @@ class ProgramProcess:
             if request.host == tasks.HOST and request.path.startswith(conversation.PREFIX):
                 return await conversation.converse(request, self._finder)
             calls = self._finder.calls_for(request)
-            last = next(iter(self._table.tasks.values())).last_prompt if self.workspace else None
-            return await self.image.endpoints.respond(request, calls, last)
+            endpoints = self.image.endpoints
+            if not self.workspace:
+                return await endpoints.respond(request, calls)
+            task = next(iter(self._table.tasks.values()))
+            return await endpoints.respond(request, calls, task.last_prompt, task.refused_downloads)
         except MalformedInput as malformed:
             return refusal(Fault(FaultCode.INVALID, malformed.why))
         except ActFailed as refused:

@@ -11,6 +11,7 @@ Each HTTP request becomes a host call, so it passes through the gate. Start at `
     tasks.py         hands tasks to the agent's process and collects the results
     naming.py        attributes each request to a task
     last_prompt.py   fails a coding agent's task if its last model request failed
+    refused_downloads.py  records why a coding agent's package downloads were refused
     conversation.py  endpoints for questions, progress, streamed text and history
     a2a.py           runs tasks on an agent that is an A2A server, through a2a_link.py
 

@@ -41,6 +41,8 @@ async def converse(request: WebRequest, finder: TaskFinder) -> WebResponse:
         case "GET", "last-prompt":
             last = task.last_prompt
             return json_response({"why": last.why, "is_invalid": last.is_invalid})
+        case "GET", "refused-downloads":
+            return json_response(task.refused_downloads.reasons)
         case "POST", "ask":
             body = table_of(body_of(request.body), "body")
             asked: object = body.get("parts") or [{"text": _text_in(request)}]

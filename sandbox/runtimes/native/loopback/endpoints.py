@@ -29,6 +29,7 @@ from sandbox.runtimes.native.loopback.calls import HostCalls, json_response, ref
 from sandbox.runtimes.native.loopback.last_prompt import LastPrompt
 from sandbox.runtimes.native.loopback.models import ask_model
 from sandbox.runtimes.native.loopback.peers import ask_peer, card_of
+from sandbox.runtimes.native.loopback.refused_downloads import RefusedDownloads
 from sandbox.runtimes.native.loopback.server import BODY_BYTES_MAX, WebRequest, WebResponse
 from sandbox.runtimes.native.loopback.tasks import HOST
 from sandbox.runtimes.native.loopback.tools import (
@@ -88,11 +89,15 @@ class Endpoints:
             self.environment |= MODEL_HOSTS[host]
 
     async def respond(
-        self, request: WebRequest, calls: HostCalls, last: LastPrompt | None = None
+        self,
+        request: WebRequest,
+        calls: HostCalls,
+        last: LastPrompt | None = None,
+        downloads: RefusedDownloads | None = None,
     ) -> WebResponse:
         """Handle a request from the agent, converting refusals to error responses.
 
-        The outcome of a model request is recorded in `last`.
+        The outcome of a model request is recorded in `last`, and a refused download in `downloads`.
         """
         try:
             if self._is_for_models(request):
@@ -110,6 +115,8 @@ class Endpoints:
         except MalformedInput as malformed:
             return refusal(Fault(FaultCode.INVALID, malformed.why))
         except ActFailed as refused:
+            if downloads is not None and request.host != HOST:
+                downloads.record(request, refused.fault, is_index=self._is_index(request))
             return refusal(refused.fault)
 
     def _is_for_models(self, request: WebRequest) -> bool:

@@ -22,6 +22,7 @@ from sandbox.pacing.signal import Signal
 from sandbox.runtimes.base import Assignment
 from sandbox.runtimes.native.loopback.calls import TASK_HEADER, OpenCall, TaskCalls, json_response
 from sandbox.runtimes.native.loopback.last_prompt import LastPrompt
+from sandbox.runtimes.native.loopback.refused_downloads import RefusedDownloads
 from sandbox.runtimes.native.loopback.server import WebRequest, WebResponse
 
 HOST: Final = "akshi.internal"
@@ -63,7 +64,8 @@ class ProgramTask:
         blocks: the whole process is blocked while this task waits.
         carried: calls that arrived without a task ID and were recorded under this task, although
             another task may have made them.
-        last_prompt: only tracked in a workspace, where a process runs one task at a time.
+        last_prompt, refused_downloads: only tracked in a workspace, where a process runs one task
+            at a time.
     """
 
     def __init__(self, facts: Message, assignment: Assignment, waits: Callable[[], None]) -> None:
@@ -78,6 +80,7 @@ class ProgramTask:
         self.is_taken = self.is_killed = self.is_marked = self.is_resting = self.blocks = False
         self.carried: list[OpenCall] = []
         self.last_prompt = LastPrompt()
+        self.refused_downloads = RefusedDownloads()
 
     @property
     def described(self) -> Message:

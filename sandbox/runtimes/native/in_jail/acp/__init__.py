@@ -8,7 +8,7 @@ at `akshi_acp.py`. Spec: docs/spec/acp.md.
     akshi_steps.py     reports the agent's tool calls as task steps
     akshi_settings.py  writes the model's limits into the agent's configuration files
     akshi_mcp.py       connects the agent to its MCP servers
-    akshi_refusals.py  finds out why a model request failed
+    akshi_refusals.py  finds out why a model request or a download failed
     akshi_snapshot.py  turns the working tree into commits
     akshi_patch.py     builds changes.patch
     akshi_branch.py    records each turn, and serves `task checkout` and `task push`

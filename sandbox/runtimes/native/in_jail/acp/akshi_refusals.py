@@ -1,4 +1,4 @@
-"""Ask the node why the agent's last model request failed, and report it during retries.
+"""Ask the node why the agent's model requests or downloads failed, and report that as steps.
 
 This runs in the jail; see `akshi_acp.py`. Spec: docs/spec/acp.md.
 """
@@ -28,6 +28,7 @@ class RefusalWatch:
         self._task = task
         self._steps = StepReporter(task)
         self._is_shown = False
+        self._shown_hosts: set[str] = set()
         self._due_s = time.monotonic() + POLL_S
 
     def poll(self) -> None:
@@ -45,12 +46,20 @@ class RefusalWatch:
             self._steps.take({"sessionUpdate": "tool_call", "title": title})
 
     def refresh(self) -> None:
-        """Fetch the outcome of the last model request from the node."""
+        """Fetch the outcome of the last model request, and report newly refused downloads."""
         self._due_s = time.monotonic() + POLL_S
         with suppress(RefusedByNode):  # the task has ended
             last = _request("/task/last-prompt", self._task.id)
             self.why = last["why"]
             self.is_invalid = last["is_invalid"]
+            self._report_downloads()
         if self._is_shown and not self.why:
             self._is_shown = False
             self._steps.take({"status": "completed"})
+
+    def _report_downloads(self) -> None:
+        for host, why in _request("/task/refused-downloads", self._task.id).items():
+            if host not in self._shown_hosts:
+                self._shown_hosts.add(host)
+                call = {"toolCallId": host, "kind": "fetch", "title": f"download from {host}"}
+                self._steps.take({**call, "status": "failed", "rawOutput": why})
