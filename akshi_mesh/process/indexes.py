@@ -2,7 +2,7 @@
 
 The index URLs come from the installers' settings. Each index is then probed for one well-known
 package, because downloads are often served from a second host. The public indexes for cargo, Go and
-Maven are hard-coded and not probed.
+Maven are hard-coded, so only their host names are resolved.
 """
 
 import html
@@ -22,6 +22,7 @@ from typing import Final
 from urllib.parse import urljoin
 
 from akshi_mesh.process import installer_settings as settings
+from akshi_mesh.process.toolchains import HostToolchain, find_toolchains
 from sandbox.errors import MalformedInput
 from sandbox.rules.endpoint import INDEX_METHODS, EndpointRule, Url, why_not_public
 from sandbox.runtimes.native.tool_settings import CARGO_MIRROR, MAVEN_MIRROR
@@ -64,11 +65,15 @@ class Indexes:
         rules: Entries for `[agents.endpoints] allowed`.
         environment: Environment variables that point the jail's installers at the indexes.
         notes: Messages for the owner about indexes that were skipped or could not be probed.
+        toolchains: The toolchains that the jail lacks by default.
+        toolchain_notes: Messages about toolchains that an agent cannot use.
     """
 
     rules: list[EndpointRule] = field(default_factory=list)
     environment: dict[str, str] = field(default_factory=dict)
     notes: list[str] = field(default_factory=list)
+    toolchains: list[HostToolchain] = field(default_factory=list)
+    toolchain_notes: list[str] = field(default_factory=list)
 
     @property
     def scopes(self) -> list[str]:
@@ -87,6 +92,7 @@ def find_indexes() -> Indexes:
         python = settings.of_pip(empty) or settings.of_uv(empty)
         named = {"pip": python, "npm": settings.of_npm(empty)}
         go = settings.go_variables(empty)
+        found.toolchains, found.toolchain_notes = find_toolchains(empty)
     for installer, texts in named.items():
         if not texts:
             found.notes.append(
@@ -175,6 +181,8 @@ def _add(found: Indexes, installer: str, text: str) -> Url | None:
         )
     if str(index) in _KNOWN:
         known = [EndpointRule.parse(f"index {url}") for url in (str(index), *_KNOWN[str(index)])]
+        # A transparent package cache gives these public names a private address.
+        known = [replace(rule, is_private=_is_private(rule.host)) for rule in known]
         found.rules += [rule for rule in known if rule not in found.rules]
         return index
     is_private = _is_private(index.host)

@@ -19,6 +19,12 @@ from akshi_mesh.process.installer import run_installer
 
 CRATES_IO: Final = "https://index.crates.io/"
 MAVEN_CENTRAL: Final = "https://repo.maven.apache.org/maven2/"
+# Default install locations, which a non-interactive shell often does not have on its PATH.
+SYSTEM_INSTALLS: Final = ("/usr/local/go/bin", "/opt/maven/bin")
+_HOME_INSTALLS: Final = (
+    ".sdkman/candidates/maven/current/bin",
+    ".sdkman/candidates/java/current/bin",
+)
 _TIMEOUT_S: Final = 60.0  # long enough for an installer on a busy machine
 _REPLACEMENTS_MAX: Final = 8  # maximum length of a cargo `replace-with` chain
 _GO_VARIABLES: Final = ("GOPROXY", "GOSUMDB", "GONOSUMDB")
@@ -29,6 +35,25 @@ _EMITTED: Final = re.compile(r"(?m)^--(?:extra-)?index-url (\S{1,2000})$")
 
 class UnusableSettings(Exception):
     """A package manager is not configured with any package index that an agent can use."""
+
+
+def find_installer(name: str) -> str | None:
+    """Return the path of the program `name`, from PATH or a toolchain's default location."""
+    directories = [*os.get_exec_path(), str(cargo_home() / "bin"), *SYSTEM_INSTALLS]
+    directories += [str(Path.home() / directory) for directory in _HOME_INSTALLS]
+    if name == "javac" and (java_home := os.environ.get("JAVA_HOME")):
+        directories.insert(0, f"{java_home}/bin")  # Maven also prefers it to PATH
+    return shutil.which(name, path=os.pathsep.join(directories))
+
+
+def cargo_home() -> Path:
+    return Path(os.environ.get("CARGO_HOME") or Path.home() / ".cargo")
+
+
+def go_root(folder: Path) -> Path | None:
+    """Return the directory in which Go is installed, even if `go` is a version manager's shim."""
+    root = Path(_output(folder, "go", "env", "GOROOT").strip())
+    return root.resolve() if root.is_absolute() else None
 
 
 def of_pip(folder: Path) -> list[str]:
@@ -63,9 +88,9 @@ def of_cargo() -> list[str]:
     The list is empty if Cargo is not installed. Raises UnusableSettings if its configuration is
     unreadable, or the index is not a sparse (HTTP) index.
     """
-    if not shutil.which("cargo"):
+    if not find_installer("cargo"):
         return []
-    home = Path(os.environ.get("CARGO_HOME") or Path.home() / ".cargo")
+    home = cargo_home()
     path = home / ("config" if (home / "config").is_file() else "config.toml")
     try:
         config = tomllib.loads(path.read_text("utf-8-sig")) if path.is_file() else {}
@@ -95,7 +120,7 @@ def of_maven() -> list[str]:
     The list is empty if Maven is not installed. Raises UnusableSettings if its settings are
     unreadable.
     """
-    if not (program := shutil.which("mvn")):
+    if not (program := find_installer("mvn")):
         return []
     installed = Path(program).resolve().parent.parent
     mirrors: list[tuple[set[str], str]] = []
@@ -127,7 +152,7 @@ def _mirrors(path: Path) -> list[tuple[set[str], str]]:
 
 def _output(folder: Path, program: str, *argv: str) -> str:
     """Return an installer's stdout, or an empty string if it is missing or fails."""
-    if path := shutil.which(program):
+    if path := find_installer(program):
         with suppress(CommandFailed):
             wide = {"COLUMNS": "4000"}  # stop pip from wrapping long URLs
             done = run_installer(

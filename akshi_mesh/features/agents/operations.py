@@ -239,7 +239,8 @@ class NativeStart:
     """How to start a native agent. If `a2a_port` is set, the agent is an A2A server.
 
     If `workspace`, the absolute path of a git repository, is set, the agent speaks ACP. `unasked`
-    lists the allow rules to add if the agent has labels.
+    lists the allow rules to add if the agent has labels. `read` lists additional paths that an
+    agent with a workspace may read and execute.
     """
 
     command: tuple[str, ...]
@@ -250,6 +251,7 @@ class NativeStart:
     unasked: tuple[str, ...] = ()
     resume: bool = False
     copy_files: tuple[str, ...] = ()
+    read: tuple[str, ...] = ()
 
     @property
     def settings(self) -> dict[str, Any]:
@@ -262,6 +264,7 @@ class NativeStart:
             **given,
             "resume": self.resume,
             "copy_files": self.copy_files,
+            "read": self.read,
             "environment": self.environment,
         }
         return {key: value for key, value in keys.items() if value or key in {"tier", "command"}}

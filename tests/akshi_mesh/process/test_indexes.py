@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 import trio
 
+from akshi_mesh.process import indexes, installer_settings
 from akshi_mesh.process.indexes import find_indexes
 from tests.akshi_mesh.http.world import answer
 from tests.sandbox.runtimes.package_index import package_index
@@ -19,7 +20,11 @@ AGENTS = Path(__file__).parents[3] / ".venv-agents" / "bin"
 
 
 @pytest.fixture(autouse=True)
-def no_settings(monkeypatch: pytest.MonkeyPatch) -> None:
+def no_settings(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    monkeypatch.setattr(installer_settings, "SYSTEM_INSTALLS", ())
+    monkeypatch.setenv("HOME", str(tmp_path))
+    for name in ("CARGO_HOME", "JAVA_HOME"):
+        monkeypatch.delenv(name, raising=False)
     for name in [*os.environ]:
         if name.lower().startswith(("pip_", "uv_", "npm_")) or name.lower().endswith("_proxy"):
             monkeypatch.delenv(name)
@@ -71,18 +76,20 @@ def owner(monkeypatch, tmp_path: Path) -> Path:
     (tmp_path / ".cargo").mkdir()
     (tmp_path / ".m2").mkdir()
     monkeypatch.setattr(sys, "executable", str(tmp_path / "gone"))
-    monkeypatch.delenv("CARGO_HOME", raising=False)
     monkeypatch.setenv("PATH", str(tools))
-    monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setenv("GOPROXY", "https://proxy.golang.org,direct")
     monkeypatch.setenv("GOSUMDB", "sum.golang.org")
     return tmp_path
 
 
-def test_public_indexes_of_cargo_go_and_maven_are_not_asked(owner: Path, monkeypatch) -> None:
-    monkeypatch.delattr(socket, "getaddrinfo")
+@pytest.mark.parametrize(
+    ("address", "prefix"), [("1.2.3.4", "index "), ("10.0.0.8", "private index ")]
+)
+def test_public_indexes_are_resolved_but_not_probed(owner, monkeypatch, address, prefix) -> None:
+    monkeypatch.setattr(socket, "getaddrinfo", lambda *_: [(0, 0, 0, "", (address, 0))])
+    monkeypatch.delattr(indexes, "_fetch")
     found = find_indexes()
-    assert [str(rule).removeprefix("index ") for rule in found.rules] == [
+    assert [str(rule).removeprefix(prefix) for rule in found.rules] == [
         *("index.crates.io", "static.crates.io/crates", "repo.maven.apache.org/maven2"),
         *("proxy.golang.org", "storage.googleapis.com/proxy-golang-org-prod", "sum.golang.org"),
     ]

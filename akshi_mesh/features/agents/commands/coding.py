@@ -28,6 +28,7 @@ from akshi_mesh.features.agents.rights import read_allowed, refuse_program_folde
 from akshi_mesh.presentation.escape import escape_text
 from akshi_mesh.process.indexes import WAY_OUT, Indexes, find_indexes
 from akshi_mesh.process.installer import run_installer
+from akshi_mesh.process.toolchains import toolchain_environment
 from identity.trust import Capability
 from sandbox.runtimes.native.copied_files import why_not_copyable
 from sandbox.runtimes.native.folder import ProgramFolder
@@ -77,8 +78,7 @@ def write_coding_agent(
         if indexes.rules:
             hosts = allowed.get(Capability.HTTP_FETCH, ())
             allowed[Capability.HTTP_FETCH] = (*hosts, *map(str, indexes.rules))
-            environment = start.environment | indexes.environment
-            start = replace(start, environment=environment, unasked=tuple(indexes.scopes))
+            start = _with_indexes(start, folder, indexes)
         choices = replace(choices, budget=choices.budget or asked_budget(session))
         choices = replace(choices, allow=(*choices.allow, Capability.INFERENCE))
         done = write_allowed(session, choices, folder, allowed, cid=cid, native=start)
@@ -244,19 +244,36 @@ def _routes(session: Session, model: str | None) -> list[str]:
     return names
 
 
+def _with_indexes(start: NativeStart, folder: Path, indexes: Indexes) -> NativeStart:
+    """Return `start` with the settings for the package indexes and their toolchains."""
+    program = Path(ProgramFolder(folder).program(start.command[0]))
+    toolchains = toolchain_environment(indexes.toolchains, program)
+    return replace(
+        start,
+        environment=start.environment | indexes.environment | toolchains,
+        read=tuple(path for toolchain in indexes.toolchains for path in toolchain.read),
+        unasked=tuple(indexes.scopes),
+    )
+
+
 def _agreed_indexes(is_wanted: bool | None) -> Indexes:
     """Detect the user's package indexes, and return them if the user allows the agent access."""
     if is_wanted is False:
         return Indexes()
     with output.progress("detecting your package indexes"):
         found = find_indexes()
-    for note in found.notes:
+    for note in (*found.notes, *found.toolchain_notes):
         output.note(escape_text(note))
     if not found.rules:
         return found
     output.note("your package managers use these indexes:")
     for rule in found.rules:
         output.note(escape_text(f"  {rule}"))
+    for toolchain in found.toolchains:
+        reads = f", and read {', '.join(toolchain.read)}" if toolchain.read else ""
+        output.note(
+            escape_text(f"with these indexes, the agent can run {toolchain.program}{reads}")
+        )
     output.note(WAY_OUT)
     if is_wanted is None and not sys.stdin.isatty():
         output.note("the agent cannot install packages; to allow that, add it with --indexes")

@@ -11,6 +11,7 @@ from akshi_mesh.features.agents import recipes
 from akshi_mesh.features.agents.commands import coding as command
 from akshi_mesh.process import npm
 from akshi_mesh.process.indexes import Indexes
+from akshi_mesh.process.toolchains import HostToolchain
 from sandbox.rules.endpoint import EndpointRule
 from sandbox.runtimes.native import workspace_jail
 from sandbox.runtimes.obstacles import Obstacle
@@ -77,6 +78,19 @@ def test_another_agent_is_tried_and_gets_the_indexes_that_its_owner_takes(node, 
     assert agent["endpoints"]["allowed"] == ["index index.example/simple"]
     assert agent["environment"] == {"PIP_INDEX_URL": "https://index.example/simple"}
     assert "GET https://index.example" in agent["labels"]["allow"]
+
+
+@pytest.mark.parametrize("flags", [("--indexes",), ()])
+def test_toolchains_are_exposed_only_with_consent(node, at, flags):
+    root = at / "empty"
+    command.find_indexes().toolchains.append(HostToolchain(root / "bin/go", (root,)))
+    assert f"and read {root}" in node.must(*adding("./agent dies", "--no-trial", *flags)).err
+    (agent,) = agents_of(node)
+    if flags:
+        assert agent["read"] == [str(root)]
+        assert agent["environment"]["PATH"].startswith(f"{at}/program:{root}/bin:")
+    else:
+        assert not agent.keys() & {"read", "environment"}
 
 
 def test_a_script_gets_no_index_unasked(node):
