@@ -24,6 +24,7 @@ from sandbox.jail.policy import SYSTEM, JailPolicy
 from sandbox.kernel import landlock, libc
 from sandbox.runtimes import obstacles
 from sandbox.runtimes.memfile import Memfile
+from sandbox.runtimes.native.elf import loader_of
 
 Level = Literal["full", "no-namespaces"]
 
@@ -183,6 +184,8 @@ async def running(
         finally:
             os.close(status)
         if why is not None:
+            if cause := await trio.to_thread.run_sync(_loader_problem, policy):
+                why = f"{cause} ({why})"
             raise ProgramNotStarted(policy.argv[0], why=why)
         yield program
     finally:
@@ -271,6 +274,27 @@ async def _read_status(descriptor: int) -> str | None:
                 return text[:300] or None
             received += piece
     return f"the launcher did not finish within {START_S_MAX:g} s"
+
+
+def _loader_problem(policy: JailPolicy) -> str | None:
+    """Return why the jail cannot run the dynamic loader of the policy's program, or None.
+
+    The kernel reports this as if the program itself were missing. The loader is not granted
+    automatically: the program's author chooses its path, and it needs the libraries around it.
+    """
+    program = Path(policy.argv[0])
+    binary = next(filter(_is_binary, (program, *_interpreter(program))), None)
+    loader = loader_of(str(binary)) if binary else None
+    if loader is None:
+        return None
+    real = Path(os.path.realpath(Path(policy.cwd, loader)))
+    executable = (os.path.realpath(path) for path in (*SYSTEM, *policy.run))
+    if any(map(real.is_relative_to, executable)) and os.access(real, os.X_OK):
+        return None
+    return (
+        f"its dynamic loader {loader[:200]!r} is not available in the jail; use a static build, "
+        "or one that is linked against this system's /lib"
+    )
 
 
 def files_of(program: str) -> tuple[str, ...]:
