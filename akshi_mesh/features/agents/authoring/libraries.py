@@ -21,7 +21,7 @@ import shutil
 import sys
 import tempfile
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from importlib import import_module
@@ -31,6 +31,7 @@ from typing import Any, Final
 import click
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
+from packaging.version import Version
 
 from akshi_mesh.cli import output
 from akshi_mesh.errors import UsageError
@@ -42,6 +43,7 @@ from akshi_mesh.features.agents.authoring.requirements import (
     WantedLibrary,
     read_requirements,
     read_text,
+    required_python,
 )
 from akshi_mesh.features.agents.limits import NEW_MEMORY_MB
 from akshi_mesh.presentation.escape import escape_text
@@ -71,6 +73,10 @@ _REMOVED: Final = """aifc asynchat asyncore audioop cgi cgitb chunk crypt distut
     lib2to3 mailcap msilib nis nntplib ossaudiodev pipes smtpd sndhdr spwd sunau
     telnetlib uu xdrlib"""
 _STANDARD: Final = sys.stdlib_module_names - {*_REMOVED.split()} | {"annotationlib", "compression"}
+
+
+class _WheelNotLocked(UsageError):
+    """The project's lock file does not have the hash of a wheel that pip chose."""
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -114,7 +120,9 @@ def install_libraries(source: Path) -> None:
     if not locked.startswith(made_for):
         if locked and not locked.startswith(_LOCK_HEADER):
             raise UsageError(f"refusing to overwrite {lock}, which was not created by akshi-node")
-        libraries = resolve(wanted)
+        with _checking_python(folder, RUNTIME):
+            libraries = resolve(wanted)
+        _warn_of_old_versions(wanted, libraries)
         if wanted.lock.file:
             output.note(f"using the versions pinned in {wanted.lock.file}")
         _confirm_install(libraries)
@@ -159,17 +167,62 @@ def make_environment(folder: Path, requirements: Requirements) -> None:
         venv_python = environment / "bin" / "python3"
         tell_version = "import platform; print(platform.python_version())"
         version = run_python("python", str(venv_python), "-I", "-c", tell_version)
-        wanted = requirements.on_python(version.stdout.strip().rstrip("+"))
+        python_version = version.stdout.strip().rstrip("+")
+        wanted = requirements.on_python(python_version)
         pinned = f", as pinned in {wanted.lock.file}," if wanted.lock.file else ""
         named = ", ".join(map(str, wanted.wanted)) or "nothing"
         output.note(escape_text(f"installing {named}{pinned} into {environment}"))
-        _check_against_lock(wanted, _install(wanted, into=environment, python=venv_python))
+        with _checking_python(folder, python_version):
+            _check_against_lock(wanted, _install(wanted, into=environment, python=venv_python))
         if (folder / "src").is_dir():  # emulate `pip install -e .`, which would run project code
             for libraries in environment.glob("lib/*/site-packages"):
                 (libraries / "project.pth").write_text("../../../../src\n")
     except BaseException:
         shutil.rmtree(environment, ignore_errors=True)
         raise
+
+
+@contextmanager
+def _checking_python(folder: Path, version: str) -> Iterator[None]:
+    """Report if the project in `folder` does not support Python `version`.
+
+    Many projects run on more versions than they declare, so this is only a warning unless the
+    installation in the block fails. The version is then the likely cause: a lock file, for example,
+    has no hashes for the wheels of unsupported versions.
+    """
+    supported = required_python(folder)
+    if not supported or supported.contains(version, prereleases=True):
+        yield
+        return
+    needed = str(supported)
+    if len(supported) == 1 and needed.startswith(">="):
+        needed = f"{needed.removeprefix('>=')} or newer"
+    mismatch = escape_text(f"this project needs Python {needed}, but the agent gets {version}")
+    hint = f"if you trust the project, run `uv sync` in {folder}, then add it with --tier 2"
+    try:
+        yield
+    except UsageError as failure:
+        detail = "" if isinstance(failure, _WheelNotLocked) else f": {failure}"
+        raise UsageError(f"{mismatch}{detail}", hint=hint) from failure
+    output.note(mismatch)
+
+
+def _warn_of_old_versions(requirements: Requirements, chosen: Sequence[Library]) -> None:
+    """Warn about each library that was held back because its newer releases have native code."""
+    if requirements.lock.file or any(library.is_native for library in chosen):
+        return  # the versions are pinned, or native wheels were already considered
+    try:
+        unrestricted = _install(requirements.on_python(RUNTIME), *_ANY)
+    except UsageError:  # `chosen` can be installed regardless
+        return
+    versions = {canonicalize_name(library.name): library.version for library in unrestricted}
+    for library in chosen:
+        newest = versions.get(canonicalize_name(library.name), library.version)
+        if Version(newest) > Version(library.version):
+            output.note(
+                f"using the older {library}, because version {newest} needs native code; for "
+                "that version, run the agent as a native program (--tier 2)"
+            )
 
 
 def _confirm_install(libraries: Sequence[Library]) -> None:
@@ -223,7 +276,7 @@ def _check_against_lock(wanted: Requirements, found: Iterable[Library]) -> None:
                 f"{file}: {library.name} does not come from a package index; {BY_HAND}"
             )
         if pin is not None and pin.digests and library.digest not in pin.digests:
-            raise UsageError(
+            raise _WheelNotLocked(
                 f"the wheel of {library} has a hash that is not in {file}; if you trust the "
                 "index, regenerate the lock file"
             )

@@ -12,7 +12,7 @@ the project's author run code outside the jail or choose where this machine conn
 import json
 import os
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from importlib import import_module
@@ -23,12 +23,14 @@ from typing import Any, Final
 from packaging.markers import Marker
 from packaging.pylock import PylockValidationError
 from packaging.requirements import Requirement
+from packaging.specifiers import InvalidSpecifier, SpecifierSet
 from packaging.utils import canonicalize_name
 from packaging.version import Version
 
 from akshi_mesh.config.toml_text import toml_values
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents.authoring import locks
+from sandbox.errors import InvalidAgent
 from sandbox.runtimes.files import read_file
 from sandbox.runtimes.python.source import SOURCE_BYTES_MAX
 
@@ -126,6 +128,15 @@ def read_requirements(folder: Path, main: Path | None = None) -> Requirements:
                 _add_lock(found, read_lock(settings(folder, file)))
             break
     return found
+
+
+def required_python(folder: Path) -> SpecifierSet:
+    """Return the Python versions that a project supports: all, unless it validly declares some."""
+    for file, keys in ((PYPROJECT, ("project",)), ("uv.lock", ()), (locks.PYLOCK, ())):
+        with suppress(UsageError, InvalidAgent, OSError, InvalidSpecifier):
+            if declared := table(settings(folder, file), *keys).get("requires-python"):
+                return SpecifierSet(str(declared))
+    return SpecifierSet()
 
 
 def script_requirements(script: Path) -> Requirements:

@@ -312,3 +312,26 @@ def test_an_index_needs_to_name_no_sha256(agent, index_with_md5):
     assert (agent.with_name(LIBRARIES) / "quick.py").read_text() == "two = 2\n"
     make_environment(agent.parent, wanted)
     assert list(agent.parent.glob(".venv/lib/*/site-packages/quick.py"))
+
+
+def test_an_unsupported_python_is_only_an_error_if_installation_fails(agent, capsys):
+    folder = agent.parent
+    (folder / "pyproject.toml").write_text("project.requires-python = '>=3.99'")
+    (folder / "uv.lock").write_text(
+        "[[package]]\nname='plain'\nversion='1.0'\nsource.registry='x'\nwheels=[{hash='sha256:0'}]"
+    )
+    with pytest.raises(UsageError, match=r"needs Python 3\.99 or newer") as failure:
+        make_environment(folder, listed(folder, "plain"))
+    assert "hash" not in str(failure.value)
+    assert "uv sync" in failure.value.hint
+    (folder / "uv.lock").unlink()
+    make_environment(folder, listed(folder, "plain"))
+    assert "needs Python 3.99" in capsys.readouterr().err
+
+
+def test_falling_back_to_an_old_pure_python_release_is_reported(agent, capsys, monkeypatch):
+    monkeypatch.setattr(f"{resolve.__module__}.try_imports", lambda *_: [])
+    write_wheel(agent.parents[1] / "wheels", "plain", NATIVE, {"plain.py": ""}, version="2.0")
+    listed(agent.parent, "plain")
+    install_libraries(agent)
+    assert "older plain 1.0, because version 2.0" in capsys.readouterr().err
