@@ -8,7 +8,7 @@ import shutil
 import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final, get_args, get_type_hints
 
@@ -35,6 +35,7 @@ from akshi_mesh.features.agents.commands.allow import (
     config_path,
     note_missing_model,
 )
+from akshi_mesh.features.agents.commands.env_files import environment_from
 from akshi_mesh.features.agents.operations import InstalledAgent, NativeStart
 from akshi_mesh.features.agents.rights import (
     COMPILED,
@@ -99,6 +100,7 @@ class Choices:
     has_indexes: bool | None = None
     resumes: bool = False
     copy_files: Sequence[str] = ()
+    env_files: Sequence[str] = ()
     accepts_recipe: bool = False
     defaults: Defaults | None = None
 
@@ -154,6 +156,7 @@ def write_program(session: Session, project: NativeProject, choices: Choices) ->
     folder = project.folder
     allowed = read_allowed(choices.allow)
     tier = _confirm_tier(session, project, choices.tier)
+    environment = environment_from(folder, choices.env_files)
     with ExitStack() as undo:
         if project.requirements.wanted:
             make_environment(folder, project.requirements)
@@ -162,10 +165,11 @@ def write_program(session: Session, project: NativeProject, choices: Choices) ->
             undo.callback(shutil.rmtree, folder / ENVIRONMENT, ignore_errors=True)
             warn_of_outside_files(folder, project.command)  # a wheel can replace the program
         cid = ProgramFolder(folder).cid(project.command)
-        tried = _test_run(session, project, choices, {"tier": tier, "command": project.command})
+        native = NativeStart(tuple(project.command), tier, environment=environment)
+        tried = _test_run(session, project, choices, native.settings)
         port = _a2a_port(project, choices, tried.port)
         allowed = _asked(folder, project.uses(), allowed, choices.name)
-        native = NativeStart(tuple(project.command), tier, port)
+        native = replace(native, a2a_port=port)
         done = write_allowed(session, choices, folder, allowed, cid=cid, native=native)
         undo.pop_all()
     overlaps = project.calls_serve() if tried.overlaps is None else tried.overlaps

@@ -74,6 +74,14 @@ CopyFileOption = Annotated[
         help="Copy this git-ignored file, such as .env, into a coding agent's clones. Repeatable.",
     ),
 ]
+CopyEnvOption = Annotated[
+    list[str] | None,
+    Option(
+        "--copy-env",
+        metavar="FILE",
+        help="Give a native agent the non-secret variables in its FILE, such as .env. Repeatable.",
+    ),
+]
 AcceptRecipeOption = Annotated[
     bool, Option("--accept-recipe", help="Install from a recipe file without a prompt.")
 ]
@@ -189,6 +197,7 @@ def add(
     indexes: IndexesOption = None,
     resume: ResumeOption = None,
     copy_file: CopyFileOption = None,
+    copy_env: CopyEnvOption = None,
     accept_recipe: AcceptRecipeOption = False,
     defaults: DefaultsOption = None,
 ) -> None:
@@ -222,9 +231,11 @@ def add(
         choices = for_assistant("" if is_other else file, choices, instructions, model, python)
     choices = replace(choices, signer=signer, takes_settings=settings, has_indexes=indexes)
     choices = replace(choices, copy_files=copy_file or (), accepts_recipe=accept_recipe)
+    choices = replace(choices, env_files=copy_env or ())
     if workspace is not None:
         from akshi_mesh.features.agents.commands.coding import missing_packages, write_coding_agent
 
+        _refuse_copy_env(choices)
         choices = replace(choices, model=model, resumes=interactive if resume is None else resume)
         done = write_coding_agent(session, file, choices, workspace=workspace, command=command)
         missing = " and ".join(missing_packages(file, command))
@@ -245,6 +256,15 @@ def _check_options(a2a_port: int | None, resume: bool | None, workspace: object)
         )
 
 
+def _refuse_copy_env(choices: "Choices") -> None:
+    from akshi_mesh.errors import UsageError
+
+    if choices.env_files:
+        raise UsageError(
+            "--copy-env only applies to a native agent (--tier 2); a coding agent takes --copy-file"
+        )
+
+
 def _add_other(
     session: Session, file: str, choices: "Choices", command: str | None
 ) -> operations.InstalledAgent:
@@ -258,6 +278,7 @@ def _add_other(
         raise UsageError("--copy-file and --accept-recipe only apply with --workspace")
     if choices.signer is None and not packages.is_package(file):
         return _add_source(session, file, choices, command)
+    _refuse_copy_env(choices)
     if command is not None or choices.a2a_port or choices.tier not in (None, 1):
         raise UsageError("a package runs in tier 1; omit --tier, --command and --a2a-port")
     with packages.uploaded(session, file) as upload:
@@ -301,6 +322,7 @@ def _add_source(
     from akshi_mesh.features.agents.commands.builtin import is_builtin, write_builtin
 
     if command is None and is_builtin(file, choices):
+        _refuse_copy_env(choices)
         return write_builtin(session, file, choices)
     source = Path(placed(str(Path(file)), base=Path.cwd()))
     is_recipe_file = command is None and recipes.is_file_name(file)
@@ -318,6 +340,7 @@ def _add_source(
     session.call(operations.name_for, directory, name=name, inherit=choices.inherits, once=True)
     if project:
         return write_program(session, project, replace(choices, name=name))
+    _refuse_copy_env(choices)
     return write_agent(session, source, replace(choices, name=name))
 
 

@@ -131,3 +131,15 @@ def test_one_line_says_that_tasks_will_overlap(add, arguments, options, overlaps
     (added,), said = add(f"from akshi_agent import serve\nserve({arguments})", *TIER_2, *options)
     assert said.count("tasks run concurrently") == overlaps
     assert added.get("defaults") == ("0.1" if "--defaults" in options else None)
+
+
+@needs_jail
+def test_copied_env_settings_reach_the_test_run_and_the_configuration(add, tmp_path):
+    write(tmp_path / "clerk", {".env": "DRY_RUN=true\nMY_TOKEN=abc\n"})
+    program = "import os\nif 'DRY_RUN' not in os.environ or open('.env').read(): import absent"
+    added, printed = add(program, *TIER_2)
+    assert not added
+    assert "--copy-env" in printed
+    assert "only applies to a native" in add(program, "--tier", "1", "--copy-env", ".env")[1]
+    (agent,), _ = add(program, *TIER_2, "--copy-env", ".env")
+    assert agent["environment"] == {"DRY_RUN": "true"}
