@@ -45,6 +45,7 @@ def register(app: click.Group) -> None:
     operation_command(app, operations.list_, output.table_of(_row, empty=empty))
     command(app, "add")(add)
     command(app, "give")(give)
+    command(app, "reinstall")(reinstall)
     command(app, "remove")(remove)
     command(app, "reads")(reads)
     command(app, "show")(show)
@@ -144,6 +145,25 @@ def give(
     from akshi_mesh.features.mcp.adding import terminal
 
     terminal.give(session, *_split(server), agent)
+
+
+def reinstall(
+    session: Session,
+    server: ServerName,
+    *,
+    python: Annotated[
+        str | None, Option(metavar="VERSION", help="The Python to use. Defaults to the node's.")
+    ] = None,
+) -> None:
+    """Repair a PyPI server after a Python upgrade.
+
+    The server keeps its version, permissions, secrets, data and approved tools.
+
+    Example: akshi-node mcp reinstall coder/git
+    """
+    from akshi_mesh.features.mcp.adding import terminal
+
+    terminal.reinstall(session, *_split(server), python)
 
 
 def remove(session: Session, server: ServerName) -> None:

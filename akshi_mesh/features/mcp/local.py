@@ -76,7 +76,9 @@ def policy_of(
     )
 
 
-def why_not_startable(spec: McpServerSpec, environ: Mapping[str, str]) -> str | None:
+def why_not_startable(
+    spec: McpServerSpec, environ: Mapping[str, str], agent: str = "AGENT"
+) -> str | None:
     """Return a known reason why the local server `spec` cannot start, or None."""
     if not spec.argv:
         return None
@@ -86,8 +88,29 @@ def why_not_startable(spec: McpServerSpec, environ: Mapping[str, str]) -> str | 
         return f"{missing[0]} is not set in the node's environment"
     if "/" not in spec.argv[0] and find_program(spec.argv[0], environ) is None:
         return f"no program {spec.argv[0]} in the node's PATH; install it, or use its absolute path"
+    if _has_lost_python(spec.argv[0]):
+        repair = f"akshi-node mcp reinstall {agent}/{spec.name}"
+        return f"the Python that it was installed with was removed or upgraded; run: {repair}"
     paths = (*(word for word in spec.argv[:1] if "/" in word), *spec.read, *spec.write)
     return next((f"{path} does not exist" for path in paths if not os.path.exists(path)), None)  # noqa: PTH110 - never raises
+
+
+def installed_environment(program: str) -> Path | None:
+    """Return the virtual environment that contains `program`, if `mcp add` created it."""
+    folder = Path(os.path.normpath(program)).parent.parent
+    is_ours = folder.match("akshi-mcp/packages/*")
+    return folder if is_ours and os.access(folder / "pyvenv.cfg", os.R_OK) else None
+
+
+def _has_lost_python(program: str) -> bool:
+    """Return whether `program` is an installed server's Python, and is gone or another version."""
+    folder = installed_environment(program)
+    if folder is None or Path(program).name != "python":
+        return False
+    if not os.access(program, os.F_OK):
+        return True
+    version = re.match(r"python3\.\d+", Path(os.path.realpath(program)).name)
+    return version is not None and not any(folder.glob(f"lib/{version[0]}*"))
 
 
 def variables_from_vault(

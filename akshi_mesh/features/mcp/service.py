@@ -239,7 +239,7 @@ class McpService:
         if server.session is not None:
             return server.error or ""
         cause = cause_in(server.said) if server.error else ""
-        error = why_not_startable(server.spec, self._environ) or server.error or ""
+        error = why_not_startable(server.spec, self._environ, server.agent) or server.error or ""
         if not cause:
             return error
         return f"{error}: {self._failure_line(server, ToolRefused(cause))}"

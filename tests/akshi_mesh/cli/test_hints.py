@@ -385,6 +385,8 @@ ELSEWHERE = {  # tests that type it, as it is printed
     "secrets set broker --agent broker --endpoint X": "tests/promises/test_broker.py",
     "agents add FILE.py": "tests/akshi_mesh/features/agents/test_add.py",
     "mcp add X --agent AGENT --replace -- X …": "tests/akshi_mesh/features/mcp/test_adding.py",
+    "mcp add X --agent X --replace X": "tests/akshi_mesh/features/mcp/test_adding.py",
+    "mcp reinstall X/X": "tests/akshi_mesh/features/mcp/test_reinstall.py",
     "mcp reads X/X": "tests/akshi_mesh/features/mcp/test_adding.py",
     "mcp install PROGRAM": "tests/akshi_mesh/gateways/test_mcp.py",
     "mcp login X/X": "tests/akshi_mesh/features/mcp/test_login.py",

@@ -7,16 +7,18 @@ while the environment is empty. The package's code therefore first runs in the j
 import json
 import os
 import re
+import shutil
 import sys
 from collections.abc import Callable, Mapping
-from importlib.metadata import distributions
+from importlib.metadata import Distribution, distributions
 from pathlib import Path
 from typing import Any, Final
+from urllib.parse import unquote
 
 from packaging.requirements import InvalidRequirement, Requirement
 from packaging.utils import canonicalize_name
 
-from akshi_mesh.errors import UsageError
+from akshi_mesh.errors import CommandFailed, UsageError
 from akshi_mesh.features.mcp.adding.recipe import Package
 from akshi_mesh.process import npm
 from akshi_mesh.process.installer import open_to_all, output_of
@@ -39,6 +41,57 @@ def install(package: Package, folder: Path, note: Callable[[str], None]) -> tupl
     argv = _from_npm(package, folder, note) if is_npm else _from_pypi(package, folder)
     open_to_all(folder)
     return argv
+
+
+def reinstall(program: Path, folder: Path, python: str | None, note: Callable[[str], None]) -> None:
+    """Install the packages of the virtual environment that contains `program` into `folder`.
+
+    The server keeps its version, and so do its dependencies if they have wheels for `python`.
+    Raises the same errors as `install`.
+    """
+    exact = []
+    relaxed = []
+    for found in _distributions(program.parent.parent):
+        # The index may have an unrelated package with the same name as a local wheel.
+        wheel = _local_wheel(found)
+        pin = wheel or f"{found.name}=={found.version}"
+        is_server = f"/bin/{program.name}," in (found.read_text("RECORD") or "")
+        exact.append(pin)
+        relaxed.append(pin if wheel or is_server else found.name)
+    if not exact:
+        raise UsageError("the server's packages were deleted; add it again with --replace")
+    try:
+        install(Package("pypi", tuple(exact), program.name, (), python), folder, note)
+    except CommandFailed:
+        shutil.rmtree(folder)
+        folder.mkdir()
+        install(Package("pypi", tuple(relaxed), program.name, (), python), folder, note)
+        note("the server's dependencies were updated, because the old versions failed to install")
+
+
+def _distributions(environment: Path) -> list[Distribution]:
+    return list(distributions(path=list(map(str, environment.glob("lib/*/site-packages")))))
+
+
+def _local_wheel(installed: Distribution) -> str | None:
+    """Return the wheel that a package was installed from (PEP 610), or None for an index.
+
+    Raises:
+        UsageError: the wheel is no longer available.
+    """
+    origin = installed.read_text("direct_url.json")
+    if origin is None:
+        return None
+    try:
+        wheel = _file(unquote(json.loads(origin)["url"]).removeprefix("file://"), ".whl")
+    except (ValueError, LookupError, TypeError, AttributeError):
+        wheel = None
+    if wheel is None:
+        raise UsageError(
+            f"could not find the wheel that {installed.name} was installed from; add the server "
+            "again with --replace"
+        )
+    return wheel
 
 
 def _from_npm(package: Package, folder: Path, note: Callable[[str], None]) -> tuple[str, ...]:
@@ -82,11 +135,15 @@ def _from_pypi(package: Package, folder: Path) -> tuple[str, ...]:
     output_of([uv, "venv", "-q", "--no-project", "--python", python, str(folder)], folder, settings)
     only_wheels = ("--no-build", "--python", str(folder))
     output_of([uv, "pip", "install", "-q", *only_wheels, "--", *wanted], folder, settings)
+    # If Node.js is present, readabilipy (used by mcp-server-fetch) runs `npm install` in its own
+    # directory, which is read-only in the jail. Without this file, it uses its Python extractor.
+    for manifest in folder.glob("lib/*/site-packages/readabilipy/javascript/package.json"):
+        manifest.unlink()
     first = wanted[0]
     name = Path(first).name.partition("-")[0] if first.startswith("/") else Requirement(first).name
     programs = {
         point.name: folder / "bin" / point.name
-        for found in distributions(path=list(map(str, folder.glob("lib/*/site-packages"))))
+        for found in _distributions(folder)
         if package.command or canonicalize_name(found.name) == canonicalize_name(name)
         for point in found.entry_points.select(group="console_scripts")
     }

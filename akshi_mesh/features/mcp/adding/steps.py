@@ -25,9 +25,11 @@ from akshi_mesh.config.toml_text import KeyPath
 from akshi_mesh.errors import OperatorError, UsageError
 from akshi_mesh.features.mcp import operations
 from akshi_mesh.features.mcp.adding import packages, permissions
+from akshi_mesh.features.mcp.adding.browsers import warn_of_browser
 from akshi_mesh.features.mcp.adding.git_author import author_variables, is_git_server
 from akshi_mesh.features.mcp.adding.recipe import Package, Recipe, package_of
 from akshi_mesh.features.mcp.adding.trial import LoginRequired, NotStarted, try_program
+from akshi_mesh.features.mcp.local import installed_environment
 from akshi_mesh.features.mcp.operations import AddedServer, TrialHeader
 from akshi_mesh.features.mcp.setup import Dialog, ServerSetup
 from akshi_mesh.features.secrets import operations as secret_operations
@@ -100,6 +102,8 @@ def add(setup: ServerSetup, new: NewServer, read_recipe: Callable[[], Recipe]) -
         _clean_up(setup, agent, old, kept=[binding.name for binding in entry.secrets])
     infos = setup.call(operations.pin, agent, new.name, tools or [], reads=reading)
     setup.reload()
+    if recipe.argv:
+        warn_of_browser(recipe.argv, agent, new.name, setup.dialog)
     notes = tuple(setup.dialog.notes)
     return AddedServer(agent, new.name, str(edit.path), infos, tools is not None, notes)
 
@@ -133,6 +137,31 @@ def give(setup: ServerSetup, agent: str, name: str, other: str) -> None:
     reads = [info.tool for info in infos if info.reads]
     setup.call(operations.pin, other, name, definitions, reads=reads)
     setup.reload()
+
+
+def reinstall(setup: ServerSetup, agent: str, name: str, python: str | None) -> None:
+    """Rebuild a PyPI server's virtual environment. Of its settings, only `argv` changes."""
+    edit = ConfigEdit(setup.config_path)
+    edit.check()
+    argv = edit.get((*_known_key_path(edit, agent, name), "argv"), [])
+    old = installed_environment(argv[0]) if argv else None
+    if old is None:
+        raise UsageError(
+            f"{agent}/{name} has no PyPI package that `mcp add` installed; add the server again "
+            "with --replace"
+        )
+    # The command starts with either the program, or Python and then the program.
+    programs = [Path(word) for word in argv[:2] if Path(word).is_relative_to(old)]
+    with ExitStack() as undo:
+        folder = _new_package_folder(name, undo)
+        with setup.dialog.progress(f"reinstalling {name}"):
+            packages.reinstall(programs[-1], folder, python, setup.dialog.note)
+        with changing(setup.config_path) as edit:
+            moved = [word.replace(str(old), str(folder)) for word in argv]
+            edit.set((*_known_key_path(edit, agent, name), "argv"), moved)
+        undo.pop_all()
+    setup.reload()
+    _delete_package(setup, argv)
 
 
 def remove(setup: ServerSetup, agent: str, name: str) -> Path | None:
@@ -340,11 +369,16 @@ class _Entry:
         return name
 
     def _install(self, package: Package) -> tuple[str, ...]:
-        above = _make_directory(servers_folder() / "packages", self._undo)
-        folder = Path(tempfile.mkdtemp(prefix=f"{self._new.name}-", dir=above))
-        self._undo.callback(shutil.rmtree, folder, ignore_errors=True)
+        folder = _new_package_folder(self._new.name, self._undo)
         with self._dialog.progress(f"installing {', '.join(package.wanted)}"):
             return packages.install(package, folder, self._dialog.note)
+
+
+def _new_package_folder(name: str, undo: ExitStack) -> Path:
+    above = _make_directory(servers_folder() / "packages", undo)
+    folder = Path(tempfile.mkdtemp(prefix=f"{name}-", dir=above))
+    undo.callback(shutil.rmtree, folder, ignore_errors=True)
+    return folder
 
 
 def _make_directory(folder: Path, undo: ExitStack) -> Path:
@@ -504,18 +538,24 @@ def _clean_up(
     """Delete the package and secrets of a server that was removed or replaced."""
     if not old:
         return
-    installed = servers_folder() / "packages"
+    _delete_package(setup, old.get("argv", ()))
     text = setup.config_path.read_text("utf-8")
-    for word in map(Path, old.get("argv", ())[:2]):
-        if word.parent.is_relative_to(installed) and word.parent != installed:
-            folder = word.relative_to(installed).parts[0]
-            if folder != ".." and folder not in text:  # another server may share the package
-                shutil.rmtree(installed / folder, ignore_errors=True)
     prefix = _secret_prefix(agent, old["name"])
     with suppress(OperatorError):  # the secrets remain if the vault is locked
         for name in {info.name for info in setup.call(secret_operations.list_)} - {*kept}:
             if f"{name}.".startswith(prefix) and name not in text:  # includes `mcp login` tokens
                 setup.call(secret_operations.remove, name)
+
+
+def _delete_package(setup: ServerSetup, argv: Sequence[str]) -> None:
+    """Delete the installed package that `argv` starts, unless a configured server still uses it."""
+    installed = servers_folder() / "packages"
+    text = setup.config_path.read_text("utf-8")
+    for word in map(Path, argv[:2]):
+        if word.parent.is_relative_to(installed) and word.parent != installed:
+            folder = word.relative_to(installed).parts[0]
+            if folder != ".." and folder not in text:
+                shutil.rmtree(installed / folder, ignore_errors=True)
 
 
 def _secret_prefix(agent: str, server: str) -> str:

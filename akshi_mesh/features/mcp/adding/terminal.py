@@ -1,4 +1,4 @@
-"""`mcp add`, `give`, `remove` and `reads`: drive `steps.py` from a terminal."""
+"""`mcp add`, `give`, `reinstall`, `remove` and `reads`: drive `steps.py` from a terminal."""
 
 import json
 import os
@@ -68,6 +68,11 @@ def _add_assistant(session: Session) -> None:
 def give(session: Session, agent: str, name: str, other: str) -> None:
     steps.give(_setup(session), agent, name, other)
     session.answer({"agent": other, "server": name}, text=f"{other}/{name} was added")
+
+
+def reinstall(session: Session, agent: str, name: str, python: str | None) -> None:
+    steps.reinstall(_setup(session), agent, name, python)
+    session.answer({"agent": agent, "server": name}, text=f"{agent}/{name} was reinstalled")
 
 
 def remove(session: Session, agent: str, name: str) -> None:
