@@ -133,7 +133,9 @@ def node(server):
 
 
 def ask(node, agent, text, *options):
-    return node.must("task", "send", f"self/{agent}", text, "--wait", "300", *options).out.strip()
+    return node.must(
+        "task", "send", f"self/{agent}", text, "--timeout", "300s", *options
+    ).out.strip()
 
 
 def test_parses_a_6_mb_feed(node, server):
