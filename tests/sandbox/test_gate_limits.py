@@ -87,7 +87,6 @@ def test_a_call_goes_to_no_other_target_without_its_record_and_its_money(steps, 
 def test_reservation_is_released_when_a_fallback_replaces_a_paid_target(fallback):
     preferred = replace(HERE, cost=EUROS)
     is_paid = fallback is PAID
-    exchange = [(Settle(PROMPT, AWAY.fault), None), (Reserve(PROMPT, PAID), None)]
     steps = [
         begun(PROMPT)[0],
         (Begin(durable=True), None),
@@ -95,9 +94,12 @@ def test_reservation_is_released_when_a_fallback_replaces_a_paid_target(fallback
         (Reserve(PROMPT, preferred), None),
         *begun(PROMPT)[-2:],
         (Perform(PROMPT, "small"), AWAY),
+        (Begin(durable=True), None),
+        (Settle(PROMPT, AWAY.fault), None),
+        (Commit(), None),
         (Begin(durable=is_paid), None),
         (ALLOWED, True),
-        *(exchange if is_paid else ()),
+        *([(Reserve(PROMPT, PAID), None)] if is_paid else ()),
         (Commit(), None),
         (Perform(PROMPT, fallback.target), "{}"),
         (Begin(durable=True), None),
