@@ -5,7 +5,7 @@
     async with await node.links.streams.open(peer, "echo") as stream:
         await stream.send_all(b"hello")
 
-Code that needs a socket, such as the HTTP client and server, uses `as_socket` or `splice`.
+To connect a stream to a socket, use `splice`.
 """
 
 import secrets
@@ -21,7 +21,6 @@ from akshi_mesh.transport.streams import frames
 from akshi_mesh.transport.streams.errors import StreamRefused, StreamReset
 from akshi_mesh.transport.streams.frames import StreamFrame
 from akshi_mesh.transport.streams.quota import StreamQuota
-from akshi_mesh.transport.streams.splice import splice
 from akshi_mesh.transport.streams.stream import LinkStream, LinkStreams
 from akshi_mesh.transport.wire import STREAM
 from identity.errors import AkshiError
@@ -112,16 +111,6 @@ class Multiplexer:
         stream = self._add(link, stream_id, request, is_incoming=False)
         link.schedule(stream_id, stream)
         return stream
-
-    def as_socket(self, stream: LinkStream) -> trio.socket.SocketType:
-        """Return a socket that is spliced to `stream` in the background, which then closes it.
-
-        Closing the socket sends EOF; `stream.reset` aborts. A failed stream can look like EOF on
-        this socket, so check `stream.failure`.
-        """
-        ours, theirs = trio.socket.socketpair()
-        self._start(partial(splice, stream, ours))
-        return theirs
 
     def recheck(self) -> None:
         """End the incoming streams that their service no longer permits."""

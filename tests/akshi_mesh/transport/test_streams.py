@@ -276,28 +276,28 @@ async def test_a_relayed_link_becomes_direct_only_after_its_streams(nodes, autoj
     assert alice.links.is_neighbour(bob.pk)
 
 
-async def test_a_stream_works_as_a_socket(nodes):
-    alice, bob, _ = nodes
-    stream = await open_stream(alice, bob, "echo")
-    await assert_echoes(trio.SocketStream(alice.links.streams.as_socket(stream)))
-
-
 @pytest.mark.parametrize("is_complete", [True, False])
-async def test_a_tcp_client_can_tell_a_truncated_response(nodes, nursery, is_complete):
+async def test_a_tcp_client_can_tell_a_truncated_response(
+    nodes, nursery, autojump_clock, is_complete
+):
     alice, bob, _ = nodes
+    response = DATA[: quota.FIRST_WINDOW_BYTES]
 
     async def respond(stream):
-        await stream.send_all(DATA)
+        await stream.send_all(response)
         if not is_complete:
             stream.reset("interrupted")
 
     bob.links.streams.serve("respond", handle=respond, check=allow)
+    stream = await open_stream(alice, bob, "respond")
+    await stream.failed.wait()
+    autojump_clock.autojump_threshold = math.inf  # no timeout may fire during real I/O
     [listener] = await trio.open_tcp_listeners(0, host="127.0.0.1")
     async with listener, await trio.open_tcp_stream(*listener.socket.getsockname()) as client:
         accepted = await listener.accept()
-        nursery.start_soon(splice, await open_stream(alice, bob, "respond"), accepted.socket)
+        nursery.start_soon(splice, stream, accepted.socket)
         if is_complete:
-            assert await read_all(client) == DATA
+            assert await read_all(client) == response
         else:
             with pytest.raises(trio.BrokenResourceError):
                 await read_all(client)
