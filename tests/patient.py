@@ -11,7 +11,7 @@ from akshi_mesh.program.run import lean_imports
 
 END_S = 20.0
 FIRST_MESSAGE_S = 60.0
-# `akshi-node`, which waits long for its own end, and for the first message of a caller.
+# `akshi-node`, which waits long for its own end, and for the first message of a caller or a peer.
 PATIENT = (sys.executable, "-c", "from tests.patient import main; raise SystemExit(main())")
 
 
@@ -27,8 +27,12 @@ def wait_long_for_the_end() -> None:
 
 def main() -> int:
     wait_long_for_the_end()
+    from akshi_mesh.features.inference.remote import wire
     from akshi_mesh.program.main import main as akshi_node
     from akshi_mesh.transport import authenticator
+    from akshi_mesh.transport.streams.multiplexer import Multiplexer
 
     authenticator.INITIATION_S = FIRST_MESSAGE_S
+    wire.GREETING_S = FIRST_MESSAGE_S
+    Multiplexer.open.__kwdefaults__["timeout_s"] = FIRST_MESSAGE_S
     return akshi_node()

@@ -26,6 +26,7 @@ from tests.akshi_mesh.features.forward.world import (
     run_in_jail,
 )
 from tests.akshi_mesh.transport.world import key_of
+from tests.patient import PATIENT
 from tests.promises import world
 from tests.sandbox.runtimes.native_world import needs_jail
 
@@ -38,6 +39,7 @@ def home():
         coding.repository(at / "shop")
         server = world.node(at, "server", coding.coder(at))
         laptop = world.node(at, "laptop")
+        server.process.command = laptop.process.command = PATIENT
         with world.running(server, laptop):
             pair(server.process, laptop.process, server.address)
             run_in_jail(laptop.process, ECHO_SERVER)

@@ -12,12 +12,14 @@ from tests.promises.world import WAIT_S
 
 PORT = 5173
 # The shell returns once the port is open. The server continues in a child process.
+# Like Vite, it binds only the first address of `localhost`, in whichever family that is.
 ECHO_SERVER = f"""python3 -c '
-import os, socketserver
+import os, socket, socketserver
 class Echo(socketserver.BaseRequestHandler):
     def handle(self):
         while data := self.request.recv(65536):
             self.request.sendall(data)
+socketserver.TCPServer.address_family = socket.getaddrinfo("localhost", 0)[0][0]
 socketserver.TCPServer.request_queue_size = 256
 server = socketserver.ThreadingTCPServer(("localhost", {PORT}), Echo)
 if not os.fork():

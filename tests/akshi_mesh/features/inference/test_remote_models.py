@@ -3,7 +3,7 @@
 import json
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from types import SimpleNamespace
 
@@ -16,6 +16,7 @@ from testnet.proxies import running_proxies
 from tests import strict_providers as strict
 from tests.akshi_mesh.features.inference.test_commands import KEY, add, answers_for_official_clients
 from tests.akshi_mesh.gateways.test_models import Served
+from tests.patient import PATIENT
 from tests.promises import world
 
 pytestmark = pytest.mark.slow("processes")
@@ -31,7 +32,7 @@ def answer(task):
         return akshi.inference.prompt("hi").model
     return akshi.Assistant("Help.", tools=[weather], model=task.text).run("Oslo?")
 """
-BUDGET = '[agents.spend]\ndaily = "100.00USD"\n'
+BUDGET = '[agents.spend]\ndaily = "{}"\n'
 # A prompt reserves 0.02 USD for 200 tokens, and costs 0.01 USD for 100.
 PRICES = 'price_in = "0.00USD"\nprice_out = "100.00USD"\nmax_tokens = 200\n'
 COST = "0.01USD"
@@ -73,15 +74,22 @@ def configs(provider_port, asker):
     for name in ("free", "private", "missing", "borrowed"):
         laptop += route(name, 'node = "server"\n', name)
     laptop += route("outdated", 'node = "server"\n', "paid")
-    for name, prices in (("own-free", ""), ("own-paid", PRICES)):
+    # The budget of `own-paid` covers one reservation, so its fallback needs the first one released.
+    for name, prices, daily in (("own-free", "", "100USD"), ("own-paid", PRICES, "0.02USD")):
         laptop += route(name, url + prices)
-        laptop += world.agent(name, asker, capabilities=["inference"]) + BUDGET
+        laptop += world.agent(name, asker, capabilities=["inference"]) + BUDGET.format(daily)
         laptop += f'[agents.route_profile]\nprefer = "paid"\nfallback = "{name}"\n'
     return server, laptop
 
 
 @pytest.fixture(scope="module")
 def nodes():
+    with linked_nodes() as linked:
+        yield linked
+
+
+@contextmanager
+def linked_nodes():
     with ExitStack() as stack:
         provider = stack.enter_context(ThreadingHTTPServer(("127.0.0.1", 0), Provider))
         provider.bodies = []
@@ -93,6 +101,7 @@ def nodes():
         server_config, laptop_config = configs(provider.server_port, directory / "asker.py")
         server = world.node(directory, "server", server_config)
         laptop = world.node(directory, "laptop", laptop_config)
+        server.process.command = laptop.process.command = PATIENT
         proxies = stack.enter_context(running_proxies())
         stack.enter_context(world.running(server))
         stack.callback(laptop.process.stop)
@@ -115,7 +124,7 @@ def mesh(nodes, request):
     name = "".join(filter(str.isalnum, request.node.name))[-40:]
     with ExitStack() as stack:
         client = Served(nodes.laptop, None, stack).client(name, "inference:*", spend="9USD/day")
-        nodes.client = client.with_options(max_retries=0)
+        nodes.client = client.with_options(max_retries=0, timeout=world.WAIT_S)
         yield nodes
     nodes.provider.may_finish.set()
     nodes.proxies.heal("laptop", "server")
@@ -149,7 +158,7 @@ def start_answer(mesh):
     """Return a paid response that has begun to stream."""
     mesh.provider.may_finish.clear()
     stream = ask(mesh, "paid", stream=True)
-    next(stream)
+    next(chunk for chunk in stream if chunk.choices[0].delta.content)
     return stream
 
 
