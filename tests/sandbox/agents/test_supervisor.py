@@ -198,6 +198,17 @@ async def test_workers_of_many_originators_do_not_pile_up(start: ...) -> None:
     assert world.status("echo").workers <= 1 + pool.IDLE_EXTRA + 1
 
 
+async def test_a_pinned_worker_is_not_evicted(start, monkeypatch):
+    world = await start(echo())
+    await world.run("hi", 0, agent="echo", originator=FRIEND)
+    warm = world.supervisor._runners["echo"]._pool._warm
+    pinned = warm[0].worker
+    monkeypatch.setattr(pool, "_is_pinned", lambda worker: worker is pinned)
+    for number in range(1, pool.IDLE_EXTRA + 3):
+        await world.run("hi", number, agent="echo", originator=f"{FRIEND}/{number}")
+    assert warm[0].worker is pinned
+
+
 async def test_tasks_run_in_turn_as_many_at_once_as_there_are_workers(start: ...) -> None:
     world = await start(hostile(workers=2))
     sessions = world.supervisor.agent("hostile").sessions
