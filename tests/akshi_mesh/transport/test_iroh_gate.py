@@ -16,6 +16,7 @@ from akshi_mesh.transport.errors import MalformedAddress, NoAddressAnswers
 from akshi_mesh.transport.iroh_gate import GateVerdict, IrohGate
 from akshi_mesh.transport.iroh_relay import IrohAccess
 from identity.attestation import _agreement
+from identity.device_records import DeviceDeparture, SignedStatement
 from identity.envelope import Author, Kind
 from identity.keys import SignedFormat, SigningKey
 from tests.akshi_mesh.transport.world import key_of, start_virtual, trusting
@@ -109,12 +110,13 @@ async def test_without_the_library_a_dial_names_the_command_that_installs_it(mon
 def test_no_record_of_ours_has_the_form_of_what_iroh_signs(monkeypatch):
     """ADR 0041 has the argument; a new format must be held against it."""
     assert {form.name for form in SignedFormat} == {
-        *("COSE", "NOTE", "JWS", "AGENT", "PACKAGE", "INVITATION")
+        *("COSE", "NOTE", "JWS", "AGENT", "PACKAGE", "INVITATION", "DEVICES")
     }
     assert not any(form.value.startswith(b" ") for form in SignedFormat)
     key, shortest = key_of(1), []
     monkeypatch.setattr(SigningKey, "sign", lambda _key, data: shortest.append(data) or bytes(64))
     author = Author(key, network="a", nonce=lambda: bytes(16))
     author.seal(Kind.RECEIPT, b"\xa0", issued_ms=1, audience=key.public_key)
+    SignedStatement.sign(DeviceDeparture(key.public_key, 0), key.public_key, key)
     shortest += [origin_of(key.public_key), _agreement(key.public_key, "a")]
-    assert [len(message) > 32 for message in shortest] == [True] * 3
+    assert [len(message) > 32 for message in shortest] == [True] * 4
