@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 _ASSIGNMENT: Final = re.compile(r"[ \t]*(?:export[ \t]+)?([^\s=#]+)[ \t]*=")
-_QUOTED_VALUE: Final = re.compile(r"""[ \t]*("(?:[^"\\]|\\.)*"|'(?:[^'\\]|\\.)*')""", re.DOTALL)
+_VALUE_IN_QUOTES: Final = re.compile(r"""[ \t]*("(?:[^"\\]|\\.)*"|'(?:[^'\\]|\\.)*')""", re.DOTALL)
 _ESCAPE: Final = re.compile(r"\\(.)")
 _COMMENT: Final = re.compile(r"[ \t]#")
 # The escape sequences that each kind of quote supports.
@@ -47,7 +47,7 @@ def parse_dotenv(data: bytes) -> Dotenv:
 
 def _read_value(text: str, start: int) -> tuple[str | None, int]:
     """Return the value at `start`, or None if it is malformed, and the end of its last line."""
-    quoted = _QUOTED_VALUE.match(text, start)
+    quoted = _VALUE_IN_QUOTES.match(text, start)
     if quoted is None:
         end = text.index("\n", start)
         value = _COMMENT.split(text[start:end], maxsplit=1)[0].strip()
