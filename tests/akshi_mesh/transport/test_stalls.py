@@ -28,7 +28,7 @@ async def test_a_way_that_drops_large_packets_is_named(autojump_clock: MockClock
     async with trio.open_nursery() as nursery:
         await start_virtual(nursery, [alice, bob])
         bob.sink.on_up = lambda peer: setattr(
-            bob.links._current[peer].link, "tick", bool
+            bob.links._current[peer].link, "tick", lambda *_, **__: None
         )  # its end would be lost, too
         alice.sink.on_up = send_long_task
         alice.dial(bob)

@@ -156,7 +156,9 @@ def test_a_node_gets_the_service_and_a_step_of_the_clock_ages_nothing(
         passed_ms=lambda: passed_ms,
         tasks=SimpleNamespace(received=None),
         hooks=SimpleNamespace(
-            end_program_in=None, erase_workspace=SimpleNamespace(fill=filled.append)
+            end_program_in=None,
+            workspace_of=SimpleNamespace(fill=lambda _: None),
+            erase_workspace=SimpleNamespace(fill=filled.append),
         ),
         ports=SimpleNamespace(),
         runs=[],
