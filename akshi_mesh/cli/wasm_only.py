@@ -29,7 +29,10 @@ _QUESTION: Final = "Run Python and WebAssembly agents anyway?"
 def confirm_choice(*, yes: bool) -> None:
     """Warn that macOS has no kernel jail, and raise unless the owner accepts that."""
     if not _MACOS:
-        raise UsageError("wasm-only is for macOS; Linux has a jail", hint="akshi-node doctor")
+        raise UsageError(
+            "wasm-only is for macOS; on Linux, the kernel already isolates agents",
+            hint="akshi-node doctor",
+        )
     if not (yes or sys.stdin.isatty()):
         raise UsageError(f"{_MISSING}; to accept that, add --yes")
     output.note(_MISSING)

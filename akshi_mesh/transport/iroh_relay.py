@@ -159,10 +159,10 @@ class IrohRelay:
                 except BrokerLost as lost:
                     self._fail(str(lost), hint=lost.hint)
                 except JailMissing as missing:
-                    why = f"its process would hold this node's key, and has no jail: {missing.why}"
+                    why = f"the iroh process needs the node key but has no jail: {missing.why}"
                     self._fail(why, hint=_NO_JAIL)
                 except OSError as failure:
-                    self._fail(f"its process did not start: {failure}", hint=_AGAIN)
+                    self._fail(f"the iroh process did not start: {failure}", hint=_AGAIN)
                 failures = 0 if trio.current_time() - began >= STABLE_S else failures + 1
                 await trio.sleep(backoff.pause_s(failures + 1))
 
@@ -226,7 +226,7 @@ class IrohRelay:
                         await program.wait()
 
     def _settings(self, control: int) -> bytes:
-        """Return the JSON settings to write to the stdin of the iroh helper process.
+        """Return the JSON settings to write to the stdin of the iroh process.
 
         They include the node's private key, which command-line arguments or environment variables
         could leak. `control` is the file descriptor of the helper's control socket.
@@ -262,9 +262,13 @@ class IrohRelay:
                     data = data[whole:]
                 nursery.cancel_scope.deadline = trio.current_time() + 1  # to collect stderr
         if silence.cancelled_caught:
-            return f"its process did not answer for {SILENT_S:g} s"
+            return f"the iroh process did not answer for {SILENT_S:g} s"
         last_line = self._last_words.decode(errors="replace").strip().rpartition("\n")[2]
-        return f"its process has ended: {last_line}" if last_line else "its process has ended"
+        return (
+            f"the iroh process has ended: {last_line}"
+            if last_line
+            else "the iroh process has ended"
+        )
 
     async def _needs_new_helper(self, cause: int) -> bool:
         """Return whether to replace a helper that cannot connect to the relay because of `cause`.
