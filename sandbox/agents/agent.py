@@ -217,6 +217,7 @@ class Agent:
         self._unstored: set[bytes] = set()  # tasks inside a `storing` block
         self._admitted: dict[bytes, bool] = {}  # accepted task -> whether it was cancelled
         self._waits: dict[bytes, trio.CancelScope] = {}  # tasks waiting for a slot or workspace
+        self._delayed: dict[bytes, trio.CancelScope] = {}  # finished tasks that await their batch
         self._expected_s = AHEAD_S  # moving average of task run times
         self._changed = Signal()  # a waiting task should check again
         self._stopped_why = ""
@@ -374,7 +375,8 @@ class Agent:
     @property
     def waiting(self) -> list[bytes]:
         """The accepted tasks that are not yet running in a worker."""
-        return [task_id for task_id in self._admitted if task_id not in self.sessions]
+        started = self.sessions.keys() | self._delayed.keys()
+        return [task_id for task_id in self._admitted if task_id not in started]
 
     def cancel(self, task_id: bytes) -> bool:
         """Cancel a task; return False if the agent does not have it."""
@@ -399,6 +401,8 @@ class Agent:
         self._lacks_code = False
         self._retry_at_s = math.inf
         self._node_stops = self._node_stops or node_stops
+        for delay in self._delayed.values():  # the node may exit before the next batch
+            delay.cancel()
         self._end_sessions(Ending.NODE_STOPS if node_stops else Ending.AGENT_STOPPED)
 
     def bar(self, why: str) -> None:
@@ -716,13 +720,20 @@ class Agent:
         """Briefly delay a long task's result if many other tasks are in progress.
 
         Results that are stored together share a commit, an fsync and a signed receipt, on both
-        nodes. Short tasks, and tasks that hold the agent's database, are never delayed.
+        nodes. Short tasks, and tasks that hold the agent's database, are never delayed. Nor are
+        tasks in a workspace, whose result cannot be replayed after a crash.
         """
+        if self._stopped_why or self.spec.workspace:
+            return
         now_s = trio.current_time()
         is_crowded = task_id in self._overlapping and len(self._overlapping) >= BATCH_TASKS_MIN
         if is_crowded and now_s - began_s >= 10 * BATCH_S and not self._turn.holds(task_id):
             self._slots.give_back(task_id)
-            await trio.sleep(BATCH_S - now_s % BATCH_S)
+            with trio.CancelScope() as self._delayed[task_id]:
+                try:
+                    await trio.sleep(BATCH_S - now_s % BATCH_S)
+                finally:
+                    del self._delayed[task_id]
 
     def _overlap(self, task_id: bytes) -> None:
         if task_id not in self._overlapping:

@@ -394,3 +394,39 @@ async def test_results_are_batched_only_for_many_long_tasks(
             running.start_soon(run, number)
     assert (max(delays) > 0.1) is is_batched
     assert max(delays) < 0.201
+
+
+@pytest.mark.parametrize("action", ["stop", "cancel", "restart"])
+async def test_a_delayed_result_survives_the_owners_commands(autojump_clock, nursery, action):
+    runs = []
+
+    async def slow(process, number):
+        runs.append(number)
+        return await process.call(*get(3))
+
+    world = await World(nursery, slow).begin()
+    supervisor = world.supervisor
+    outcomes = []
+
+    async def run(number):
+        outcomes.append(await supervisor.run_task(task(number)))
+
+    await trio.sleep(0.05)  # finish between two batches
+    async with trio.open_nursery() as running:
+        for number in range(40):
+            running.start_soon(run, number)
+            await trio.testing.wait_all_tasks_blocked()
+        await trio.sleep(3.05)
+        assert not outcomes
+        assert supervisor.waiting() == []  # a shutdown would record them as never started
+        agent = supervisor.agent(spec().name)
+        if action == "stop":
+            agent.stop("the node is stopping", node_stops=True)
+            await trio.testing.wait_all_tasks_blocked()
+            assert len(outcomes) == 40  # the node exits before the next batch
+        elif action == "cancel":
+            assert agent.cancel(task(0).id)
+        else:
+            agent.restart()
+    assert [type(outcome) for outcome in outcomes] == [AttemptCompleted] * 40
+    assert sorted(runs) == list(range(40))
