@@ -122,6 +122,11 @@ def _why_not_exposed(toolchain: HostToolchain) -> str:
     for path in toolchain.read:
         if why := why_not_readable(path, hidden=()):  # the jail checks for the node's own files
             return f"{path}: {why}"
+        if cargo_home().resolve().is_relative_to(path):
+            return (
+                f"{path} contains CARGO_HOME, where Cargo stores credentials; list only the "
+                "subdirectories that a build needs in the agent's `read`"
+            )
     return ""
 
 

@@ -65,3 +65,12 @@ def test_a_directory_that_the_jail_would_refuse_is_reported(home, monkeypatch):
     assert found == []
     assert "outside the jail" in rust
     assert "whole home directory" in go
+
+
+def test_a_rustup_home_that_contains_cargos_credentials_is_not_exposed(home, monkeypatch):
+    install(home / "rust", "bin/cargo", "bin/rustup", "credentials.toml")
+    for name in ("CARGO_HOME", "RUSTUP_HOME"):
+        monkeypatch.setenv(name, str(home / "rust"))
+    found, (note,) = find_toolchains(home)
+    assert found == []
+    assert "contains CARGO_HOME" in note
