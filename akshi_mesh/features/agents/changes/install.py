@@ -216,7 +216,8 @@ def _drop_settings(edit: ConfigEdit, name: str, before: Manifest) -> None:
     for key, value in table_of(before.limits).items():
         if edit.get((*agent, "limits", key)) != value:
             continue
-        if key == "memory_mb":  # a component's default would be lower
+        if key == "memory_mb" and edit.get((*agent, "default_limits", key)) is None:
+            # A component's built-in default would be lower.
             edit.set((*agent, "limits", key), PACKAGE_MEMORY_MB)
         else:
             edit.remove((*agent, "limits", key))
