@@ -113,6 +113,8 @@ def with_long_timeouts(
         timeout_ms = CALL_TIMEOUT_S * 1_000
         entries = {name: {"httpUrl": url, "timeout": timeout_ms} for name, url in servers.items()}
         argv = (*argv, "--mcp-config", json.dumps({"mcpServers": entries}))
+        # Otherwise it connects in the background, and a turn can start without the tools.
+        environment.setdefault("QWEN_CODE_LEGACY_MCP_BLOCKING", "1")
     return argv, environment
 
 
