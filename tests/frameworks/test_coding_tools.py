@@ -54,7 +54,8 @@ def test_a_running_conversation_gets_a_tool_and_waits_for_its_approval(recipe):
         server.type(f"akshi-node approvals approve {request['id']}")
 
         answer = laptop.type(f"akshi-node task watch {second}")
-        for text in ("closed with a token", "TOKEN=of-the-owner", "(exit code 3)", "| END"):
+        step_output = "| Exit Code: 3" if recipe == "qwen" else "| END"  # Qwen Code adds a footer
+        for text in ("closed with a token", "TOKEN=of-the-owner", "(exit code 3)", step_output):
             assert text in answer, answer
         assert "TRACKER_TOKEN" not in answer
         assert "canceled" in laptop.type(f"akshi-node task get {first}")
