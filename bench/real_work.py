@@ -237,7 +237,7 @@ def promises(rig: Rig) -> tuple[Promise, ...]:
         Promise("tasks_200_dbos", "s", NO_GOAL, NO_GOAL, dbos(200)),
         Promise("tasks_1000", "s", 3, 2.5, many("prompter", 1_000)),
         Promise("tasks_1000_dbos", "s", NO_GOAL, NO_GOAL, dbos(1_000)),
-        Promise("tasks_1000_vs_dbos", "s", 1, 0.5, partial(rig.beside_dbos, 1_000)),
+        Promise("tasks_1000_vs_dbos", "s", 0.75, 0.5, partial(rig.beside_dbos, 1_000)),
         Promise("tasks_1000_mb", "MB", 1_500, 500, lambda: Sample(rig.peak_mb("prompter", 1_000))),
         Promise("native_tasks_200", "s", 2.5, 1.3, many("native_prompter", 200)),
         Promise("gathered_10", "s", 1.5, 1.1, gathered("gatherer")),
