@@ -123,6 +123,11 @@ def write_agent(session: Session, source: Path, choices: Choices) -> InstalledAg
         uses = dict.fromkeys(sorted(compiled.component.capabilities), ())
     else:
         _refuse_shared_libraries(session, source)
+        if ((source if source.is_dir() else source.parent) / ".env").is_file():
+            output.note(
+                "the settings in .env will not apply in the WebAssembly sandbox; put those that "
+                "the agent needs in its code, and store keys with `secrets set`"
+            )
         install_libraries(source)
         code = read_source(source)
         cid = code.cid

@@ -35,6 +35,7 @@ from sandbox.runtimes.native.folder import ProgramFolder
 
 DEFAULT_MODEL: Final = "default"
 _GIT_S: Final = 30.0
+_ENV_FILES: Final = (".env", ".env.local", ".env.test")
 
 
 def write_coding_agent(
@@ -122,15 +123,26 @@ def _files_to_copy(repository: Path, typed: Sequence[str]) -> tuple[str, ...]:
     for name in names:
         if why := why_not_copyable(repository, name):
             raise UsageError(f"--copy-file: cannot copy {repository / name}: {why}")
-        options = ("-c", "safe.directory=*", "-c", "core.fsmonitor=")
-        argv = ("git", *options, "check-ignore", "--quiet", "--", f"./{name}")
-        if run_installer("git", argv, folder=repository, timeout_s=_GIT_S).returncode:
+        if not _is_ignored(repository, name):
             hint = "add it to .gitignore; a committed file is in every clone already"
             raise UsageError(f"--copy-file: git does not ignore {name}", hint=hint)
     if names:
         readers = "the model, its provider and everyone who may use the agent can read"
         output.note(escape_text(f"warning: {readers} {', '.join(names)}"))
+    for name in _ENV_FILES:
+        is_left_out = name not in names and not why_not_copyable(repository, name)
+        if is_left_out and _is_ignored(repository, name):
+            output.note(
+                f"the agent's clones will not have {name}; if the model may read it, use "
+                f"--copy-file {name}, or set the agent's `copy_files` in runtime.toml"
+            )
     return names
+
+
+def _is_ignored(repository: Path, name: str) -> bool:
+    options = ("-c", "safe.directory=*", "-c", "core.fsmonitor=")
+    argv = ("git", *options, "check-ignore", "--quiet", "--", f"./{name}")
+    return run_installer("git", argv, folder=repository, timeout_s=_GIT_S).returncode == 0
 
 
 def _from_recipe(

@@ -203,6 +203,7 @@ def test_a_recipe_file_is_shown_and_installed_only_after_consent(node, at, monke
     refused = node.type(*words)
     assert refused.code == 3
     assert "it@1.0.0" in refused.err
+    assert "clones will not have .env; " in refused.err
     assert "\x1b" not in refused.err
     assert not (at / "recipe-data").exists()
 

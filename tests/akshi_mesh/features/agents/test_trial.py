@@ -143,3 +143,11 @@ def test_copied_env_settings_reach_the_test_run_and_the_configuration(add, tmp_p
     assert "only applies to a native" in add(program, "--tier", "1", "--copy-env", ".env")[1]
     (agent,), _ = add(program, *TIER_2, "--copy-env", ".env")
     assert agent["environment"] == {"DRY_RUN": "true"}
+
+
+def test_a_sandboxed_python_agent_is_added_with_a_note_about_its_env_file(add, tmp_path):
+    program = "import akshi\n@akshi.agent\ndef answer(task): return 'hi'"
+    write(tmp_path / "clerk", {".env": "DRY_RUN=true\n", "agent.py": program})
+    added, printed = add(program, "--tier", "1", "--no-trial")
+    assert added
+    assert "the settings in .env will not apply" in printed
