@@ -2,7 +2,9 @@
 
 import json
 import re
+import sqlite3
 import threading
+from contextlib import closing
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
@@ -31,7 +33,9 @@ class ScriptedModel(BaseHTTPRequestHandler):
         messages = json.loads(self.rfile.read(int(self.headers["content-length"])))["messages"]
         self.server.prompts.append(messages)
         deltas = [{"content": text} for text in ("<th", "ink>Hmm.</thi", "nk>\n\nY", "es")]
-        last_line = messages[-1]["content"].splitlines()[-1]  # attachments come before it
+        # An attachment's text comes before the message, and its name after it.
+        lines = messages[-1]["content"].splitlines()
+        last_line = [line for line in lines if line and "long.txt" not in line][-1]
         if last_line.startswith("call "):
             _, name, arguments = last_line.split(" ", 2)
             call = {"index": 0, "id": "c1", "function": {"name": name, "arguments": arguments}}
@@ -177,9 +181,10 @@ def test_a_schedule_with_an_expired_key_notifies_once_and_again_on_recovery(node
         node.must("notify", "set", "--ntfy", f"http://127.0.0.1:{port}/{TOPIC}")
         model.has_expired_key = True
         assert node.type("task", "send", "self/assistant", "Watched", "--timeout", "4m").code
+        failed_before = failed_runs()
         node.must("schedule", "add", "assistant", "Digest", "--every", "3s")
         wait_for_messages(2)
-        world.wait_until(lambda: failed_runs() >= 6, "five failed runs")
+        world.wait_until(lambda: failed_runs() >= failed_before + 5, "five failed runs")
         model.has_expired_key = False
         wait_for_messages(3)
         node.must("schedule", "remove", "assistant")
@@ -196,3 +201,54 @@ def test_a_schedule_with_an_expired_key_notifies_once_and_again_on_recovery(node
     assert re.fullmatch(r".*could not finish the scheduled task “Digest”: .*401.*", failure)
     assert "has recovered" in recovery
     assert "could not finish “Unwatched”" in unwatched
+
+
+@pytest.mark.job("night")
+@pytest.mark.parametrize("notifier", ["sender", "receiver"])
+def test_a_quick_failure_on_another_node_is_reported(node, model, monkeypatch, notifier):
+    monkeypatch.setattr(model, "has_expired_key", True)
+    laptop = world.node(node.home.parent, f"laptop-{notifier}")
+    notifying = laptop if notifier == "sender" else node
+    with (
+        world.directory() as directory,
+        reserved_port() as reserved,
+        ntfy(directory, port := reserved.getsockname()[1]),
+        world.running(laptop),
+    ):
+        node.trust(laptop, "a2a:assistant", caps=("inference", "database"))
+        node.must("trust", "add", laptop.did, "--approves")
+        laptop.trust(node)
+        notifying.must("notify", "set", "--ntfy", f"http://127.0.0.1:{port}/{TOPIC}")
+        say(laptop, notifier, "Fix the tests", "--no-wait", to="ann/assistant")
+        world.wait_until(lambda: len(messages(port)) >= 2, "notification")
+        notifying.must("notify", "off")
+        node.must("trust", "remove", laptop.name)
+        assert "could not finish “Fix the tests”" in messages(port)[1]["message"]
+
+
+@pytest.mark.job("night")
+def test_a_correction_keeps_the_attachment_and_withdraws_the_approval_request(node, model):
+    letter = node.home.parent / "long.txt"
+    letter.write_text("Invoice 4471 is due.\n" * 4_000)
+    say(node, "corrected", call("remember", fact="Pay it."), "--file", str(letter), "--no-wait")
+    world.wait_until(lambda: node.must("approvals", "list", "--json").out, "approval request")
+    assert say(node, "corrected", "Only summarize it", "--interrupt").startswith("Yes")
+    prompt = model.prompts[-1][-1]["content"]
+    assert all(text in prompt for text in ("Invoice 4471", "Pay it.", "Only summarize it"))
+    assert node.must("approvals", "list", "--json").objects == []
+
+
+def test_purging_an_assistant_deletes_its_facts_and_tool_results(node):
+    def stored_rows():
+        sql = "SELECT agent FROM memory_facts UNION ALL SELECT agent FROM tool_history"
+        (path,) = node.home.rglob("node.db")
+        with closing(sqlite3.connect(f"file:{path}?mode=ro", uri=True)) as database:
+            return database.execute(sql).fetchall().count(("second",))
+
+    node.must("agents", "add", "assistant", "--name", "second")
+    node.must("memory", "on", "second")
+    say(node, "purged", call("remember", fact="Likes tea."), to="self/second")
+    node.must("agents", "remove", "second", "--yes")
+    assert stored_rows() == 2
+    assert "deleted: memory" in node.must("agents", "remove", "second", "--purge", "--yes").out
+    assert stored_rows() == 0

@@ -57,7 +57,7 @@ class MemoryService:
             " WHERE ?1 IS NULL OR agent = ?1 ORDER BY id"
         )
         # Creating the table here would migrate a database that an older release may still use.
-        has_table = self.database.value("SELECT 1 FROM sqlite_schema WHERE name = 'memory_facts'")
+        has_table = self.database.has_table("memory_facts")
         rows = self.database.rows(sql, (agent,)) if has_table else []
         if not rows and agent is not None and agent not in self.agents():
             raise NotFound(f"no agent {agent[:64]!r} on this node", hint="akshi-node agents list")
@@ -77,7 +77,14 @@ class MemoryService:
         return fact
 
     def clear(self, agent: str) -> list[StoredFact]:
-        """Delete an agent's facts, and return them. Raises NotFound for an unknown agent."""
+        """Delete an agent's facts, and return them. A removed agent also loses its tool history.
+
+        Raises:
+            NotFound: the agent is unknown and has no facts.
+        """
+        if agent not in self.agents() and self.database.has_table("tool_history"):
+            with self.database.transaction():
+                self.database.execute("DELETE FROM tool_history WHERE agent = ?", (agent,))
         facts = self.facts(agent)
         if not facts:
             return []

@@ -465,7 +465,7 @@ def remove(
         bool,
         Option(
             "--purge",
-            help="Also delete the agent's database, journal, secrets, packages and workspaces.",
+            help="Also delete its database, memory, journal, secrets, packages and workspaces.",
         ),
     ] = False,
     to: ToOption = None,

@@ -2,6 +2,7 @@
 
 import json
 from contextlib import closing
+from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
@@ -86,3 +87,17 @@ def test_format_11_is_migrated_with_its_conversations(tmp_path):
     with closing(Database.open(path, schemas=[*SCHEMA, *TABLES])) as new:
         assert new.value("PRAGMA user_version") == FORMAT > 11
         assert ConversationTable(new).task_ids(b"a") == [b"a1"]
+
+
+def test_callers_behind_the_same_sender_have_separate_facts(store):
+    store.remember(replace(task("a1"), principal="ann#first"), "likes tea")
+    assert store.recall(replace(task("b1"), principal="ann#second")) == []
+    assert store.recall(replace(task("b1"), principal="ann#first")) == ["likes tea"]
+
+
+def test_a_task_that_supplies_its_own_history_gets_no_stored_tool_results(store):
+    store.save_tool_history(task("a1"), "rent is 940")
+    add_turn(store.database, "a1")
+    message = json.dumps({"metadata": {"akshi": {"history": []}}})
+    store.received = lambda _: SimpleNamespace(message=message, conversation_key=b"a")
+    assert store.tool_history(task("a2")) == {}

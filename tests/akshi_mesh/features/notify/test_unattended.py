@@ -13,6 +13,7 @@ from akshi_mesh.features.notify.unattended import UnattendedPoller
 from sync.storage.database import Database
 from sync.tasks.states import TaskState
 from sync.tasks.views import TaskView
+from tests.sync.task_nodes import deliver, linked, pair
 
 ME = b"m" * 32
 OK, FAILED, CANCELED = TaskState.COMPLETED, TaskState.FAILED, TaskState.CANCELED
@@ -101,3 +102,16 @@ def test_private_reasons_and_answers_need_details(node, details):
     for state in (FAILED, OK):
         (event,) = node.run(state)
         assert ("940" in repr(event), event.is_private) == (details, details)
+
+
+def test_only_new_tasks_from_this_node_or_an_own_device_are_watched():
+    ann, bob = pair()
+    linked(ann, bob)
+    _, start = bob.tasks.views.new_of_owner([ann.me], None)
+    task_id = ann.submit(bob)
+    deliver(ann, bob)
+    assert ann.tasks.views.new_of_owner([], start)[0] == [task_id]
+    assert bob.tasks.views.new_of_owner([], start)[0] == []
+    found, cursor = bob.tasks.views.new_of_owner([ann.me], start)
+    assert found == [task_id]
+    assert bob.tasks.views.new_of_owner([ann.me], cursor)[0] == []

@@ -4,6 +4,7 @@ from typing import Any
 
 from akshi_mesh.gateways.dashboard.host_calls import DOES, host_calls
 from sandbox.capabilities import FUNCTIONS
+from sandbox.capabilities.assistant import MEMORY_FUNCTIONS
 from sandbox.capabilities.base import Effect
 
 
@@ -52,6 +53,7 @@ def test_other_events_and_looks_at_the_clock_are_no_host_calls() -> None:
 
 
 def test_every_function_is_said_in_words() -> None:
+    functions = (*FUNCTIONS.values(), *MEMORY_FUNCTIONS)
     assert DOES.keys() == {
-        name for name, function in FUNCTIONS.items() if function.effect is not Effect.NONE
+        function.name for function in functions if function.effect is not Effect.NONE
     }
