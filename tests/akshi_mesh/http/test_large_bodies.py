@@ -208,3 +208,29 @@ def test_decompression_does_not_depend_on_chunk_sizes(members, input_bytes, outp
 def test_a_reference_has_one_spelling(text):
     with suppress(MalformedInput):
         assert str(StoredBody.parse(text)) == text
+
+
+async def test_a_secret_in_the_first_megabyte_of_a_large_response(node, fetcher_for):
+    bodies = bodies_of(node)
+    async with serving(saying(answer(TOKEN.encode() + b"." * (2 << 20)))) as server:
+        fetcher = fetcher_for(OneSecret(TOKEN, server.url))
+        response = await told(fetcher, order_for(server.url, bodies=bodies))
+    assert content(bodies, response).strip(b".") == b"[redacted]"
+
+
+async def test_a_slow_download_outlasts_its_timeout_while_it_progresses(
+    node, fetcher_for, mock_clock, monkeypatch
+):
+    read_piece = client.HttpConnection.piece
+
+    async def read_slowly(connection):
+        piece = await read_piece(connection)
+        mock_clock.jump(1_000 * len(piece) / (1 << 20))
+        return piece
+
+    mock_clock.rate = 1.0
+    monkeypatch.setattr(client.HttpConnection, "piece", read_slowly)
+    bodies = bodies_of(node)
+    async with serving(saying(answer(bytes(4 << 20)))) as server:
+        response = await told(fetcher_for(), order_for(server.url, bodies=bodies, timeout_s=2_000))
+    assert len(content(bodies, response)) == 4 << 20

@@ -74,3 +74,10 @@ def test_a_rustup_home_that_contains_cargos_credentials_is_not_exposed(home, mon
     found, (note,) = find_toolchains(home)
     assert found == []
     assert "contains CARGO_HOME" in note
+
+
+def test_go_exposes_only_its_root(home, monkeypatch):
+    install(home, "bin/go", "sdk/go/bin/go")
+    monkeypatch.setattr(toolchains, "go_root", lambda _directory: home / "sdk/go")
+    (go,), _ = find_toolchains(home)
+    assert go.read == [f"{home}/sdk/go"]

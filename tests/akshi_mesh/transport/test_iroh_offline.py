@@ -5,6 +5,7 @@ import json
 import time
 from contextlib import asynccontextmanager
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -12,12 +13,14 @@ from hypothesis import given, seed
 from hypothesis import strategies as st
 from trio.testing import MemoryReceiveStream, MemorySendStream, wait_all_tasks_blocked
 
+from akshi_mesh.features.peers.brokers import iroh_access
 from akshi_mesh.transport import iroh_offline, iroh_relay
 from akshi_mesh.transport.broker_url import BrokerUrl
 from akshi_mesh.transport.iroh_relay import IrohAccess, IrohRelay
 from akshi_mesh.transport.iroh_side.diagnosis import CAUSE_VALID_S, RelayDiagnosis, cause_in
 from akshi_mesh.transport.iroh_side.frames import IrohFrame, OfflineCause, frame
 from identity.keys import Did
+from tests.akshi_mesh.http.world import OneSecret
 from tests.akshi_mesh.transport.world import key_of
 from tests.promises import world
 
@@ -32,6 +35,10 @@ DENIED = b"Failed to connect to relay server: The relay denied our authenticatio
         (DENIED, OfflineCause.REFUSED),
         (PROBE + b"invalid peer certificate: BadSignature", OfflineCause.CERTIFICATE_UNTRUSTED),
         (PROBE + b"invalid peer certificate: certificate expired", OfflineCause.CERTIFICATE_DATES),
+        (
+            PROBE + b'invalid peer certificate: certificate not valid for name "relay.example"',
+            OfflineCause.CERTIFICATE_NAME,
+        ),
         (PROBE + b"tcp connect error: Connection refused", OfflineCause.NO_ANSWER),
         (b"handshake with a peer: invalid peer certificate", None),
     ],
@@ -128,3 +135,9 @@ def test_whoami_prints_the_key_for_an_allowlist():
         node = world.node(directory, "ada")
         did = Did.parse(node.must("whoami").out.strip())
         assert node.must("whoami", "--hex").out == f"{did.public_key.hex()}\n"
+
+
+def test_a_stored_token_goes_only_to_its_relay():
+    access = iroh_access(Mock(secrets=OneSecret("letmein", "https://relay.example")))
+    assert access.token(URL) == "letmein"
+    assert access.token(BrokerUrl.parse("iroh://other.example")) == ""

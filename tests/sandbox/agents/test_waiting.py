@@ -430,3 +430,16 @@ async def test_a_delayed_result_survives_the_owners_commands(autojump_clock, nur
             agent.restart()
     assert [type(outcome) for outcome in outcomes] == [AttemptCompleted] * 40
     assert sorted(runs) == list(range(40))
+
+
+async def test_a_result_is_not_delayed_while_its_task_holds_the_journal(autojump_clock, nursery):
+    async def appends(process, _number):
+        await process.call(*get(3))
+        await process.call("journal.read", "", 1)
+        await process.call("journal.append", "n", "x")
+        return "done"
+
+    world = await World(nursery, appends).begin()
+    await trio.sleep(0.05)  # finish between two batches
+    assert await world.run(*range(60)) == (["done"] * 60, 3)
+    assert trio.current_time() < 3.15
