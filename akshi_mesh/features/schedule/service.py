@@ -200,6 +200,8 @@ class ScheduleService:
         candidates = [known for known in self.schedules if agent_of(known) == agent]
         if len(candidates) == 1 and name == agent:
             return candidates[0]
+        if not candidates:  # the user may have omitted the agent
+            candidates = [known for known in self.schedules if known.endswith(f"/{name}")]
         why = f"agent {agent!r} has no schedule"
         if candidates:
             why = f"{name!r} does not identify a schedule; choose from: {', '.join(candidates)}"

@@ -106,6 +106,7 @@ def test_named_schedules_are_added_run_and_removed(node: Node) -> None:
         assert (refused.code, why in refused.err) == (2, True), refused
     task = node.must("schedule", "run", "clerk/weekly").out.strip()
     assert "Report" in node.must("task", "watch", task).out
+    assert "choose from: clerk/weekly" in node.type("schedule", "remove", "weekly").err
     node.must("schedule", "remove", "clerk/1")
     node.must("schedule", "remove", "clerk/weekly")
     assert config.read_text().split() == before.split()
