@@ -481,12 +481,15 @@ def _read_endpoints(
             rules.append(item)
     if len(rules) > ALLOWED_MAX:
         endpoints.wrong("allowed", why=f"more than {ALLOWED_MAX} endpoints")
-    _note_unreachable(endpoints, rules)
+    for rule, why in blocked_endpoints(rules):
+        text = f"{rule} is not a public address ({why}): write 'private {rule}'"
+        endpoints.note("allowed", why=text)
     return tuple(rules), secrets
 
 
-def _note_unreachable(endpoints: Section, rules: Sequence[EndpointRule]) -> None:
-    """Warn about allowed HTTP endpoints that stay blocked because their host is not public."""
+def blocked_endpoints(rules: Sequence[EndpointRule]) -> list[tuple[EndpointRule, str]]:
+    """Return each rule that has no effect without `private`, and why its host is not public."""
+    blocked = []
     for rule in rules:
         if any(other.is_private and other.covers_host(rule.host) for other in (rule, *rules)):
             continue
@@ -495,8 +498,8 @@ def _note_unreachable(endpoints: Section, rules: Sequence[EndpointRule]) -> None
         if rule.host == "localhost" or rule.host.endswith(".localhost"):
             why = "loopback"
         if why is not None:
-            text = f"{rule} is not a public address ({why}): write 'private {rule}'"
-            endpoints.note("allowed", why=text)
+            blocked.append((rule, why))
+    return blocked
 
 
 # --- [agents.approval] ----------------------------------------------------------------------------

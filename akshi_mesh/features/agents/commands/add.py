@@ -33,6 +33,7 @@ from akshi_mesh.features.agents.authoring.trial import TriedProgram, try_agent, 
 from akshi_mesh.features.agents.commands.allow import (
     asked_budget,
     config_path,
+    note_blocked_endpoints,
     note_missing_model,
 )
 from akshi_mesh.features.agents.commands.env_files import environment_from
@@ -294,6 +295,7 @@ def write_allowed(
         )
     edit = ConfigEdit(config_path(session))
     output.note(f"{name} is in {edit.path}, and may use {', '.join(allowed) or 'no capability'}")
+    note_blocked_endpoints(name, rights)
     if Capability.INFERENCE in allowed:
         note_missing_model(edit, name)
     if Capability.MCP in allowed:

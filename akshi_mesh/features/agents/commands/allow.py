@@ -35,6 +35,7 @@ def allow_more(session: Session, name: str, texts: Sequence[str], budget: str | 
     for folder in read_allowed(placed).get(Capability.FILESYSTEM, ()):
         if not os.access(Path(folder).expanduser(), os.F_OK):  # it may be mounted later
             output.note(f"{folder} does not exist, so {name} will find nothing there")
+    note_blocked_endpoints(name, placed)
     if Capability.INFERENCE in texts:
         note_missing_model(ConfigEdit(Path(given.file)), name)
     if given.daily:
@@ -66,6 +67,18 @@ def asked_budget(session: Session) -> str | None:
     question = f"How much may the agent spend on models a day, such as 2.00{currency}"
     answer: str = click.prompt(question, default="none", value_proc=read, err=True)
     return None if answer == "none" else answer
+
+
+def note_blocked_endpoints(name: str, rights: Sequence[str]) -> None:
+    """Warn about newly granted HTTP endpoints that need `private` and do not have it."""
+    from akshi_mesh.config.agents import blocked_endpoints
+    from sandbox.rules.endpoint import EndpointRule
+
+    targets = read_allowed(rights).get(Capability.HTTP_FETCH, ())
+    for rule, why in blocked_endpoints([EndpointRule.parse(target) for target in targets]):
+        right = shlex.quote(f"http_fetch:private {rule}")
+        output.note(f"{rule} is not a public address ({why}), so its rule needs 'private'")
+        output.hint(f"akshi-node agents allow {shlex.quote(name)} {right}")
 
 
 def note_missing_model(edit: ConfigEdit, name: str) -> None:

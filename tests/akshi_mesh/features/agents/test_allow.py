@@ -97,5 +97,9 @@ def test_the_placeholder_of_a_hint_is_no_target(node, tmp_path):
         assert (refused.code, "with a real value" in refused.err) == (2, True), refused
     assert node.process.config.read_text() == before
     node.must("agents", "allow", "pasted", "http_fetch:HOSTS.example")
+    blocked = node.must("agents", "allow", "pasted", "http_fetch:GET http://127.0.0.1:8080")
+    private = "http_fetch:private GET http://127.0.0.1:8080"
+    assert f"akshi-node agents allow pasted '{private}'" in blocked.err
+    assert "not a public address" not in node.must("agents", "allow", "pasted", private).err
     noted = node.must("agents", "allow", "pasted", f"filesystem:{tmp_path}/later")
     assert "later does not exist" in " ".join(noted.err.split())
