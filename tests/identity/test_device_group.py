@@ -85,6 +85,20 @@ def test_two_removals_in_one_partition_do_not_undo_one_in_another():
         assert member_names(DeviceGroup(GROUP, order)) == {"server"}
 
 
+def test_a_device_is_host_only_if_concurrent_rosters_disagree():
+    rosters = [DeviceRoster((device("rented", role=role),)) for role in DeviceRole]
+    for order in (rosters, rosters[::-1]):
+        group = DeviceGroup(GROUP, [signed(roster, "recovery") for roster in order])
+        assert not group.members()[key("rented")].is_full
+
+
+def test_a_replayed_contact_does_not_replace_a_newer_one(group):
+    old, new = (DeviceContact(key("server"), sequence, group.epoch, (), ()) for sequence in (1, 2))
+    assert group.add(signed(new, "server"))
+    assert not group.add(signed(old, "server"))
+    assert group.contact(key("server")) == new
+
+
 def test_leaving_neither_removes_nor_hides_the_devices_that_it_added(group):
     group.add(admission(group, "laptop", "middle"))
     group.add(admission(group, "middle", "hidden"))

@@ -1,6 +1,8 @@
 """How a group's records become trust entries, and how both survive a restart."""
 
 import pytest
+import trio
+from trio.testing import wait_all_tasks_blocked
 
 from akshi_mesh.features.devices.contacts import dialable
 from akshi_mesh.features.devices.entries import GroupEntries
@@ -152,6 +154,27 @@ def test_another_peer_gets_no_records_and_no_countersignature(server):
     offer = admission(server.state.group, "bob", "server")
     exchange.receive(key("bob"), GroupMessage(GROUP, wants_all=True, offer=offer).encode())
     assert sent == [GroupMessage(is_complete=True)]
+
+
+async def test_a_join_is_refused_if_the_sponsor_answers_for_another_group(server):
+    exchange = GroupExchange(
+        server.state, signer("new"), send=None, offer_for=None, on_records=None
+    )
+
+    async def answer():
+        await wait_all_tasks_blocked()
+        records = tuple(new_group("bob", "new").records())
+        exchange.receive(key("bob"), GroupMessage(GROUP, records, is_complete=True).encode())
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(answer)
+        assert await exchange.join(key("bob"), key("expected group")) is None
+
+
+def test_the_conversations_of_a_removed_host_only_device_do_not_become_the_owners(server):
+    server.receive(admission, "laptop", "rented", role=DeviceRole.HOST_ONLY)
+    server.receive(removal, "rented")
+    assert server.entries.former_devices() == {}
 
 
 def test_unsafe_addresses_in_a_contact_are_filtered_out():
