@@ -107,8 +107,7 @@ class JailPorts:
 
     def _authorize(self, peer: bytes, target: JailPort) -> None:
         node = self._node
-        devices = {peer, target.context(peer).device} - {node.me}
-        if not all(map(node.trust.is_own_device, devices)):
+        if node.mesh.tasks.receiver.devices.refusal(peer, target.context(peer)):
             raise StreamRefused("only the owner's devices may forward ports of their conversations")
         is_remote = peer != node.me
         if is_remote and not node.trust.covers(peer, "a2a", target.agent):

@@ -67,6 +67,8 @@ class Remote:
             self.tracking += f"@{_ref_part(device)}"
             self.to_checkout += f" --device {shlex.quote(device)}"
             self.to_push += f" --device {shlex.quote(device)}"
+        # If another device started it with a remote agent, this node may have no record of it.
+        self.is_recorded_here = node == "self" or self._context_id == self._conversation
 
     def is_known(self) -> bool:
         """Return whether the conversation exists. If not, sending a request would create it."""
@@ -135,7 +137,8 @@ def checkout(session: Session, remote: Remote, branch: str | None) -> None:
         branch = branch or remote.branch
         tracking = f"refs/remotes/{remote.tracking}"
         ref = f"refs/heads/{branch}"
-        remote.require_known()
+        if remote.is_recorded_here:  # otherwise the agent's node reports a missing workspace
+            remote.require_known()
         seen = git.commit_of(tracking)
         old = git.commit_of(ref)
         sent = [workspace_tip(repository, commit) for commit in (seen, old) if commit]
