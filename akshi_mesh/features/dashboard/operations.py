@@ -26,10 +26,10 @@ class DashboardLink:
 
 @dataclass(frozen=True, slots=True)
 class PairedBrowser:
-    """A browser that stays logged in at `url`.
+    """A browser that stays logged in to the dashboard at `url`.
 
-    `is_limited` restricts it to chat and approvals. `used_ms`, the time of its last request, is
-    accurate to ten minutes.
+    `is_limited` restricts the browser to chat and approvals. `used_ms`, the time of its last
+    request, is accurate to ten minutes.
     """
 
     name: str

@@ -33,7 +33,10 @@ _KINDS: Final = frozenset({"warn", "warning", "error", "refused"})
 
 @dataclass(eq=False, repr=False)
 class ErrorExchange:
-    """Requests deployed agents' errors from peers, and serves their requests while `run` runs.
+    """Exchanges the errors of deployed agents with peers.
+
+    It asks peers for the errors of agents that this node deployed to them. While `run` is active,
+    it also answers such requests from peers.
 
     Attributes:
         may_read: returns whether a peer deployed an agent here and may read its errors.

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 def fill(hooks: HomeHooks) -> None:
-    """Register the deploy hooks."""
+    """Register hooks that revoke deploy permissions when trust ends or stored records are lost."""
     hooks.on_untrust.append(_end_right)
     hooks.on_loss.append(_end_all_rights)
 

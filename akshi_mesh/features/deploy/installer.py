@@ -298,7 +298,7 @@ class OrderInstaller:
         )
 
     async def _callers(self, agent: str) -> list[str]:
-        """List the permissions and settings that still refer to a removed agent with this name."""
+        """List the permissions and settings that still refer to `agent`, if it was removed."""
         if agent in self.node.agents or not await self.node.call(agents.approved, agent):
             return []
         return [ref.what for ref in await self.node.call(agents.references, agent, purge=True)]
@@ -352,7 +352,10 @@ class OrderInstaller:
         self._set(row, state, cause=spec.version if spec else "")
 
     def _set(self, row: HeldOrder, state: OrderState, *, why: str = "", cause: str = "") -> None:
-        """Audit a deployment request's new state, and store it unless a newer request exists."""
+        """Record a deployment request's new state in the audit log and in the database.
+
+        If a newer request has replaced this one, only the audit log gets the new state.
+        """
         current = self.orders.rows[row.place]
         cause = one_line(self.node.cleaned(cause))
         if current.order == row.order:
@@ -373,7 +376,10 @@ class OrderInstaller:
 
     @asynccontextmanager
     async def _upload(self, row: HeldOrder) -> AsyncIterator[str]:
-        """Register a deployment's package as an upload. Yield its ID, or "" without a package."""
+        """Copy a deployment's package to the upload directory for the duration of the block.
+
+        Yield the upload's ID, or "" if the deployment has no package.
+        """
         uploads = Uploads(self.node.home)
         upload = ""
         try:

@@ -32,7 +32,7 @@ class OrderKind(StrEnum):
 
 
 class OrderState(StrEnum):
-    """The progress of a deploy order on the receiving node."""
+    """The progress of a deployment request on the node that received it."""
 
     BUSY = "busy"  # no capacity right now; the sender retries
     FETCHING = "fetching"
@@ -52,9 +52,10 @@ class OrderState(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class DeployOrder(Record):
-    """A request to install or remove an agent. It supersedes any order with a lower `serial`.
+    """A request to install or remove an agent on the receiving node.
 
-    `digest` is the SHA-256 of the package file.
+    It supersedes the sender's requests for the same agent that have a lower `serial`. `digest` is
+    the SHA-256 of the package file.
     """
 
     BYTES_MAX: ClassVar = 256
@@ -79,12 +80,12 @@ class DeployReport(Record):
     """A node's status report to the peer that asked it to install or remove an agent.
 
     Attributes:
-        why: the reason for the state; for `running`, what is missing, such as ``no-model``.
-        version: the installed version of the sender's agent, or empty.
+        why: the reason for the state. For a running agent, any problem, such as ``no-model``.
+        version: the installed version of the peer's agent, or empty.
         latest: the serial number of a newer request, if that is why this one was refused.
-        is_closed, caps, spend: what the sender still lacks in order to use the agent. `is_closed`
-            is True if it may not send tasks to the agent; `caps` and `spend` are the capabilities
-            and the budget that those tasks need.
+        is_closed: True if the peer may not send tasks to the agent.
+        caps: the agent's capabilities that the peer's tasks may not use yet.
+        spend: the agent's daily budget, if the peer's tasks may not spend money yet.
     """
 
     BYTES_MAX: ClassVar = 4_096
@@ -121,7 +122,10 @@ class PackagePiece(Record):
 
 @dataclass(frozen=True, slots=True)
 class AgentError(Record):
-    """A failed task, logged error or missing dependency. `task` is empty if none is involved."""
+    """A problem with a deployed agent: a failed task, a logged error or a missing dependency.
+
+    `task` is the ID of the affected task, or empty if the problem is not tied to a task.
+    """
 
     at_ms: Annotated[int, Between(0, 1 << 45)]
     task: Annotated[bytes, Length(0, 32)]

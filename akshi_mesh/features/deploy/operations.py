@@ -68,7 +68,7 @@ class Deployment:
 
 @dataclass(frozen=True, slots=True)
 class ReceivedOrder:
-    """The latest deploy order that another node sent for an agent on this node."""
+    """The latest request from the node `sender` to install or remove `agent` on this node."""
 
     agent: str
     sender: str
@@ -79,7 +79,7 @@ class ReceivedOrder:
 
 @dataclass(frozen=True, slots=True)
 class DeployRight:
-    """Permission for `who` to deploy these agents without approval, within the listed limits."""
+    """Permission for `who` to deploy `agents` here without approval, within the listed limits."""
 
     who: str
     agents: tuple[str, ...]
@@ -108,7 +108,7 @@ class CeilingWords(NamedTuple):
 
 
 def show_line(agent: str) -> str:
-    """Return the command that shows what an agent is missing."""
+    """Return the `agents show` command line for `agent`, for use in a hint."""
     return f"akshi-node agents show {agent}"
 
 

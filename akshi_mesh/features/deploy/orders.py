@@ -80,7 +80,7 @@ class HeldOrder(Record):
 
 
 class HeldOrders:
-    """Stores received deploy orders in the database, and their packages in `folder`."""
+    """Stores peers' deployment requests in the database, and their packages in `folder`."""
 
     def __init__(self, database: Database, audit: AuditLog, folder: Path) -> None:
         self._database = database
@@ -90,7 +90,7 @@ class HeldOrders:
         self.rows = {row.place: row for row in self._table}
 
     def save(self, row: HeldOrder, *, code: str = "", detail: str = "") -> None:
-        """Durably store a received deploy order. If `code` is given, audit it under that code."""
+        """Durably store a peer's deployment request. If `code` is given, add an audit record."""
         with self._database.transaction(fsync=True):
             if code:
                 self.note(row.peer, row.order.agent, code, detail)

@@ -31,7 +31,10 @@ def question_id(peer: bytes, order: DeployOrder) -> bytes:
 def question_about(
     peer: bytes, order: DeployOrder, *, agent_did: str, summary: str, text: str
 ) -> Question:
-    """Build the approval request for `text`. Raises Refused if it is too long to display."""
+    """Build the request that asks the owner to approve a deployment, which `text` describes.
+
+    Raises Refused if `text` is too long to display.
+    """
     request = text.encode()
     task_id = question_id(peer, order)
     if len(request) > SHOWN_BYTES_MAX:

@@ -38,7 +38,7 @@ ORDERS_PER_S: Final = 0.1
 
 @dataclass(eq=False)
 class Interruption:
-    """Lets work on a deploy order be cancelled, until `forbid` marks the point of no return."""
+    """Lets a deployment in progress be cancelled, until `forbid` marks the point of no return."""
 
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     is_possible: bool = True
@@ -54,12 +54,12 @@ class Interruption:
 
 @dataclass(eq=False, repr=False)
 class DeployReceiver:
-    """Accepts and schedules deploy orders from other nodes.
+    """Accepts and schedules other nodes' requests to install or remove agents.
 
     Attributes:
-        carry_out: runs an order until its state is final or `busy`.
-        report_on: builds status reports for orders.
-        withdraw: cancels the approval request with this ID.
+        carry_out: executes a request until it has finished or must be retried.
+        report_on: builds a status report for each request.
+        withdraw: cancels the approval request with the given ID.
         sponsor_of: returns the node whose quota a sender uses.
     """
 
@@ -82,7 +82,7 @@ class DeployReceiver:
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Execute deploy commands and report their status, until cancelled."""
+        """Execute peers' deployment requests and report their progress, until cancelled."""
         self._untold.update(place for place, row in self.orders.rows.items() if row.is_at_work)
         async with trio.open_nursery() as nursery:
             task_status.started()

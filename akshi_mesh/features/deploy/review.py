@@ -124,7 +124,7 @@ def review(seen: PackagePreview, around: ReviewContext) -> Review:
 
 
 def review_removal(agent: str, around: ReviewContext) -> Review:
-    """Return any reasons to require approval before the sender removes its agent."""
+    """Decide whether a peer's request to remove `agent` needs the owner's approval, and why."""
     is_permitted = any(ceiling.names(agent) for ceiling, _ in around.ceilings)
     beyond = [] if is_permitted else [NO_RIGHT]
     return Review(beyond=beyond, told=beyond, private=[STOPPED] if around.is_held else [])
@@ -146,7 +146,7 @@ def _beyond(ceiling: DeployCeiling, after: AgentWishes, others: Sequence[Money])
 
 
 def _private(seen: PackagePreview, around: ReviewContext, *, new: Sequence[str]) -> Iterator[str]:
-    """Yield the reasons why a deployment needs approval whatever its sender is permitted to do.
+    """Yield the reasons to require approval for a deployment that no deploy permission can waive.
 
     `new` lists the capabilities that the sender's code did not have before.
     """

@@ -37,7 +37,10 @@ class DeployRights:
         self._table = RecordTable(self.database, RIGHTS, DeployCeiling)
 
     def of(self, peer: bytes) -> list[DeployCeiling]:
-        """Return `peer`'s deploy permissions. A fleet tag only matches within its own fleet."""
+        """Return the deploy permissions that were granted to `peer` or to one of its tags.
+
+        A permission for a fleet's tag applies only to members of that fleet.
+        """
         entry = self.trust.store.lookup(peer, self.trust.now_ms())
         member = self.trust.members.get(peer)
         held = {(peer, "")} if entry or member else set()
@@ -46,7 +49,7 @@ class DeployRights:
         return [right for right in self._table if (right.key, right.tag) in held]
 
     def may_ask(self, peer: bytes) -> bool:
-        """Return whether `peer` may submit deployments, even if only for approval.
+        """Return whether `peer` may request deployments here, with or without the owner's approval.
 
         It must have a trust entry, be in this node's fleet, or have a deploy permission.
         """
@@ -88,7 +91,7 @@ class DeployRights:
         return self._shown(right)
 
     def _find(self, who: str, tag: str | None) -> DeployCeiling:
-        """Return the deploy permission of a peer or tag, or an empty one if it has none."""
+        """Return the deploy permission of a peer or tag. If none is stored, return a blank one."""
         if who.startswith("@") and tag is None:
             own = self.trust.members.own
             key = own.fleet if own else b""
@@ -107,7 +110,7 @@ class DeployRights:
         return next((right for right in self._table if right.holder == empty.holder), empty)
 
     def _node(self, who: str) -> bytes:
-        """Return the key of a peer, or of a member of this node's fleet by its name."""
+        """Return the public key of the trusted peer or fellow fleet member named `who`."""
         own = own_membership(self.trust)
         try:
             return self.trust.find(who)

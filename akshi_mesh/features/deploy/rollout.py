@@ -57,16 +57,14 @@ class AgentRelease(Record):
 class RolloutTarget(Record):
     """The state of an agent's rollout on one target node.
 
-    An order is a request to that node to install or remove the agent.
-
     Attributes:
         history: the numbers of the agent releases assigned to the node, newest last.
-        ordered: the release number that the node was last asked to install. NO_ORDER if it has not
-            been asked yet, or WITHDRAWAL if it was asked to remove the agent.
-        serial: the sequence number of its latest order.
+        ordered: the release number in the latest deployment request to the node. NO_ORDER if there
+            is no request, or WITHDRAWAL if the node was asked to cancel an unfinished deployment.
+        serial: the sequence number of the latest request.
         floor: a lower bound for the next serial. Only a user command raises it, so a sender that
             was restored from a backup never downgrades a target automatically.
-        report: its latest report, which may be for an earlier order.
+        report: the node's latest status report, which may be for an earlier request.
     """
 
     agent: Annotated[str, 1]
@@ -155,7 +153,10 @@ class Rollout:
         return target.ordered if target.is_finished else WITHDRAWAL
 
     def order_of(self, target: RolloutTarget) -> DeployOrder | None:
-        """Return the deployment request to send to `target`, or None if none is up to date."""
+        """Return the current deployment request for the node `target`.
+
+        Return None if no request has been issued yet, or if the last one is obsolete.
+        """
         if target.ordered == NO_ORDER or target.ordered != self.due(target):
             return None
         if target.ordered == WITHDRAWAL:

@@ -84,7 +84,7 @@ class DeploySender:
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Send and resend deploy orders until cancelled."""
+        """Send deployment requests, and resend the unfinished ones. Runs until cancelled."""
         task_status.started()
         while True:
             self._changed.clear()
@@ -107,7 +107,10 @@ class DeploySender:
         names: dict[bytes, str],
         tags: Sequence[str] = (),
     ) -> None:
-        """Deploy a package to these nodes and to future members of `tags`. Raises OSError."""
+        """Deploy the package `file` to the nodes in `names`, a {key: name} dict. Raises OSError.
+
+        Nodes that get one of `tags` later also receive the package.
+        """
         async with self._files:
             digest, size = await trio.to_thread.run_sync(self._keep, file)
             rollout = self.rollouts.get(agent) or Rollout(agent)
@@ -134,7 +137,10 @@ class DeploySender:
             await self._command(rollout, changed, "deploy-started", "removal")
 
     async def roll_back(self, agent: str, peers: Sequence[bytes], tags: Sequence[str] = ()) -> None:
-        """Return these nodes to their previous release. Raises BadRequest if none has one."""
+        """Roll `agent` back to its previous release on `peers`.
+
+        Raises BadRequest if none of those nodes has an earlier release.
+        """
         async with self._files:
             rollout = self.rollout(agent)
             known = [peer for peer in peers if peer in rollout.targets]
@@ -148,7 +154,7 @@ class DeploySender:
             await self._command(rollout, changed, "deploy-started", "rollback")
 
     async def forget(self, agent: str, peers: Sequence[bytes], tags: Sequence[str] = ()) -> None:
-        """Stop managing the agent on these nodes, leaving it installed."""
+        """Stop managing `agent` on `peers`, leaving it installed there."""
         async with self._files:
             rollout = self.rollout(agent)
             is_all = not rollout.targets.keys() - set(peers)
@@ -197,7 +203,7 @@ class DeploySender:
         await self._tidy(rollout)
 
     async def _tidy(self, rollout: Rollout) -> None:
-        """Delete the releases that no target refers to, and their packages."""
+        """Delete the agent releases that `rollout` no longer needs, and their package files."""
         unused = rollout.unused()
         with self.database.transaction():
             for release in unused:
@@ -269,7 +275,10 @@ class DeploySender:
     # --- steps ------------------------------------------------------------------------------------
 
     def _step(self) -> bool:
-        """Advance all rollouts and send due requests. Return True while a node is unfinished."""
+        """Advance all rollouts, and send the deployment requests that are due.
+
+        Return True if a deployment is still unfinished on any node.
+        """
         now_s = trio.current_time()
         awaited = list[bytes]()
         is_open = False

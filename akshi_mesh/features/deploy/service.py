@@ -56,7 +56,7 @@ class StoppedDeploy:
     rights: DeployRights
 
     def rights_changed(self) -> None:
-        """Do nothing: pending deploy commands are reviewed when the node starts."""
+        """Do nothing: a stopped node rechecks its pending deployments when it starts."""
 
 
 @dataclass(eq=False, repr=False)

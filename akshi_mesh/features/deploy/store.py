@@ -41,7 +41,10 @@ class RecordTable(Generic[RecordT]):
 
 
 def end_right(database: Database, peer: bytes, reserve: DiskReserve) -> None:
-    """Delete an untrusted peer's deploy permission, so that trusting it again cannot revive it."""
+    """Delete the deploy permission of a peer that is no longer trusted.
+
+    Otherwise, trusting the peer again would restore the permission.
+    """
 
     def delete() -> None:
         with database.transaction(fsync=True):

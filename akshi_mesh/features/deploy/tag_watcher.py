@@ -17,7 +17,10 @@ GATHER_S: Final = 2.5  # batches joins, and outlasts the member list's 2 s cache
 
 @dataclass(eq=False, repr=False)
 class TagWatcher:
-    """Watches deployed tags for new members. `members_with` returns all nodes with a tag."""
+    """Extends each deployment that targets a node tag to the nodes that get that tag later.
+
+    `members_with` returns all nodes with a given tag.
+    """
 
     sender: DeploySender
     me: bytes
@@ -30,7 +33,7 @@ class TagWatcher:
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Look for new members until cancelled."""
+        """Look for newly tagged nodes and add them to their tags' deployments, until cancelled."""
         task_status.started()
         while True:
             await trio.sleep(GATHER_S)

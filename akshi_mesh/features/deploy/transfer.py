@@ -61,7 +61,10 @@ class PackageServer:
 
 @dataclass(eq=False)
 class _Window:
-    """Chunks received since the last disk write. `is_denied` is set if the sender refused one."""
+    """The chunks of a package download that have arrived since the last disk write.
+
+    `is_denied` is set if the sender could not supply a chunk.
+    """
 
     order: DeployOrder
     start: int
@@ -83,7 +86,9 @@ class PackageFetcher:
     _turns: dict[bytes, trio.Lock] = field(default_factory=dict)
 
     async def fetch(self, peer: bytes, order: DeployOrder, path: Path) -> None:
-        """Download an order's package to `path` unless it exists, resuming a partial download.
+        """Download the package for the deployment request `order` from `peer` to `path`.
+
+        Do nothing if `path` exists. A partial download is resumed.
 
         Raises:
             Refused: the sender does not have the package, or its digest is wrong.
