@@ -37,7 +37,7 @@ class FoundPlace(TypedDict):
 
 
 def record(name: str, answer: FoundPlace) -> ServiceInfo:
-    """Build the DNS-SD service record that announces `name` at these addresses."""
+    """Build the DNS-SD service record that announces `name` at the addresses in `answer`."""
     return ServiceInfo(
         SERVICE,
         f"{name}.{SERVICE}",

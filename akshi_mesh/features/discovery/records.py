@@ -197,7 +197,9 @@ class AddressRecords:
             await wait_tick(POLL_S)
 
     def poll(self) -> None:
-        """Publish this node's addresses if they changed, and ask for those of unconnected peers."""
+        """Publish this node's addresses if they changed, and request unconnected peers'
+        addresses.
+        """
         self._renew()
         wanted = tuple(sorted(self._tag(peer, author=peer) for peer in self._missed()))
         if wanted != self._asked:
@@ -206,7 +208,9 @@ class AddressRecords:
                 self._send_or_queue(peer, AddressMessage(wanted=wanted))
 
     def changed(self, _before: TrustStore, after: TrustStore) -> None:
-        """Delete the records of nodes that are no longer trusted."""
+        """Delete the stored addresses of nodes that are missing from the new trust store,
+        `after`.
+        """
         for author in self._kept.keys() - {self._me}:
             if after.get(author) is None:
                 del self._kept[author]
@@ -242,10 +246,10 @@ class AddressRecords:
             of_links.pop(peer, None)
 
     def take(self, peer: bytes, body: bytes) -> None:
-        """Handle a message of `peer`.
+        """Handle an address exchange message from `peer`.
 
         Raises:
-            IdentityError: the message or its record is malformed, forged or expired.
+            IdentityError: the message or its address record is malformed, forged or expired.
         """
         if not self._is_on or not self._trusts(peer):
             return
@@ -287,7 +291,9 @@ class AddressRecords:
         return is_ahead or issued_ms >= before.issued_ms + GAP_MS
 
     def _may_dial(self, address: Address, giver: bytes) -> bool:
-        """Return whether it is safe to dial `address` from a record that `giver` sent."""
+        """Return whether it is safe to dial `address`, which this node got from the peer
+        `giver`.
+        """
         ip = parse_ip(address.host)
         if ip is None or ip.is_loopback:  # only valid between nodes on one machine
             host = self._links.host_of(giver)
@@ -304,7 +310,7 @@ class AddressRecords:
             self._send_or_queue(peer, AddressMessage(kept.data))
 
     def _renew(self) -> None:
-        """Sign and publish a new address record if the current one is outdated or old."""
+        """Sign and publish this node's address record if it has changed or is due for renewal."""
         addresses = self._own_addresses()
         if not addresses:
             return  # not listening, or currently offline

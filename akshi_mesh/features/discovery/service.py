@@ -120,7 +120,10 @@ class DiscoveryService:
             await self._changed.wait()
 
     async def _poll(self) -> None:
-        """Announce the present addresses, and look for peers until the addresses change."""
+        """Announce this node on the LAN, and keep looking for peers there.
+
+        Return when this machine's addresses change or LAN discovery is disabled.
+        """
         here = self._here()
         with LanProcess() as lan:
             await lan.ask(self._announcement(here) if here else None)

@@ -151,7 +151,8 @@ class BrokerAccounts:
     def system_jwt(self, now_s: int, *, revoked: Mapping[bytes, int] | None = None) -> str:
         """Return the signed JWT of the NATS system account.
 
-        Of the login keys in `revoked`, it revokes only those of sites (NATS leaf nodes).
+        `revoked` maps revoked login keys to their expiry times. This JWT revokes only the keys that
+        belong to NATS leaf nodes.
         """
         nats: dict[str, Any] = {"type": "account", "limits": _UNLIMITED | {"conn": -1, "leaf": -1}}
         sites = {nkey(key, USER): end for key, end in (revoked or {}).items() if end == SITE_END_S}
@@ -203,7 +204,10 @@ class BrokerAccounts:
         return _signed(self._operator, OPERATOR, self.account_name, now_s, nats)
 
     def revoked_in(self, account_jwt: bytes) -> dict[bytes, int]:
-        """Return the logins that an account JWT revokes, or nothing if its signature is invalid."""
+        """Return {login key: expiry time} for the logins that a NATS account JWT revokes.
+
+        The result is empty if the JWT's signature is invalid.
+        """
         revoked = self._settings_in(account_jwt).get("revocations", {})
         return {base64.b32decode(name)[1:-2]: until_s for name, until_s in revoked.items()}
 

@@ -262,7 +262,10 @@ def _start(session: Session, *, listen: str | None) -> None:
 
 
 def note_unused_tag(session: Session, tag: str, did: str) -> None:
-    """Warn if no member has `tag`. Errors are ignored, because the command already succeeded."""
+    """Warn if no member of the fleet `did` has `tag`.
+
+    Lookup errors are ignored, because the calling command has already succeeded.
+    """
     with suppress(OperatorError, AkshiError), passphrase.never_asking():
         if (others := session.call(operations.other_tags, tag, did=did)) is not None:
             named = ", ".join(others[:TAGS_SHOWN]) + (", …" if others[TAGS_SHOWN:] else "")

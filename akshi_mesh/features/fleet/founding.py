@@ -119,7 +119,10 @@ def _check(host: FleetHost, plan: FleetPlan) -> None:
 
 
 def _urls(host: FleetHost, plan: FleetPlan) -> tuple[BrokerUrl, ...]:
-    """Return the --broker URLs, falling back to the configured brokers, then to this machine."""
+    """Return the URLs of a new fleet's brokers.
+
+    Use --broker if it was given, else the configured NATS brokers, else an address of this machine.
+    """
     if plan.broker_kind == "none":
         return ()
     urls = parse_brokers(plan.brokers) or nats_only(host.config().mesh.brokers)

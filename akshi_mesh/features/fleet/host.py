@@ -39,8 +39,9 @@ class Enrolment(Record):
     """The fleet settings that a member stores alongside its signed membership.
 
     Attributes:
-        jwt: its user JWT for the fleet's own broker.
-        servers: on the registrar, the number of NATS servers that use the generated configuration.
+        contact: how to reach the registrar, the node that manages the fleet's membership.
+        jwt: the member's NATS user JWT, if the fleet runs its own broker.
+        servers: the number of NATS servers that `fleet init` configured. Only set on the registrar.
     """
 
     contact: Annotated[RegistrarContact, 1]
@@ -84,7 +85,7 @@ class FleetHost:
 
     @property
     def enrolment(self) -> Enrolment | None:
-        """This node's fleet enrollment, or None unless a join or `init` has completed."""
+        """This node's stored fleet settings, or None if it has not joined or created a fleet."""
         own = self.members.own
         found = self._enrolment
         return found if own and found and own.fleet == found.contact.fleet else None

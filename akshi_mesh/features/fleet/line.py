@@ -28,7 +28,7 @@ Words = frozenset[str]  # bounded only by the invitation's size
 
 @dataclass(frozen=True, slots=True)
 class RegistrarContact(Record):
-    """Identifies a fleet and its registrar, with the addresses and brokers that reach it."""
+    """Identifies a fleet and says how to reach its registrar, the node that admits members."""
 
     fleet: Annotated[Key, 1]
     registrar: Annotated[Key, 2]
@@ -60,12 +60,13 @@ class RegistrarContact(Record):
 
 @dataclass(frozen=True, slots=True)
 class Proposal(Record):
-    """The permissions that an invitation asks a joining node's owner to grant.
+    """The permissions that a fleet invitation asks the joining node's owner to grant.
 
     Attributes:
-        askers, deployers: tags of fleet members. Members with a tag in `askers` would get the
-            permissions in `rights`, and those with a tag in `deployers` could deploy `agents`.
-        caps, daily: the capabilities and daily budget for their tasks and deployed agents.
+        askers: fleet members with one of these tags would get the permissions in `rights`.
+        deployers: fleet members with one of these tags could deploy the agents in `agents`.
+        caps: the capabilities that those members' tasks and deployed agents could use.
+        daily: the daily budget for those tasks and agents.
     """
 
     askers: Annotated[Words, 1, OPTIONAL] = frozenset()
@@ -111,7 +112,7 @@ class FleetInvitation(Record):
 
     @property
     def id(self) -> bytes:
-        """The invitation's ID at the registrar, which is its public login key."""
+        """The invitation's ID, which is the public key derived from its secret."""
         return accounts.login_key(self.secret, self.contact.fleet).public_key
 
     @property

@@ -38,7 +38,10 @@ class _Lookup:
 
 
 class MemberLookups:
-    """Finds fleet members by name or tag, with a cache. Only `require_registrar` raises."""
+    """Finds fleet members by name or tag, and caches the results.
+
+    A failed lookup returns cached results or nothing. Call `require_registrar` to raise its error.
+    """
 
     def __init__(self, node: NodeContext, host: FleetHost, member: FleetMember) -> None:
         self._node = node
@@ -64,7 +67,7 @@ class MemberLookups:
         return list(found.values())
 
     async def find_member(self, who: str) -> Member | None:
-        """Return the member with this name or DID."""
+        """Return the fleet member whose name or DID is `who`, or None."""
         if self._host.enrolment is None:
             return None
         name = self._bare(who)
@@ -84,7 +87,10 @@ class MemberLookups:
         return next(iter(await self._ask("", name)), None)
 
     def member_named(self, who: str) -> bytes | None:
-        """Resolve `who` from cached lookups and presented memberships, without any I/O."""
+        """Return the public key of the fleet member or trusted peer named `who`, or None.
+
+        This uses only what the node already knows, and makes no network request.
+        """
         trust = self._node.trust
         own = self._host.members.own
         name = self._bare(who)

@@ -30,10 +30,10 @@ async def is_half_full(session: BrokerSession) -> bool:
 
 
 async def find_filler(session: BrokerSession, *, but: bytes) -> bytes | None:
-    """Return the key of the node with the most mail on the broker if it is over quota, or None.
+    """Find the node that sent the largest share of the messages in the broker's mail storage.
 
-    The sender `but` is ignored. `session` must accept large messages, because the broker's listing
-    can be long. Raises MailRefused.
+    Return its key if it is over quota, and None otherwise. The sender `but` is ignored. `session`
+    must accept large messages, because the broker's listing can be long. Raises MailRefused.
     """
     asking = {"subjects_filter": f"{LETTERS}.*.*"}
     info = await jetstream.ask(session, _INFO, asking, bytes_max=LISTING_BYTES_MAX)

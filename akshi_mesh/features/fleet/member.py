@@ -151,7 +151,10 @@ class FleetMember:
         host.members.join(new.raw)
 
     async def leave(self, *, force: bool) -> None:
-        """Notify the registrar and delete the membership. Raises Denied, PeerSilent."""
+        """Leave the fleet: notify its registrar, then delete this node's membership.
+
+        Raises Denied or PeerSilent.
+        """
         host = self._host
         enrolment = self.enrolment()
         contact = enrolment.contact

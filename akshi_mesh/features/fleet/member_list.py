@@ -63,8 +63,8 @@ class MemberRow:
     """A current or former fleet member. `tags` and `addresses` are space-separated.
 
     Attributes:
-        line: the ID of the last invitation that it used; empty for the registrar.
-        asked_ms: the timestamp in its last request that changed this row, to detect replays.
+        line: the ID of the last invitation that the member used; empty for the fleet's registrar.
+        asked_ms: the time of the member's last join, renewal or leave request, to detect replays.
     """
 
     key: bytes

@@ -112,9 +112,10 @@ class RegistrarAnswer(Record):
 def seal_request(
     request: RegistrarRequest, key: SigningKey, contact: RegistrarContact, *, ephemeral: bytes
 ) -> tuple[bytes, Callable[[bytes], RegistrarAnswer]]:
-    """Return the encrypted request, and a function that decrypts its response.
+    """Encrypt a request to a fleet's registrar.
 
-    That function raises HandshakeFailed if the response is not authentic.
+    Return the encrypted message and a function that decrypts the response. That function raises
+    HandshakeFailed if the response is not authentic.
     """
     noise = Handshake(
         IK,

@@ -26,10 +26,10 @@ _WHO = "Tag that gets the proposed permission, or '*'. Defaults to this node."
 
 @dataclass(frozen=True, slots=True)
 class NewFleet:
-    """A fleet with this node as its registrar.
+    """The result of `fleet init`: a fleet whose membership this node manages as its registrar.
 
     Attributes:
-        key_file: the fleet's private key, which is only needed to replace the registrar.
+        key_file: the path of the fleet's private key, only needed to replace the registrar.
         configs: each nats-server's configuration file; empty with --stock or --no-broker.
     """
 
@@ -102,11 +102,13 @@ class MemberInfo:
 
 @dataclass(frozen=True, slots=True)
 class FleetStatus:
-    """This node's fleet membership. The `members` count is only known on the registrar.
+    """This node's fleet membership.
 
     Attributes:
+        members: the number of members. Only known on the fleet's registrar.
         proposed: the permissions that the invitation proposes, as text. Only set by `join`.
-        accepted: whether this call or an earlier one granted those permissions.
+        accepted: ``now`` if this join granted those permissions, ``before`` if an earlier join did,
+            and otherwise ``no``.
     """
 
     fleet: str

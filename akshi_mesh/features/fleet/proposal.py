@@ -70,7 +70,10 @@ async def require_valid(host: FleetHost, proposal: Proposal) -> None:
 
 
 async def accept(host: FleetHost, line: FleetInvitation) -> bool:
-    """Grant the permissions that an invitation proposes. Return False if already done."""
+    """Grant the permissions that the fleet invitation `line` proposes, and return True.
+
+    If this invitation was accepted before, grant nothing and return False.
+    """
     proposal = line.proposal
     fleet = str(Did(line.contact.fleet))
     assert proposal is not None, "callers check for a proposal"

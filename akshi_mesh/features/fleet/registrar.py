@@ -93,7 +93,7 @@ class Registrar:
         proposal: Proposal | None = None,
         brokers: tuple[BrokerUrl, ...] = (),
     ) -> FleetInvitation:
-        """Create a fleet invitation, storing only its public key.
+        """Create a fleet invitation. Its secret is returned in the invitation, but never stored.
 
         If `brokers` is given, the invitation lists those instead of the fleet's brokers.
 
@@ -140,10 +140,10 @@ class Registrar:
         return line
 
     def _take_own_tag(self, given: str) -> None:
-        """Add the tag `registrar` to this node's own membership.
+        """Add the tag `registrar` to this node's own fleet membership.
 
-        Raises BadRequest if another node has that tag or could get it, from an open invitation or
-        from the new invitation's space-separated tags, `given`.
+        `given` holds the space-separated tags of the invitation being created. Raises BadRequest if
+        another node has the tag `registrar`, or could get it from this or any open invitation.
         """
         me = self._host.me
         lines = (line.tags for line in self.member_list.lines() if line.state == "open")
@@ -402,7 +402,10 @@ class Registrar:
     # --- revocations ------------------------------------------------------------------------------
 
     def find_member(self, who: str) -> MemberRow:
-        """Find the member to revoke. Any DID is accepted. Raises NotFound, Denied."""
+        """Find the fleet member to revoke, by name or DID. Raises NotFound or Denied.
+
+        An unknown DID yields a placeholder row, so that a node can be revoked before it joins.
+        """
         row = self._row_of(who)
         if row is None and who.startswith("did:"):
             row = MemberRow(Did.parse(who).public_key, "", "left")
@@ -413,9 +416,10 @@ class Registrar:
         return row
 
     def revoke(self, rows: Iterable[MemberRow], lines: Sequence[LineRow] = ()) -> list[MemberRow]:
-        """Revoke the members `rows`, the invitations `lines`, and all who joined with those.
+        """Revoke the fleet members in `rows` and the invitations in `lines`.
 
-        Return the updated member rows.
+        Members that joined with one of those invitations are also revoked. Return the updated
+        member rows.
 
         Raises:
             Denied: the revocation list would be too long; nothing was changed.

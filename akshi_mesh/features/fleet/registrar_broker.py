@@ -61,7 +61,7 @@ class BrokerChore:
         self._due.notify()
 
     async def wait_tried(self) -> str:
-        """Wait for an attempt that begins after this call, and return `error`."""
+        """Request a new run of the job and wait for it. Return its error, or "" on success."""
         self.make_due()
         await self._next_tried.wait()
         return self.error
@@ -98,7 +98,7 @@ class BrokerChore:
 class RegistrarBroker:
     """Keeps a fleet's accounts, mailboxes and revocation list up to date on its NATS broker.
 
-    For a fleet created with `--stock`, only the revocation list is stored.
+    If the fleet uses an existing broker (`fleet init --stock`), only the revocation list is stored.
 
     Attributes:
         muted: maps each member that exceeded its mail quota to when it may send again.
@@ -245,7 +245,10 @@ class RegistrarBroker:
             await mail_shares.delete_letters(session, filler)
 
     async def _send_account(self) -> None:
-        """Send the account JWT to all servers until one accepts it and propagates it."""
+        """Send the fleet's NATS account JWT to all of its brokers concurrently.
+
+        Return as soon as one broker accepts the JWT, because that broker passes it to the others.
+        """
         if (registrar := self._registrar()) is None:
             return
         urls = registrar.enrolment.contact.brokers

@@ -121,10 +121,10 @@ class BrokerLogin:
 
 @dataclass(eq=False, repr=False)
 class RegistrarClient:
-    """Sends requests to the registrar on behalf of one node.
+    """Sends a node's requests to the registrar, the node that manages its fleet's membership.
 
     Attributes:
-        logins: credentials to try in order, unless `access` provides some.
+        logins: broker credentials to try in order, if the user has stored none for that broker.
         sessions: returns the open broker sessions, each with the key that it is logged in as.
     """
 

@@ -34,7 +34,10 @@ ADDRESS_S: Final = 86_400.0  # how long an address from the member list stays va
 
 
 class RegistrarServer:
-    """Serves registrar requests over TCP and brokers. Inactive while `registrar` returns None."""
+    """Serves fleet membership requests, such as joins and renewals, over TCP and NATS.
+
+    Requests are ignored unless this node is the fleet's registrar.
+    """
 
     def __init__(
         self, node: NodeContext, registrar: Callable[[], Registrar | None], broker: RegistrarBroker
@@ -101,7 +104,10 @@ class RegistrarServer:
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Without a broker, connect to each member after a revocation to deliver the list."""
+        """Deliver each new revocation list by connecting to every fleet member, until cancelled.
+
+        This is skipped if a broker is connected, because the broker then distributes the list.
+        """
         task_status.started()
         while True:
             await self._revoked.wait()

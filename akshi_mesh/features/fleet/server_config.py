@@ -25,7 +25,10 @@ _LEAF_PORT: Final = "leafnodes { listen: "  # starts the line that lets a hub ac
 
 @dataclass(frozen=True, slots=True)
 class Certificates:
-    """TLS file paths on the servers. The CA file `authority` enables TLS between servers."""
+    """The paths of the TLS files on a fleet's NATS servers.
+
+    `authority` is a CA certificate. Setting it enables TLS between the servers of a cluster.
+    """
 
     certificate: str = ""
     key: str = ""
@@ -34,7 +37,13 @@ class Certificates:
 
 @dataclass(frozen=True, slots=True)
 class BrokerServer:
-    """One nats-server's client (plain or TLS), WebSocket and cluster route addresses."""
+    """The addresses of one NATS server.
+
+    Attributes:
+        port: the URL for plain TCP or TLS clients, if any.
+        websocket: the URL for WebSocket clients, if any.
+        route: the address that the other servers in its cluster connect to.
+    """
 
     port: BrokerUrl | None
     websocket: BrokerUrl | None
@@ -79,7 +88,7 @@ def plan_servers(
 
 
 def pair_urls(urls: Sequence[BrokerUrl]) -> list[tuple[BrokerUrl | None, BrokerUrl | None]]:
-    """Return the plain or TLS URL and the WebSocket URL of each server."""
+    """Group broker URLs by NATS server, as (TCP or TLS URL, WebSocket URL) pairs."""
     websockets = [url for url in urls if url.is_websocket]
     pairs: list[tuple[BrokerUrl | None, BrokerUrl | None]] = []
     for url in urls:

@@ -71,7 +71,7 @@ class FleetService:
         self._error: ControlError | None = None  # why the last renewal failed
 
     def registrar(self) -> Registrar | None:
-        """Return the registrar, if this node is one."""
+        """Return the `Registrar` that manages the fleet's members, if this node has that role."""
         enrolment = self._host.enrolment
         own = self._host.members.own
         if enrolment is None or own is None or not self._host.is_registrar:
@@ -265,7 +265,10 @@ class FleetService:
         return "the broker did not respond"
 
     def findings(self) -> list[Finding]:
-        """Return `doctor` findings for the membership, and on the registrar also for the broker."""
+        """Return `doctor` findings about this node's fleet membership.
+
+        On the fleet's registrar, they also cover problems with the broker.
+        """
         if self._host.enrolment is None:
             return []
         status = self.status()

@@ -13,9 +13,11 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class GrantInfo:
-    """A grant that this node issued (`given`), holds (`held`), or saw a peer present (`shown`).
+    """A grant: a signed, temporary permission for `holder` to use another node.
 
     Attributes:
+        side: `given` if this node created the grant, `held` if this node is its holder, or `shown`
+            if a peer presented it to this node.
         issuer: the node on which the grant is valid.
         through: the nodes that delegated the grant, in order from issuer to holder.
         state: ``in force``, or why the grant is not valid.

@@ -68,11 +68,11 @@ class StoredGrant:
 
 @dataclass(eq=False, repr=False)
 class GrantStore:
-    """Stores a node's grants in three groups, called sides.
+    """Stores a node's grants (signed, temporary permissions) in three groups, called sides.
 
-        given   issued by this node                 one row each, so that each can be withdrawn
-        held    by this node, for use on others     the latest from each issuer
-        shown   presented by peers to this node     the latest from each holder
+    - given: every grant that this node created, so that each can be withdrawn.
+    - held: the latest grant that this node has from each issuer.
+    - shown: the latest grant that each peer presented to this node.
 
     A presented grant is rechecked on every use. Withdrawn grants are remembered until they would
     have expired, so that copies are refused. All methods run on the event loop, and reads never
@@ -115,7 +115,10 @@ class GrantStore:
         return grant
 
     def first_holder(self, holder: bytes) -> bytes:
-        """Return the original recipient of the grant that `holder` presented, or else `holder`."""
+        """Return the first recipient in the delegation chain of the grant that `holder` presented.
+
+        If `holder` has not presented a grant, return `holder` itself.
+        """
         grant = self.shown.get(holder)
         return holder if grant is None else grant.links[0].holder
 
@@ -126,7 +129,7 @@ class GrantStore:
         ]
 
     def honoured(self, store: TrustStore, now_ms: int) -> Iterator[Grant]:
-        """Yield the valid grants for use on this node, including those not yet presented."""
+        """Yield the valid grants that give access to this node, even if no peer has used them."""
         for grant in self._all():
             if grant.issuer == self.me and self.why_not(grant, store, now_ms) is None:
                 yield grant
@@ -262,7 +265,10 @@ class GrantStore:
         return bool(links)
 
     def withdraw_origin(self, key: bytes) -> bool:
-        """Revoke the root of every grant chain that includes `key`. Return False if none does."""
+        """Revoke every delegation chain that includes `key`, starting from its original grant.
+
+        Return False if no chain includes `key`.
+        """
         both = {key, twin(key)}
         links = [grant.links[0] for grant in self._all() if not both.isdisjoint(grant.keys)]
         if links:
@@ -566,7 +572,10 @@ def _info(kept: StoredGrant) -> GrantInfo:
 
 
 def open_store(node: "NodeContext | StoppedNode", *, me: bytes = b"") -> GrantStore:
-    """Load a node's grants. `me` can be omitted if the caller only withdraws grants."""
+    """Load a node's stored grants.
+
+    `me` is the node's public key. It can be omitted if the caller only withdraws grants.
+    """
     store = GrantStore(node.database, me=me, network=node.config.mesh.network, reserve=node.reserve)
     store.load()
     return store
@@ -591,6 +600,6 @@ def build(
 
 
 def build_offline(node: "StoppedNode") -> StoredGrants:
-    """Construct the service of a stopped node. Only a change opens its audit log."""
+    """Construct the grant service of a stopped node. The audit log is opened on first use."""
     store = open_store(node, me=node.me)
     return StoredGrants(store, home_hooks().trusted_nodes(node), lambda: node.audit)

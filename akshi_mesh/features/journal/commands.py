@@ -203,7 +203,7 @@ def _writer(info: WriterInfo) -> Sequence[str]:
 
 
 def _print(session: Session, page: EntryPage, *, empty: str, ids: bool) -> None:
-    """Print the entries, then the notes about missing ones."""
+    """Print a page of journal entries, followed by any notes on why entries are missing."""
     session.rows(
         page["entries"],
         lambda entry: (

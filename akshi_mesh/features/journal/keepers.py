@@ -225,7 +225,10 @@ class Keepers:
             yield f"entries of the journal {journal!r} are not synced yet: {error}{remedy}"
 
     async def others(self, journal: str) -> list[Member]:
-        """Return the other members that store `journal`, working and connected ones first."""
+        """Return the other fleet members that store `journal`, in the order in which to try them.
+
+        Members whose last sync failed come last. Otherwise, connected members come first.
+        """
         found: dict[bytes, Member] = {}
         for tag in self.policy.tags(journal):
             for key in self.trust.tagged(tag):
@@ -288,7 +291,10 @@ class Keepers:
         del self._wakes[journal]
 
     async def _hand_over(self, journal: str) -> bool:
-        """Send new local entries to a member that stores `journal`; False if there are none."""
+        """Send this node's new entries to a fleet member that stores `journal`.
+
+        Return False if there were no new entries.
+        """
         written = JournalView(self.database).written_by(journal, self.mesh.me)
         sql = "SELECT entries FROM journal_handed_over WHERE journal = ?"
         if written == (self.database.value(sql, (journal,)) or 0):

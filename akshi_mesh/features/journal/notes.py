@@ -26,7 +26,7 @@ SHOWN_MAX: Final = 5  # authors listed by name; the rest are only counted
 def stored_notes(
     database: Database, journal: str, *, now_ms: int, name_of: Callable[[bytes], str]
 ) -> list[Note]:
-    """Return notes for the user on why a journal's entries are hidden or missing, such as a fork.
+    """Return notes that tell the user why some of a journal's entries are hidden or missing.
 
     Only causes that can be seen in the local database are covered.
     """

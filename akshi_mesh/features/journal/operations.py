@@ -17,11 +17,13 @@ PATIENT_S = 3_600.0  # timeout for operations that read every entry
 
 
 class EntryInfo(TypedDict):
-    """A journal entry in the merged view of all authors' logs.
+    """A journal entry.
 
-    `author` is the key that signed the entry. `writer` is its display name: a petname or DID,
-    followed by ``/agent`` for an agent's key. `originator` is who the author claims to act for, and
-    `originator_name` is its display name.
+    Attributes:
+        author: the DID of the key that signed the entry.
+        writer: the author's display name, as NODE for a node or NODE/AGENT for an agent.
+        originator: the party on whose behalf the author claims to have written the entry.
+        originator_name: the originator's display name.
     """
 
     id: str
@@ -40,16 +42,16 @@ class EntryInfo(TypedDict):
 
 
 class Note(TypedDict):
-    """A remark about a result; `hint` is a command that helps, or empty."""
+    """A note on why journal entries are missing from a result. `hint` may suggest a fix."""
 
     text: str
     hint: str
 
 
 class EntryPage(TypedDict):
-    """Entries in order. `after` is the cursor of the next page, or null at the end.
+    """A page of journal entries. `after` is the cursor of the next page, or null at the end.
 
-    `notes` explain missing entries.
+    `notes` explain why any entries are missing.
     """
 
     entries: list[EntryInfo]
@@ -58,7 +60,14 @@ class EntryPage(TypedDict):
 
 
 class WriterInfo(TypedDict):
-    """A journal's author, named as in `EntryInfo`. `hidden` counts its entries after a fork."""
+    """An author who has written to a journal.
+
+    Attributes:
+        author: the author's DID.
+        writer: the author's display name, as NODE for a node or NODE/AGENT for an agent.
+        entries: the number of the author's entries that are visible.
+        hidden: the number that are hidden because the author signed two conflicting histories.
+    """
 
     author: str
     writer: str
@@ -68,10 +77,10 @@ class WriterInfo(TypedDict):
 
 @dataclass(frozen=True, slots=True)
 class SharedJournal:
-    """The result of sharing a journal with a peer.
+    """The result of sharing a journal with a peer, or with the fleet members that have a tag.
 
     Attributes:
-        peer: the peer's name or DID.
+        peer: the peer's name or DID, or ``@TAG``.
         entries: the number of entries that the peer may now read.
         state: `shared` if the peer also shares the journal; `offered` if it must accept first;
             `away` if it is offline and will see the offer later; `kept` if `peer` is a tag.

@@ -36,8 +36,8 @@ WRITERS_MAX: Final = 100
 class JournalReader:
     """Read-only access to all journals in a database.
 
-    `name_of` returns a node's name and must be thread-safe. Fleet members are named by their
-    membership.
+    `name_of` returns a node's display name and must be thread-safe. A fleet member without a local
+    name is shown under the name in its membership certificate.
     """
 
     database: Database
@@ -109,9 +109,10 @@ class JournalReader:
         return stored_notes(self.database, journal, now_ms=now_ms, name_of=self._writer)
 
     def verify(self, journal: str | None) -> CheckReport:
-        """Verify a journal, and return a finding per author's log and per conflicting history.
+        """Verify the hashes and signatures of `journal`, or of all journals if it is None.
 
-        Raises NotFound for an unknown journal.
+        The report has a finding for each author's log, and a failure for each author who signed two
+        conflicting histories. Raises NotFound for an unknown journal.
         """
         report = self.checked(journal)
         forks: list[Finding] = [

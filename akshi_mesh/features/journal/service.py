@@ -146,10 +146,10 @@ class JournalService:
         return JournalView(self.database).why(places, now_ms=self.clock().wall_ms)
 
     def may_share(self, journal: str) -> bool:
-        """Return whether joining a node may share `journal` with it automatically.
+        """Return whether an invitation may share `journal` with the other node automatically.
 
-        Users cannot see the journal names inside an invitation, so only a journal that is new here
-        is shared. Any other needs an explicit `journal share`.
+        Users cannot see the journal names inside an invitation, so only a journal that does not
+        exist here yet qualifies. An existing journal needs an explicit `journal share`.
         """
         assert self.trust is not None, "the node runs"
         right = Right("journal", journal)
@@ -230,12 +230,13 @@ class JournalService:
             raise Denied(why, hint="akshi-node reload")
 
     def accept(self, journal: str, who: str | None) -> SharedJournal:
-        """Share `journal` with the node that offers it.
+        """Accept the offer from the peer `who` to share `journal` in both directions.
 
         Raises:
-            NotFound: no connected peer offers it, or not this one.
-            BadRequest: several peers offer it, and `who` is missing.
-            Denied: as `share`; or the journal is private, see `why_private`.
+            NotFound: no matching offer from a connected peer exists.
+            BadRequest: several peers offer the journal, and `who` is None.
+            Denied: the peer is not trusted, or the journal is configured as local, belongs to an
+                agent, or already has entries here.
         """
         assert self.trust is not None, "the node runs"
         assert self.mesh is not None, "the node runs"
@@ -265,7 +266,7 @@ class JournalService:
         return self.share(journal, str(Did(peers[0])))
 
     def why_private(self, journal: str) -> str:
-        """Return why `journal` can only be shared explicitly, or "" if it is not private."""
+        """Return why sharing `journal` could expose private data, or "" if it would not."""
         if journal in self.agents:
             return "belongs to an agent here"
         has_entries = JournalView(self.database).counts(journal)["entries"]
@@ -424,7 +425,7 @@ def build(node: "NodeContext", policy: "KeeperPolicy") -> JournalService:
     from akshi_mesh.features.journal.retention import JournalTrimmer  # loads the engines
 
     def author_name(public_key: bytes) -> str:
-        """Return the name of a node, or of an agent here, whose key may not be attested yet."""
+        """Return the display name of the node or local agent that has `public_key`."""
         for name, key in node.agent_keys.items():
             if key.public_key == public_key:
                 return f"self/{name}"
