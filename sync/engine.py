@@ -100,13 +100,18 @@ class EngineOutput(Protocol):
     def fork_found(self, fork: journal_events.ForkFound) -> None: ...
 
     def revoked(self, author: bytes, revocation: bytes) -> None:
-        """Stop trusting `author`: the owner of the key has revoked it with `revocation`."""
+        """Stop trusting the key `author`, which its owner revoked.
+
+        `revocation` is the signed proof.
+        """
 
     def for_people(self, peer: bytes, opened: envelope.Envelope) -> None:
-        """Deliver a verified approval or audit reconciliation envelope from `peer`."""
+        """Deliver a verified message from `peer` about an operator approval or an audit log
+        check.
+        """
 
     def flush_soon(self) -> None:
-        """Call `SyncEngine.flush` when the waiting messages have been handled."""
+        """Schedule a call to `SyncEngine.flush` for after the queued messages have been handled."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,7 +125,13 @@ _FromPeers = journal_events.Received | journal_events.OlderPeer | _HelloArrived
 
 @dataclass(frozen=True, slots=True)
 class ReadMessages:
-    """The events from a peer's verified messages, each paired with its 1-based message number."""
+    """A batch of messages from one peer that has been parsed and verified, but not yet applied.
+
+    Attributes:
+        events: The resulting events, each with its message's position in the batch, from 1.
+        complaints: Callbacks that report the rejected messages.
+        handled: The number of messages consumed.
+    """
 
     peer: bytes
     now: Moment
@@ -131,7 +142,12 @@ class ReadMessages:
 
 @dataclass(frozen=True, slots=True)
 class TakenMessages:
-    """The number of messages handled, and callbacks that report rejections after the commit."""
+    """The result of applying a batch of messages from one peer.
+
+    Attributes:
+        handled: The number of messages consumed.
+        complaints: Callbacks that report the rejected messages. Call them after the commit.
+    """
 
     handled: int
     complaints: Sequence[Callable[[], None]]
@@ -190,10 +206,11 @@ class SyncEngine:
 
     @contextmanager
     def transaction(self, *, fsync: bool = False) -> Iterator[None]:
-        """Run the block in a transaction; its effects are performed after the outermost commit.
+        """Run the block in a database transaction.
 
-        If the block fails, its changes and its effects are dropped. The next transaction then first
-        reloads the memory of the task engine from the database.
+        Side effects, such as outgoing messages, are performed after the outermost transaction
+        commits. If the block fails, its changes and side effects are discarded, and the next
+        transaction reloads the task engine's in-memory state from the database.
         """
         mark = len(self._pending_effects)
         self._depth += 1
@@ -236,7 +253,7 @@ class SyncEngine:
             self.after_commit(self.journals.handle(event, self._clock()))
 
     def defer_flush(self) -> None:
-        """Make the caller responsible for awaiting this transaction's fsync. See `Database`."""
+        """Let the open transaction commit without an fsync. The caller must wait for the fsync."""
         self._database.defer_flush()
 
     @property
@@ -427,7 +444,10 @@ class SyncEngine:
     def _read(
         self, peer: bytes, message_type: int, body: bytes, now: Moment, high_ms: int
     ) -> Sequence[task_events.Event | _FromPeers]:
-        """Return the events in a message, with signatures verified; none for an unknown type.
+        """Parse a peer's message into events, verifying the signature if the message is an
+        envelope.
+
+        A message of an unknown type produces no events.
 
         Raises:
             IdentityError: the message is invalid and must have no effect.
@@ -520,7 +540,10 @@ class SyncEngine:
         return handled
 
     def _posted(self, peer: bytes, data: bytes, now: Moment) -> Sequence[task_events.Event]:
-        """Verify an envelope received by mail and return its events. Raises IdentityError."""
+        """Verify a signed message that arrived through a broker's mailbox, and return its events.
+
+        Raises IdentityError if the message is invalid.
+        """
         unopened = envelope.unopened(data)
         kind, author = unopened.header
         if kind not in _BY_MAIL or author != peer or needs_link(data):
@@ -558,8 +581,9 @@ class SyncEngine:
                 self._output.flush_soon()
 
     def _hold(self, effect: Send) -> bool:
-        """Return whether a message must wait for an fsync or an earlier message, and queue it if
-        so.
+        """Hold back an outgoing message if it must wait for an fsync or for an earlier message.
+
+        Return False if the caller should send the message now.
         """
         database = self._database
         must_wait = database.flushed < database.required or effect.peer in self._held

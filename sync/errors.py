@@ -90,7 +90,7 @@ class DatabaseDamaged(StoreError):
     """The database is corrupt: a checksum or signature does not match, or tables are missing.
 
     Any read may raise this. Let it propagate, because a node must exit rather than serve corrupt
-    data. Even `contained` does not catch it.
+    data.
     """
 
     hint = "akshi-node fsck"

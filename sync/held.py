@@ -12,9 +12,7 @@ HELD_BYTES_MAX: Final = 8 << 20
 
 
 class HeldMessages:
-    """Per-peer queues of messages, each waiting for the database to be flushed to a given
-    position.
-    """
+    """Per-peer queues of outgoing messages that wait until a database commit has been fsynced."""
 
     def __init__(self) -> None:
         self._queues: dict[bytes, deque[tuple[int, Send]]] = {}

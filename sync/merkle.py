@@ -27,7 +27,7 @@ def node_hash(left: bytes, right: bytes) -> bytes:
 
 
 def root(leaves: Sequence[bytes]) -> bytes:
-    """Return the tree head over leaf hashes; the empty tree's is SHA-256 of nothing."""
+    """Return the Merkle root of the leaf hashes `leaves`, or SHA-256(b"") if there are none."""
     if not leaves:
         return EMPTY_ROOT
     level = list(leaves)
@@ -135,10 +135,11 @@ def consistency_path(range_root: RangeRoot, old_size: int, size: int) -> list[by
 
 @dataclass(frozen=True, slots=True)
 class Frontier:
-    r"""A growing tree of `size` leaves: the roots of its complete subtrees, largest first.
+    """The minimal state needed to append to a Merkle tree and compute its root.
 
-    size 7 = 4 + 2 + 1:     a        b     c        appending one more leaf folds
-                          / | | \   / \    |        c with it, then b, then a
+    `peaks` holds the root hashes of the tree's complete subtrees, largest first. For example, a
+    tree with 7 leaves has three peaks, which cover 4, 2 and 1 leaves. Appending an eighth leaf
+    merges them into one.
     """
 
     size: int = 0

@@ -38,8 +38,9 @@ class PeerClocks:
         self.greeted.discard(peer)
 
     def ahead_ms(self, peer: bytes) -> int:
-        """Return the peer's clock offset (positive if ahead), or 0 if it is within the allowed
-        skew.
+        """Return how far the peer's clock is ahead of ours, or a negative number if it is behind.
+
+        Return 0 if the offset is unknown or within the allowed clock skew.
         """
         heard = self._heard.get(peer)
         now = self._clock()

@@ -78,9 +78,9 @@ class SearchHit:
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """A slice of the search index, which bounds the work of one query.
+    """Limits a search query to one slice of the index, to bound its running time.
 
-    It covers up to `depth` matches with row IDs less than `below`, highest first.
+    The query examines at most `depth` matches, going backward from the row ID `below` (exclusive).
     """
 
     below: int = (1 << 62) - 1  # upper bound on the row ID

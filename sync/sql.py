@@ -9,7 +9,10 @@ from typing import Any, Protocol
 
 
 class SqlConnection(Protocol):
-    """An open database; `Database` describes each method."""
+    """The interface through which the task and journal engines run SQL and transactions.
+
+    `Database` implements it.
+    """
 
     commits: int
     before_commit: list[Callable[[], None]]

@@ -36,7 +36,10 @@ CONCURRENT_JOINS: Final = 16
 
 @dataclass(slots=True)
 class RunningFleet:
-    """A running fleet. `nodes` holds every member except the registrar, by name."""
+    """A fleet of node processes running on this machine.
+
+    `registrar` is the node that admits members, and `nodes` holds the other members by name.
+    """
 
     did: str
     registrar: NodeProcess
@@ -83,10 +86,11 @@ def running_fleet(
     registrar: str = "registrar",
     node_class: type[NodeProcess] = NodeProcess,
 ) -> Iterator[RunningFleet]:
-    """Run a registrar, its brokers, and one node per entry in `members` (name to tags).
+    """Run a local fleet: a registrar node that admits members, its brokers, and the members.
 
-    `config` is the text of runtime.toml, either for all nodes or by node name. With a broker, the
-    nodes do not listen for direct connections. To tag the registrar, include it in `members`.
+    `members` maps node names to their tags, and may include the registrar. `config` is the text of
+    runtime.toml, either for all nodes or by node name. If there is a broker, the nodes do not
+    listen for direct connections.
     """
     names = dict.fromkeys((registrar, *members))
     texts = dict.fromkeys(names, config) if isinstance(config, str) else config

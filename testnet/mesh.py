@@ -74,9 +74,9 @@ class MeshLog:
 
 
 class LocalMesh:
-    """Running nodes, addressed by name: ``mesh["node-1"].client`` is the first node's API client.
+    """Controls the running nodes of a testnet, which can be killed, restarted or disconnected.
 
-    Every method raises `UsageError` for an unknown name.
+    Look up a node by name, as in ``mesh["node-1"].client``. An unknown name raises `UsageError`.
     """
 
     def __init__(self, nodes: Sequence[NodeProcess], proxies: LinkProxies | None = None) -> None:
@@ -218,10 +218,10 @@ def running_mesh(
     broker_url: str | None = None,
     on_step: Callable[[str], None] = lambda _: None,
 ) -> Iterator[LocalMesh]:
-    """Run `count` connected nodes, named node-1 and so on, with their homes in `directory`.
+    """Run `count` connected nodes, named node-1 and so on, with their data in `directory`.
 
-    All nodes load the runtime.toml at `config`. Without one, they run the example agents, and
-    connect only through `broker_url` if that is given.
+    All nodes load the runtime.toml at `config`. If `config` is None, they run the example agents
+    instead, and `broker_url` can specify a broker to carry all their traffic.
     """
     if not 1 <= count <= NODES_MAX:
         raise UsageError(f"a testnet must have 1 to {NODES_MAX} nodes, not {count}")

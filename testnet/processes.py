@@ -50,7 +50,7 @@ ResultT = TypeVar("ResultT")
 
 @dataclass(slots=True)
 class NodeProcess:
-    """A node process with its home and its latest output."""
+    """Runs one node as a subprocess, and keeps its most recent log lines."""
 
     stop_s: ClassVar[float] = STOP_S  # Grace period before SIGKILL.
 
@@ -68,7 +68,10 @@ class NodeProcess:
 
     @classmethod
     def create(cls, name: str, directory: Path, config: str) -> Self:
-        """Create a home and key unless they exist, and write `config` to its runtime.toml."""
+        """Prepare `directory` as a node's home, with `config` as the text of its runtime.toml.
+
+        A node key is created unless one exists. The node is not started.
+        """
         home = Home(directory.absolute())
         home.create()
         if not (home.security / "node_key.pem").exists():

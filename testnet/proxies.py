@@ -18,7 +18,10 @@ OPEN_FILES = 4_096
 
 
 class LinkProxies:
-    """Synchronous control of the proxies, which run on an event loop in another thread."""
+    """TCP proxies between testnet nodes, which let a test cut and restore their connections.
+
+    The methods are synchronous. The proxies run on an event loop in another thread.
+    """
 
     def __init__(self, portal: BlockingPortal) -> None:
         self._portal = portal

@@ -35,9 +35,12 @@ _CHUNK: Final = 1_024  # entries read at a time
 
 @dataclass(frozen=True, slots=True)
 class LogCheck:
-    """The verification result for one log.
+    """The result of verifying one journal log against its author's signatures.
 
-    `proven` of its `size` entries match their signatures.
+    Attributes:
+        size: The number of stored entries.
+        proven: The number of entries that passed verification.
+        why: The problem that was found, or None.
     """
 
     log: bytes
@@ -81,12 +84,13 @@ class JournalCheck:
 def check_journals(
     database: SqlConnection, *, network: str, journal: str | None = None
 ) -> JournalCheck:
-    """Check all logs, or those of one journal. Call this in a thread, with a `reader()`.
+    """Verify the signatures of all stored journals, or only of `journal`.
+
+    Call this in a thread, with a read-only connection. It takes about 3 µs per entry and 60 µs per
+    signed checkpoint.
 
     Raises:
         DatabaseDamaged: the list of logs cannot be read.
-
-    Cost: about 3 µs for each entry, 60 µs for each checkpoint.
     """
     if not database.has_table("journal_logs"):
         return JournalCheck(())

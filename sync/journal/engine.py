@@ -105,13 +105,14 @@ _Unsealed = tuple[int, bytes]  # (timestamp, encoded entry)
 
 
 class JournalWriter:
-    """Write and sign the entries of this node and its agents.
+    """Writes and signs the journal entries of this node and its agents.
+
+    A task's entries stay private ("staged") until the task succeeds. New entries are then signed
+    ("sealed") in batches, with one signature per batch:
 
         stage ─▶ staged ──commit_staged──▶ released ─┐
                    └──drop_staged──▶ deleted         ├─▶ unsealed ──seal──▶ in the log, signed
         append ──────────────────────────────────────┘
-
-    One checkpoint signs a whole batch of entries.
     """
 
     def __init__(
@@ -204,7 +205,7 @@ class JournalWriter:
     def check_staged(self, task_id: bytes) -> None:
         """Check that a task's pending journal entries can be published, without changing anything.
 
-        Raises the same errors as `commit_staged`.
+        Raises JournalError if their author needs a new log but has reached its limit.
         """
         if task_id not in self._staging_tasks():
             return
@@ -346,9 +347,10 @@ def _stretches(entries: list[_Unsealed]) -> Iterator[list[_Unsealed]]:
 
 
 class JournalEngine(JournalWriter):
-    """One node's journal state machine.
+    """The state machine that replicates journals between this node and its peers.
 
-    Call it in a transaction, and perform its effects afterward.
+    Call its methods in a database transaction. They return side effects, such as messages to send,
+    which the caller performs after the commit.
     """
 
     def __init__(
@@ -365,12 +367,12 @@ class JournalEngine(JournalWriter):
         quota_mb: int = QUOTA_MB_DEFAULT,
         members: MemberPolicy | None = None,
     ) -> None:
-        """Create an engine for one run of one process.
+        """Create the journal engine for this run of the node.
 
-        `me` is the public key of this node; its logs and those of its agents are always kept. `run`
-        is 16 random bytes that were never used before: the epoch of all logs that this run writes.
-        `authors` returns the `Author` for a key of this node or its agents, and None for any other
-        key. `quota_mb` limits, in MiB, the entries of each other node and of each own agent.
+        `me` is this node's public key. `run` is 16 fresh random bytes that identify the logs
+        written during this run. `authors` returns the signer for a key of this node or its agents,
+        and None for any other key. `quota_mb` is the journal storage limit, in MiB, for each remote
+        node and each local agent.
         """
         super().__init__(store, run=run, authors=authors, random=random, now=now, quota_mb=quota_mb)
         self._me = me
@@ -461,15 +463,14 @@ class JournalEngine(JournalWriter):
         return effects
 
     def note_room(self) -> None:
-        """Allow entries that were rejected by a quota to be requested again, after space was
-        freed.
-        """
+        """Resume requesting the logs that a full quota blocked. Call this after freeing space."""
         self._wants.skip_none()
 
     def turned_away(self, journal: str) -> dict[bytes, bytes]:
-        """Return the authors whose entries peers offered but this node rejected.
+        """Return the authors whose entries in `journal` were offered by peers but rejected here.
 
-        Each author maps to the node that attests to it, or to itself.
+        Each author's key maps to the key of the node that claims to run that author. If no such
+        node is known, the key maps to itself.
         """
         admission = self._sharing.admission
         authors = {
@@ -483,8 +484,8 @@ class JournalEngine(JournalWriter):
     def is_level(self, peer: bytes, journal: str) -> bool:
         """Return whether this node and `peer` are known to have the same entries in `journal`.
 
-        Only observations since the last sync check request (`LevelAsked`) count. If either node
-        only writes to the journal, only that node's entries are compared.
+        Only comparisons since the last `LevelAsked` event count. If one of the two nodes is
+        write-only for the journal, only the entries written by that node are compared.
         """
         link = self._sharing.links.get(peer)
         return link is not None and self._sharing.is_level(link, journal)
@@ -509,9 +510,10 @@ class JournalEngine(JournalWriter):
         return sorted(theirs - mine)
 
     def counts(self) -> dict[str, int]:
-        """Return the numbers of peer connections, entry requests and searches for log forks.
+        """Return the sizes of the engine's in-memory tables, for status reports.
 
-        They are reported by `status`, and each is bounded.
+        They count connected peers ("links"), logs with entries still to fetch ("wants"), and the
+        log sizes remembered for peers ("known").
         """
         return {
             "links": len(self._sharing.links),
@@ -883,11 +885,11 @@ class JournalEngine(JournalWriter):
 
 
 def _held(log: Log) -> int:
-    """Return how many entries of `log` the request scheduler should treat as already stored.
+    """Return the number of entries in `log` that need not be requested from peers.
 
-    A forked log that is complete up to the fork gives SIZE_MAX, so that no more is requested. The
-    minimum is 1, because an empty log is requested as if it had one entry, and a fork proof alone
-    satisfies that request.
+    If the author signed two conflicting histories (a fork) and all entries before the fork are
+    stored, return SIZE_MAX so that no more are requested. The minimum is 1, because an empty log is
+    requested as if it had one entry, and a proof of a fork satisfies that request.
     """
     is_whole = log.frozen_at is not None and log.size >= log.frozen_at
     return SIZE_MAX if is_whole else max(log.size, 1)

@@ -69,7 +69,10 @@ def check_name(name: str) -> str:
 
 @dataclass(frozen=True, slots=True, order=True)
 class LogName:
-    """The identity of a log: journal, author and epoch (one run of one process)."""
+    """Identifies the log that one author wrote to one journal during one run of its node.
+
+    `epoch` is the random ID of that run.
+    """
 
     journal: str
     author: bytes
@@ -386,10 +389,12 @@ class _Leaves(_Heads):
 
 @dataclass(frozen=True, slots=True)
 class Branch:
-    """One of a forked log's two histories.
+    """One of two conflicting histories that an author signed for the same log.
 
-    It holds a signed checkpoint, the hash of the first differing entry, and the right-hand sibling
-    hashes of that entry's Merkle inclusion proof.
+    Attributes:
+        checkpoint: The signed size and Merkle root of this history.
+        leaf: The hash of the first entry that differs from the other history.
+        rights: The right-hand sibling hashes in that entry's Merkle inclusion proof.
     """
 
     checkpoint: bytes
@@ -425,7 +430,7 @@ class ForkProof:
 
     @property
     def rank(self) -> tuple[int, bool, bool]:
-        """A sort key under which stronger proofs come first.
+        """A sort key that puts the proof of the earliest, most precisely located conflict first.
 
         Proofs of equal rank are equivalent.
         """
@@ -466,13 +471,13 @@ class ForkProof:
 
     @classmethod
     def parse(cls, data: bytes, *, network: str) -> Self:
-        """Verify `data` and return the proof.
+        """Decode and verify a proof that an author signed two conflicting histories of a log.
+
+        This takes two Ed25519 verifications and at most 128 hashes.
 
         Raises:
-            JournalError: not a valid proof of one of the two forms.
-            IdentityError: as `Checkpoint.open`.
-
-        Cost: two Ed25519 verifications and at most 128 hashes.
+            JournalError: the proof is malformed or shows no conflict.
+            IdentityError: a signed checkpoint in the proof fails verification.
         """
         try:
             fields = cbor.loads(data, size_max=PROOF_BYTES_MAX)

@@ -54,7 +54,10 @@ Outcome: TypeAlias = Probe | ForkLocated | UnsignedEntries | None
 
 
 class ForkSearch:
-    """Tracks the searches for the entry at which a log forked, one per peer and log."""
+    """Finds the first entry at which a peer's copy of a log differs from this node's copy.
+
+    At most one search runs per peer and log.
+    """
 
     def __init__(self, store: JournalStore, *, network: str) -> None:
         self._store = store
@@ -70,8 +73,9 @@ class ForkSearch:
     ) -> Probe | None:
         """Start comparing the first `size` entries of `log` with `peer`'s copy.
 
-        `accuses` means that the peer sent entries that did not verify. If no fork explains that,
-        the peer misbehaved.
+        Return the first request to send, or None if no search was started. Set `accuses` if the
+        peer sent entries that failed verification. The peer is then blamed, unless the search shows
+        that the log's author signed two conflicting histories.
         """
         key = (peer, log.id)
         own = sum(other == peer for other, _ in self._searches)
@@ -161,9 +165,9 @@ class ForkSearch:
 
 
 def leaf_at(store: JournalStore, log: Log, index: int) -> Leaf | None:
-    """Return the hash and Merkle inclusion proof of entry `index`, for a peer locating a fork.
+    """Return the hash and Merkle inclusion proof of entry `index`, for a peer to compare.
 
-    Return None if no checkpoint covers the entry, or if it is before the end of a gap in the log.
+    Return None if the entry is not signed, or if this or any later entry is missing locally.
     """
     over = store.checkpoint_over(log, index)
     if over is None or index < log.whole_from:

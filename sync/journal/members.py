@@ -39,16 +39,15 @@ class MemberPolicy(Protocol):
         """
 
     def may_write(self, membership: Membership, journal: str) -> bool:
-        """Return whether the membership is currently valid and one of its tags may share
-        `journal`.
-        """
+        """Return whether `membership` is currently valid and has a tag with access to `journal`."""
 
     def is_keeper(self, peer: bytes, journal: str) -> bool:
         """Return whether `peer` may supply any current or former fleet member's entries."""
 
     def only_writes(self, peer: bytes, journal: str) -> bool:
-        """Return whether this node is write-only for `journal`, and wants only its own logs from
-        `peer`.
+        """Return whether this node contributes to `journal` without reading others' entries.
+
+        In that case, it asks `peer` only for the logs that this node wrote itself.
         """
 
 

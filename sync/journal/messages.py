@@ -137,10 +137,10 @@ class Have(Record):
 
 @dataclass(frozen=True, slots=True)
 class Want(Record):
-    """A request for a log's entries, starting at `start`.
+    """A request for a batch of a log's entries, beginning at index `start`.
 
-    With `until`, the request is pipelined: it asks for the batch after the previous response,
-    provided that this batch starts before `until`.
+    If `until` is set, several requests can be in flight. The peer then continues where its previous
+    response ended, and ignores the request once it has reached index `until`.
     """
 
     log: Annotated[LogId, 1]
@@ -282,7 +282,10 @@ class Received:
 
 @dataclass(frozen=True, slots=True)
 class OlderPeer:
-    """The peer runs a release that cannot read attestations signed by the agent's key."""
+    """An event: the peer is too old to read the current format of agent attestations.
+
+    An attestation states which node runs an agent. In the current format, the agent signs it too.
+    """
 
     peer: bytes
 
@@ -375,7 +378,8 @@ class Policy(Protocol):
         """
 
     def sponsor_of(self, peer: bytes) -> bytes:
-        """Return the node whose storage quota `peer`'s entries count against.
+        """Return the node whose storage quota `peer`'s journal entries count against.
 
-        If `peer` has delegated access, that is the grant's first holder. Otherwise it is `peer`.
+        If `peer` has access through a chain of delegated grants, this is the node that received the
+        first grant. Fleet members may also share a quota. Otherwise it is `peer` itself.
         """

@@ -54,11 +54,11 @@ class PushTree:
         return eager[:PUSH_MAX]
 
     def next_lazy(self, peers: Collection[bytes]) -> bytes:
-        """Choose the one peer to notify of new entries, among `peers` that were not sent them.
+        """Choose one of `peers` to notify that new entries exist, without sending it the entries.
 
-        It is this node's successor in a ring ordered by byte-reversed public key. The broadcast
-        tree uses a different order, so a node is probably notified by a peer other than the one
-        that pushes entries to it.
+        The choice is this node's successor in a ring ordered by byte-reversed public key. The
+        broadcast tree uses a different order, so a node usually gets the notification and the
+        entries from different peers.
         """
         me = self._me[::-1]
         return min(peers, key=lambda peer: (peer[::-1] < me, peer[::-1]))

@@ -81,10 +81,10 @@ Intake: TypeAlias = Stored | NothingNew | Gap | NotAdmitted | Full | Diverges | 
 
 
 class Admission:
-    """Decide whose entries to store: this node's, admitted nodes', fleet members', and their
-    agents'.
+    """Decides whose journal entries this node stores.
 
-    A member that is not individually admitted needs a membership certificate. See `members.py`.
+    It accepts entries from this node, from nodes that the policy allows, and from fleet members
+    with a membership certificate. An agent is treated like the node that runs it.
     """
 
     def __init__(
@@ -142,10 +142,11 @@ class Admission:
     def take_attestation(
         self, attestation: bytes, log: LogName, now: Moment, source: EntrySource
     ) -> None:
-        """Verify an attestation for the author of `log`, and store it if its node is admitted.
+        """Verify a node's signed statement that it runs the agent that wrote `log`.
 
-        One outside its validity period is ignored, except that a keeper may introduce a new agent
-        with an expired one.
+        The statement is stored if the agent countersigned it and the node may write to the journal.
+        It is ignored outside its validity period, except that a peer with the `keeper` permission
+        may use an expired statement to introduce a new agent.
 
         Raises:
             IdentityError: The attestation is malformed or has a bad signature.
@@ -189,7 +190,7 @@ class Admission:
 
 
 class EntryReceiver:
-    """Verifies messages with entries, and stores the new entries."""
+    """Verifies the journal entries that peers send, and stores those that are new."""
 
     def __init__(
         self, store: JournalStore, admission: Admission, quotas: NodeQuotas, *, network: str
@@ -309,10 +310,10 @@ class EntryReceiver:
         return log is None or (log.frozen_at is None and len(self._store.holes(log)) < HOLES_MAX)
 
     def _checked_at_fork(self, log: Log) -> Log:
-        """Check a forked log's entries against the proof of the fork, and return the log.
+        """Check a log whose author signed two conflicting histories, and return the updated log.
 
-        It is marked as disputed if they contradict the proof. The check happens only once all
-        entries before the fork are stored.
+        Once all entries before the conflict are stored, they must match the common prefix recorded
+        in the proof of the conflict. Otherwise the log is marked as disputed.
         """
         raw = self._store.proof(log) if log.size == log.frozen_at else None
         if raw is None:

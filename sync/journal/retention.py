@@ -17,7 +17,7 @@ LOGS_MAX: Final = 16  # per call
 
 
 class JournalRetention:
-    """Remove old entries and refund their quota."""
+    """Removes old journal entries, and frees the storage quota that they used."""
 
     def __init__(self, store: JournalStore, quotas: NodeQuotas) -> None:
         self._store = store
@@ -34,9 +34,8 @@ class JournalRetention:
     def drop(self, journal: str, sizes: dict[bytes, int]) -> int:
         """Remove one batch of entries from the start of the journal's logs, and return the count.
 
-        `sizes` maps each log to the index up to which entries are to be removed.
-
-        Logs that are finished are deleted from `sizes`.
+        `sizes` maps each log ID to the index of the first entry to keep. A log is deleted from
+        `sizes` once it has nothing left to remove.
         """
         logs = [
             self._store.shared_log(key, frozenset([journal])) for key in islice(sizes, LOGS_MAX)
@@ -66,7 +65,10 @@ class JournalRetention:
                 yield log, end
 
     def _too_many(self, journal: str, size_bytes: int) -> Iterator[tuple[Log, int]]:
-        """Yield (log, index) pairs that select the oldest entries in excess of `size_bytes`."""
+        """Select the oldest entries to remove so that `journal` shrinks toward `size_bytes`.
+
+        Yield (log, index of the first entry to keep) pairs, for at most one batch of entries.
+        """
         surplus = self._store.held_bytes(journal, overhead_bytes=ENTRY_OVERHEAD_BYTES) - size_bytes
         ends: dict[bytes, int] = {}
         for key, seq, length in self._store.oldest(journal, REMOVED_MAX) if surplus > 0 else ():

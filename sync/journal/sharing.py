@@ -47,7 +47,7 @@ LAST_LOG = b"\xff" * LOG_ID_BYTES
 
 
 class Sharing:
-    """Track the connected peers, and which logs each may receive."""
+    """Tracks the connected peers, and decides which journal logs each peer may receive."""
 
     def __init__(
         self, store: JournalStore, policy: Policy, members: MemberPolicy, *, me: bytes, network: str
@@ -106,10 +106,10 @@ class Sharing:
         return tuple(sorted(shared)[:NAMES_MAX])
 
     def send_names(self, link: "JournalLink") -> Effect:
-        """Return the effect that tells a peer which journals this node shares with it.
+        """Build the outgoing message that tells a peer which journals this node shares with it.
 
-        That message makes the peer forget which logs we refused, so our record of them is cleared
-        too.
+        On receiving it, the peer forgets which authors this node has rejected. This node therefore
+        clears its own record of those rejections too.
         """
         link.refusals_sent.clear()
         link.asked.clear()
@@ -220,9 +220,10 @@ class Sharing:
         return replace(message, attestation=attestation, membership=membership)
 
     def fork_found(self, log: Log, proof: bytes, *, is_new: bool) -> list[Effect]:
-        """Send a fork proof to all peers that share the log, and notify the operator if `is_new`.
+        """Build the messages that tell peers that `log`'s author signed conflicting histories.
 
-        Later proofs are not reported, because an author can sign any number of them for one log.
+        If `is_new`, also report the conflict to the operator. Further proofs for the same log are
+        not reported, because an author can produce any number of them.
         """
         assert log.frozen_at is not None
         effects: list[Effect] = []
@@ -334,7 +335,7 @@ class LinkBudget:
 
 @dataclass(slots=True)
 class JournalLink:
-    """The state of one connected peer."""
+    """The state of journal replication with one connected peer."""
 
     peer: bytes
     mine: tuple[str, ...]  # the journals that we have announced
@@ -377,7 +378,7 @@ class JournalLink:
         return frozenset() if self.theirs is None else self.theirs.intersection(self.mine)
 
     def send_effect(self, message: Message) -> SendSync:
-        """Return the effect that sends `message` to this peer."""
+        """Return an instruction to send `message` to this peer. Nothing is sent yet."""
         return SendSync(self.peer, messages.encode(message))
 
     def answer_effect(self, answer: messages.Entries) -> SendSync:
@@ -391,10 +392,11 @@ class JournalLink:
         return SendSync(self.peer, messages.encode(answer), is_answer=True)
 
     def can_follow(self, log: bytes, whole_from: int) -> bool:
-        """Return whether the peer can use our copy of a log whose last gap ends at `whole_from`.
+        """Return whether the peer can sync from our copy of `log`, which may be missing entries.
 
-        If not, the log must not be advertised: the peer's requests would fail, and it would mark
-        this node as unreliable.
+        Our copy is complete from index `whole_from` onward. A peer that does not support gaps must
+        already have all earlier entries. Otherwise the log must not be advertised, because the
+        peer's requests would fail and it would mark this node as unreliable.
         """
         return self.reads_holes or self.known.get(log, 0) >= whole_from
 
@@ -416,9 +418,9 @@ class JournalLink:
             self.announce_at = min(self.announce_at, now_s + ANNOUNCE_S)
 
     def may_look(self, rows: int) -> bool:
-        """Charge the peer for examining `rows` log summaries.
+        """Count the work of comparing `rows` log summaries against the peer's rate limit.
 
-        Return False if it is over its limit.
+        Return False if the peer has already reached the limit.
         """
         if self.budget.looked >= max(LOOKED_MAX, 4 * self.rows):
             return False

@@ -121,7 +121,10 @@ JOURNALS_SCHEMA: Final = (
 
 @dataclass(frozen=True, slots=True)
 class Log:
-    """The stored state of one author's append-only log. `frozen_at` is set if it has forked."""
+    """The stored state of one author's append-only log.
+
+    If the author signed two conflicting histories, `frozen_at` is the index at which they split.
+    """
 
     row: int
     id: bytes
@@ -264,7 +267,10 @@ class JournalStore:
         return log if log is not None and log.name.journal in journals else None
 
     def own_log(self, journal: str, author: bytes, run: bytes) -> Log | None:
-        """Return the author's log for the process run `run`, or None if absent or forked."""
+        """Return the log that `author` is writing to `journal` in the node run with ID `run`.
+
+        Return None if there is no such log, or if it is frozen because of conflicting histories.
+        """
         return _log(
             self._db.row(
                 f"{_LOG} WHERE l.author = ? AND n.name = ? AND l.run = ? AND l.frozen_at IS NULL",
@@ -328,11 +334,11 @@ class JournalStore:
         self._db.execute("DELETE FROM journal_received")
 
     def written_bytes(self, author: bytes, *, overhead_bytes: int) -> int:
-        """Return the length of all signed entries of `author`, with an overhead for each."""
+        """Return the total size of `author`'s signed entries, plus `overhead_bytes` per entry."""
         return int(self._db.value(f"{_HELD_BYTES} author = ?", (overhead_bytes, author)))
 
     def held_bytes(self, journal: str, *, overhead_bytes: int) -> int:
-        """Return the length of all entries of `journal`, with an overhead for each."""
+        """Return the total size of `journal`'s stored entries, plus `overhead_bytes` per entry."""
         return int(self._db.value(f"{_HELD_BYTES} journal = {_NUMBER}", (overhead_bytes, journal)))
 
     def create(self, name: LogName, previous: Previous | None, run: bytes | None) -> Log:
@@ -350,8 +356,9 @@ class JournalStore:
         return self._written(name.id)
 
     def watch_states(self) -> None:
-        """Start tracking changes: mark all logs as changed, and mark logs again when a rollback
-        affects them.
+        """Start tracking which logs change, for `changed_states`.
+
+        Initially, all logs count as changed. So does any log whose change is later rolled back.
         """
         self.changed.update(key for (key,) in self._db.rows("SELECT key FROM journal_logs"))
         self._db.after_rollback.append(lambda: self.changed.update(self._uncommitted))
@@ -461,9 +468,10 @@ class JournalStore:
             )
 
     def stretch(self, log: Log, start: int) -> Stretch | None:
-        """Return the longest range from `start` that ends at a signature and fits in one message.
+        """Return a batch of `log`'s entries from index `start`, to send to a peer, or None.
 
-        If `start` is in a gap, the range starts after the gap and may be empty.
+        The batch is as long as fits in one message, and ends where a signature can verify it. If
+        entry `start` is missing locally, the batch begins after the gap and may be empty.
         """
         base = None
         end = log.size
@@ -718,9 +726,10 @@ class JournalStore:
         return found
 
     def lacks(self, log: Log, proof: ForkProof) -> bool:
-        """Return whether `proof` that `log` has forked is worth storing.
+        """Return whether this proof of conflicting histories in `log` should be stored.
 
-        It is if no such proof is stored yet, or if it ranks higher than the stored one.
+        That is the case if the log has no proof yet, or if `proof` locates the conflict earlier or
+        more precisely than the stored proof.
         """
         row = self._db.row(
             "SELECT fork_index, rootless, provisional FROM journal_forks WHERE log = ?", (log.row,)
@@ -755,14 +764,12 @@ class JournalStore:
         return self._written(log.id)
 
     def has_open_fork(self, log: Log) -> bool:
-        """Return whether a fork of this log is known that the operator has not accepted."""
+        """Return whether `log` has conflicting histories that the operator has not yet accepted."""
         sql = "SELECT 1 FROM journal_forks WHERE log = ? AND NOT accepted"
         return log.frozen_at is not None and self._db.value(sql, (log.row,)) is not None
 
     def _bytes_of_first(self, log: Log, count: int) -> int:
-        """Return the total size of the first `count` entries, summing from the nearest
-        checkpoint.
-        """
+        """Return the total size in bytes of the first `count` entries of `log`."""
         checkpoint = self._db.row(
             "SELECT size, total_bytes FROM journal_checkpoints WHERE log = ? AND size <= ?"
             " ORDER BY size DESC LIMIT 1",
@@ -801,12 +808,13 @@ class JournalStore:
             self._show(journal, author)
 
     def _show(self, journal: str, author: bytes) -> None:
-        """Recompute which entries are visible for an author that has forked.
+        """Recompute which of `author`'s entries in `journal` are visible after a fork.
 
-        The result does not depend on the order in which proofs arrived, so all nodes agree. A
-        forked log shows its common prefix. The author's other logs in the journal are visible only
-        if they are ancestors of every unaccepted fork. Otherwise an author could fork and simply
-        continue in a new epoch.
+        A fork means that the author signed two conflicting histories of one log. Only their common
+        prefix stays visible. Until the operator accepts the fork, the author's other logs are
+        visible only if they precede the forked log, so that the author cannot simply continue in a
+        new one. The result does not depend on the order in which proofs arrived, so all nodes
+        agree.
         """
         logs = self._db.rows(
             "SELECT l.id, l.epoch, l.previous_epoch, f.fork_index, f.rootless, f.accepted,"
@@ -865,7 +873,9 @@ class JournalStore:
         )
 
     def forget_attestation(self, author: bytes) -> None:
-        """Delete `author`'s attestation, unless one of its logs is stored."""
+        """Delete the record of which node runs the agent `author`, if the agent has no stored
+        log.
+        """
         self._db.execute(
             "DELETE FROM journal_attestations WHERE author = ?1"
             " AND NOT EXISTS (SELECT 1 FROM journal_logs WHERE author = ?1)",
@@ -1043,10 +1053,10 @@ def _log(row: tuple[Any, ...] | None) -> Log | None:
 def _count_forked_descendants(
     previous: Mapping[bytes, bytes | None], forked: Set[bytes]
 ) -> Counter[bytes]:
-    """Count, for each log, the logs in `forked` that descend from it.
+    """Count, for each log, how many of its direct or indirect successors are in `forked`.
 
-    Each log is visited once, because an author can create any number of forks. Counts do not
-    propagate around a cycle of logs.
+    `previous` maps each log to its predecessor. Each log is visited only once, which bounds the
+    work that a malicious author can cause. Counts do not propagate around a cycle.
     """
     followers = Counter(previous.values())
     found = Counter[bytes]()

@@ -257,7 +257,11 @@ class JournalView:
         ]
 
     def counts(self, journal: str) -> dict[str, int]:
-        """Return the number of logs, entries, frozen logs and hidden entries of a journal."""
+        """Return a journal's statistics: "logs", "entries", "frozen" and "hidden".
+
+        "frozen" counts the logs whose author signed conflicting histories, and "hidden" counts the
+        entries that are not shown as a result.
+        """
         row = self._db.row(
             "SELECT count(*), coalesce(sum(size - missing), 0), count(frozen_at),"
             " coalesce(sum(size - max(visible, missing)), 0) FROM journal_logs"
@@ -296,10 +300,10 @@ class JournalView:
         return {author for (author,) in rows}
 
     def shown(self, journal: str, *, besides: bytes, now_ms: int) -> dict[bytes, int]:
-        """Count the visible entries per log ID, excluding logs by the author `besides`.
+        """Count the visible entries in each log of `journal`, skipping the author `besides`.
 
-        Removed entries still count. At most `AHEAD_MAX` future-dated entries are subtracted,
-        because an author can create any number of them.
+        The counts include entries that have since been removed. Entries with future timestamps are
+        excluded, but only the first `AHEAD_MAX` of them, to bound the work.
         """
         ahead: dict[int, int] = dict(
             self._db.rows(
@@ -318,8 +322,9 @@ class JournalView:
         return {key: visible - ahead.get(log, 0) for log, key, visible in logs}
 
     def why(self, places: Iterable[tuple[int, int]], *, now_ms: int) -> list[dict[str, object]]:
-        """Return diagnostic details for entries, even hidden ones, given (log row, sequence)
-        pairs.
+        """Return diagnostic details about journal entries, including hidden entries.
+
+        `places` identifies each entry by its log's row ID and its sequence number.
         """
         facts = []
         for log, seq in places:

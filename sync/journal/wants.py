@@ -192,7 +192,10 @@ class Wants:
     def asks(
         self, now_s: float, allowed: Callable[[bytes, bytes], bool]
     ) -> list[tuple[bytes, bytes]]:
-        """Return the requests to send now, as (peer, log), if `allowed` accepts them."""
+        """Choose a peer for each log that needs a request, and return the (peer, log ID) pairs.
+
+        The requests are marked as sent. Peers for which `allowed(peer, log)` is false are skipped.
+        """
         asks = []
         for log in list(self._idle):
             want = self._wants[log]

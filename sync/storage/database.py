@@ -378,7 +378,9 @@ class Database:
             raise self._failed(error) from error
 
     def touch(self) -> None:
-        """Write a page without changing it, in the caller's transaction."""
+        """Make a write that changes no data, so that committing tests whether the disk is
+        writable.
+        """
         self.execute(f"PRAGMA user_version = {self.value('PRAGMA user_version')}")
 
     def rows(self, sql: str, params: Sequence[Any] = ()) -> list[Row]:

@@ -179,12 +179,12 @@ class QuestionTable:
 
 
 class Conversation(NamedTuple):
-    """The tasks from one caller to one agent that share a context id.
+    """A series of tasks from one caller to one agent that share an A2A context ID.
 
     Attributes:
-        account: the name of the storage quota that the conversation counts against; see
-            `account_of_peer` for an example.
-        peer: the other node.
+        key: The conversation's primary key in the database.
+        account: The name of the storage quota that the conversation counts against.
+        peer: The public key of the node at the other end.
     """
 
     key: bytes
@@ -197,12 +197,12 @@ class Conversation(NamedTuple):
 
 
 class OwnerRetention(NamedTuple):
-    """The limits for the owner's conversations, in place of `KEPT_MS` and `ACCOUNT_BYTES_MAX`.
+    """Retention limits for the node owner's conversations, which override the default limits.
 
     Attributes:
-        age_ms: how long a named conversation is kept after its last message; None for no limit.
-        size_bytes: the limit for each of the owner's accounts.
-        nodes: returns the keys of this node and of the owner's other devices.
+        age_ms: How long a named conversation is kept after its last message; None for no limit.
+        size_bytes: The size of each storage quota that holds the owner's conversations.
+        nodes: Returns the keys of this node and of the owner's other devices.
     """
 
     age_ms: int | None
@@ -237,9 +237,9 @@ class StoredMessage(NamedTuple):
 
 
 def account_of_client(client: str | None) -> str:
-    """Return the ID of the storage quota that an API client's conversations count against.
+    """Return the name of the storage quota that an API client's conversations count against.
 
-    If `client` is None, return that of the node's owner.
+    Pass None to get the quota of the node's owner.
     """
     return f"by {client or ''}"
 
@@ -249,7 +249,10 @@ def account_of_peer(sponsor: bytes) -> str:
 
 
 def sent_conversation(peer: bytes, agent: str, context_id: str, client: str | None) -> Conversation:
-    """Identify the sender's side of a conversation. `client` is None for the owner."""
+    """Build the record for a conversation in which this node sends tasks to `agent` on `peer`.
+
+    `client` is the API client that sends them, or None for the node's owner.
+    """
     key = _key(Side.SENDER, peer, agent, context_id, [client or ""])
     is_of_device = client is None and DeviceContext.parse(context_id) is not None
     account = OF_DEVICES if is_of_device else account_of_client(client)
@@ -294,7 +297,10 @@ class ConversationTable:
     def of_account(
         self, account: str, to: tuple[bytes, str] | None, *, before_ms: int, limit: int
     ) -> list[Conversation]:
-        """Return an account's conversations, newest first, optionally only with the agent `to`."""
+        """List the conversations that count against the storage quota `account`, newest first.
+
+        `to` optionally restricts the list to one (node key, agent name) pair.
+        """
         rows = self._db.rows(
             f"SELECT {_COLUMNS} FROM conversations WHERE account = ?1 AND updated_ms < ?2"
             " AND NOT is_closed AND (?3 IS NULL OR (peer = ?3 AND agent = ?4))"
@@ -382,8 +388,9 @@ class ConversationTable:
             self._delete(key)
 
     def close(self, account: str) -> None:
-        """Hide a removed API client's conversations, so that a new client cannot reuse their
-        ids.
+        """Hide the conversations of a removed API client, whose storage quota is `account`.
+
+        The records remain, so that a new client with the same name cannot continue them.
         """
         self._db.execute("UPDATE conversations SET is_closed = 1 WHERE account = ?", (account,))
 
@@ -394,7 +401,9 @@ class ConversationTable:
         return None if age_ms is None else conversation.updated_ms + age_ms
 
     def owner_bytes(self) -> int:
-        """Return the bytes used in the fullest quota for the node owner's conversations."""
+        """Return the highest usage, in bytes, among the node owner's conversation storage
+        quotas.
+        """
         owner = self.owner_retention
         return max(map(self._size_of, owner.accounts())) if owner else 0
 

@@ -79,7 +79,7 @@ def message_within(
     parts: str,
     metadata: Mapping[str, Any] | None = None,
 ) -> str:
-    """Return a Message that belongs to a task; `parts` is a JSON array."""
+    """Build the JSON of an A2A Message within an existing task. `parts` is a JSON array."""
     context = context_id or task_id.hex()
     head = {"messageId": message_id, "contextId": context, "taskId": task_id.hex(), "role": role}
     tail = f',"metadata":{compact(metadata)}' if metadata else ""
@@ -120,8 +120,9 @@ def carried(own_id: str | None, history: Sequence[Mapping[str, Any]]) -> Json:
 
 
 def as_given(message: str) -> str:
-    """Restore a validated Message to what the client sent: its original ID, and no node
-    metadata.
+    """Restore the JSON of a validated A2A Message to the form in which the API client sent it.
+
+    This puts back the client's message ID, and removes the metadata that the sending node added.
     """
     if f'"{OURS}"' not in message:
         return message
@@ -164,9 +165,9 @@ def as_opening(message: str, task_id: bytes, context_id: str | None) -> str:
 
 
 def as_answer(result: str, task_id: bytes, context_id: str | None) -> str | None:
-    """Convert a validated Task's artifacts to a Message.
+    """Convert the artifacts of the A2A Task `result` to an A2A Message from the agent, as JSON.
 
-    Return None unless it completed with output.
+    Return None if the task did not complete successfully or has no artifacts.
     """
     task = json.loads(result)
     parts = [part for artifact in task.get("artifacts", ()) for part in artifact["parts"]]

@@ -85,7 +85,11 @@ class _Progress:
 
 
 class TaskEngine:
-    """The task engine. Pass events to it in a transaction; perform its effects after the commit."""
+    """The state machine that sends and receives tasks with exactly-once delivery.
+
+    Call its methods in a database transaction. They return side effects, such as messages to send,
+    which the caller performs after the commit.
+    """
 
     def __init__(
         self,
@@ -255,10 +259,10 @@ class TaskEngine:
     # --- requests from users and agents ---------------------------------------------------------
 
     def submit(self, order: NewTask, now: Moment) -> tuple[bytes, list[Effect]]:
-        """Store a new task for `order.agent` on `order.peer`. Return its ID and the effects.
+        """Queue the task `order` for delivery. Return its ID and the side effects to perform.
 
-        This is idempotent: the same origin, or the same message ID and content, returns the same
-        task.
+        This is idempotent. If an agent replays the same call, or a caller repeats the same message
+        ID and content, the existing task is returned.
 
         Raises:
             SubmitRefused: The task is too large, its message ID is in use, or the queue is full.
@@ -270,7 +274,9 @@ class TaskEngine:
         return task_id, effects
 
     def cancel(self, task_id: bytes, now: Moment) -> list[Effect]:
-        """Cancel a task that this node sent. `Changed` reports its end, possibly immediately.
+        """Request the cancellation of a task that this node sent.
+
+        A `Changed` effect is emitted when the task ends, either by this call or later.
 
         Raises:
             UnknownTask: this node did not send the task.
@@ -306,11 +312,10 @@ class TaskEngine:
     def ask(
         self, task_id: bytes, call: int, parts: str, now: Moment, label: LabelBits | None = None
     ) -> list[Effect]:
-        """Send a question from a locally running task to its sender.
+        """Send a question from a locally running task to the node that sent the task.
 
-        `Changed` signals the reply.
-
-        Replaying the same host call number `call` does not ask again.
+        `call` numbers the agent's request within the task, so that a replay does not ask twice. A
+        `Changed` effect is emitted when the reply arrives.
 
         Raises:
             SubmitRefused: The task has finished, or has asked too many questions.
@@ -322,12 +327,11 @@ class TaskEngine:
     def record_step(self, task_id: bytes, step: WorkStep, now: Moment) -> tuple[int, list[Effect]]:
         """Store one action (step) of a coding agent, and report it to the task's sender.
 
-        Any pending streamed text is sent first.
-
-        Return its number and the effects.
+        Return the step's number and the side effects to perform. Pending streamed text is sent
+        before the step.
 
         Raises:
-            MalformedTask: The task has finished, or has no step with this number.
+            MalformedTask: The task has finished, or `step` updates a step that does not exist.
         """
         number, effects = self._steps.record(task_id, step, now)
         return number, self._previews.flush(task_id, now) + effects
@@ -360,8 +364,8 @@ class TaskEngine:
         return [task_id for queue in waiting for _, task_id in queue]
 
     def listen_to_outbox(self, need_link: Callable[[bytes], None]) -> None:
-        """Register `need_link` to be called with a peer whenever there is something to send to
-        it.
+        """Register a callback that receives a peer's key whenever a message is queued for the
+        peer.
         """
         self._outbox.need_link = need_link
 

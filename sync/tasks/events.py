@@ -30,7 +30,7 @@ class LinkFull:
 
 @dataclass(frozen=True, slots=True)
 class PeerHello:
-    """The peer sent its epoch, which identifies one run of its process."""
+    """An event: a peer announced its `epoch`, a random ID that changes whenever it restarts."""
 
     peer: bytes
     epoch: bytes
@@ -79,10 +79,10 @@ class AttemptEnded:
 
 @dataclass(frozen=True, slots=True)
 class EndFound:
-    """An attempt finished before a crash, but its outcome was never reported.
+    """An event at startup: a task finished before a crash, but its outcome was never reported.
 
-    Pass this before any `AgentReady`. The task's changes are already committed, so the outcome
-    stands even if the task has since been cancelled or has expired.
+    Pass this to the task engine before any agent is reported ready. The task's changes are already
+    committed, so the outcome stands even if the task has since been cancelled or has expired.
     """
 
     task_id: bytes
@@ -91,8 +91,9 @@ class EndFound:
 
 @dataclass(frozen=True, slots=True)
 class AttemptLost:
-    """An attempt stopped without an outcome, such as when its agent was stopped, and must be
-    retried.
+    """An event: a task was interrupted without an outcome, and must be run again.
+
+    This happens, for example, when its agent is stopped.
     """
 
     task_id: bytes
@@ -100,7 +101,7 @@ class AttemptLost:
 
 @dataclass(frozen=True, slots=True)
 class TaskParked:
-    """An attempt to run a task stopped, because `ReceivedTable.park` suspended the task."""
+    """An event: a running task was suspended to the database while it waits for something."""
 
     task_id: bytes
 
@@ -224,7 +225,10 @@ class SendEnvelope:
 
 
 class StartAttempt(NamedTuple):
-    """Run the agent on this task; one `AttemptEnded`, `AttemptLost` or `TaskParked` must follow."""
+    """An instruction to run an agent on a task.
+
+    When the run stops, report exactly one `AttemptEnded`, `AttemptLost` or `TaskParked` event.
+    """
 
     task_id: bytes
     agent: str
@@ -241,7 +245,7 @@ class StartAttempt(NamedTuple):
 class CancelAttempt:
     """An instruction to stop a running task, or to clean up a parked (suspended) one.
 
-    A running attempt must still report its end.
+    If the task was running, the caller must still tell the task engine when it has stopped.
     """
 
     task_id: bytes
@@ -321,25 +325,24 @@ class TaskLimits:
 
 
 class TaskPolicy(Protocol):
-    """Decides which peer may send tasks to which agent, and how many are started."""
+    """Decides which peers may send tasks to each agent, and how many tasks run concurrently."""
 
     def may_task(self, peer: bytes, agent: str) -> str | None:
-        """Return None if the peer may send tasks to the agent, otherwise the reason to give the
-        peer.
-        """
+        """Return the reason why `peer` may not send tasks to `agent`, or None if it may."""
 
     def may_renew(self, peer: bytes) -> bool:
         """Return whether this node's trust in `peer` has merely expired, and so may be renewed.
 
-        If so, the peer's tasks wait for the next `RightsChanged` event.
+        If so, the peer's tasks are kept waiting until its permissions next change.
         """
 
     def slots(self, agent: str) -> int:
         """Return how many tasks the agent may run concurrently."""
 
     def sponsor_of(self, peer: bytes) -> bytes:
-        """Return the node whose quota `peer` uses: itself, or the node that delegated access to
-        it.
+        """Return the key of the quota that `peer`'s tasks count against.
+
+        This is normally `peer` itself. Fleet members and nodes with delegated access share quotas.
         """
 
 

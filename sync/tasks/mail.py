@@ -47,9 +47,9 @@ class MailBatch(NamedTuple):
 
 
 def needs_link(envelope: bytes) -> bool:
-    """Return whether an envelope needs a live connection, instead of a mailbox on a broker.
+    """Return whether an envelope must be sent over a live connection, not via a broker's mailbox.
 
-    It does if it refers to a blob (content that is transferred separately).
+    This is true if it refers to a blob, whose content is transferred separately.
     """
     return _BLOB in envelope and bool(blobs_in(envelope.decode("latin-1")))
 
@@ -113,7 +113,9 @@ class OutgoingMail:
             self.notify(row.peer)
 
     def answered(self, peer: bytes, number: int) -> None:
-        """Stop mailing the envelope in outbox row `number`, which was acknowledged or dropped."""
+        """Stop resending outbox row `number` to `peer`'s mailbox; it was acknowledged or
+        dropped.
+        """
         if peer in self._peers:
             self._again.get(peer, set()).add(number)
             sql = "DELETE FROM tasks_posted WHERE peer = ? AND number = ?"
@@ -239,9 +241,9 @@ class OutgoingMail:
         return (0, "") if row is None else (row[0], row[1])
 
     def waits_for_link(self, task_id: bytes) -> bool:
-        """Return whether a task needs a live connection, instead of a mailbox on a broker.
+        """Return whether a task is waiting for its disconnected peer because it refers to a blob.
 
-        It does if it refers to a blob (content that is transferred separately).
+        A blob's content is transferred separately, so the task cannot go via a broker's mailbox.
         """
         task = self._store.sent.get(task_id)
         if task is None or task.outbox is None or not self.serves(task.peer):
@@ -298,10 +300,9 @@ class OutgoingMail:
         return row[0], row[1]
 
     def _fill_window(self, peer: bytes, room_bytes: int) -> bool:
-        """Select the peer's next outbox envelopes for mailing, up to the limit on unacknowledged
-        mail.
+        """Queue the next outbox envelopes for delivery to `peer`'s mailbox on a broker.
 
-        Return whether more rows remain to scan.
+        Stop at the limit on unacknowledged envelopes. Return whether another call could queue more.
         """
         count, size_bytes = self._window(peer)
         rows = self._store.outbox.after(peer, self._after.get(peer, 0), _READ_ROWS)

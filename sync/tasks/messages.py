@@ -89,7 +89,11 @@ def clock_ahead(minutes: int) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Completed:
-    """The agent succeeded. `parts` is a JSON array, or `{"parts":ARRAY}` for a plain Message."""
+    """The outcome of a successful task.
+
+    `parts` is the agent's result as a JSON array of A2A parts. It is wrapped as `{"parts":ARRAY}`
+    if the agent returned an A2A Message instead of an artifact.
+    """
 
     parts: str
 
@@ -144,13 +148,13 @@ class Placement(Record):
 
 @dataclass(frozen=True, slots=True)
 class TaskBody(TaskRecord):
-    """The body of a TASK envelope.
+    """The payload of the signed message that delivers a task to another node.
 
     Attributes:
-        chain: The agents that delegated the work, oldest first. The last is on the author's node.
+        chain: The agents that delegated the work, oldest first. The last is on the sending node.
         message: An A2A Message as JSON.
-        scope: The maximum permissions for the task, or None for the author's own work.
-        placement: Set only if the task was sent to a pool.
+        scope: The most permissions that the task may use, or None if the sender sets no limit.
+        placement: The pool of nodes that the task was sent to, if any.
     """
 
     agent: Annotated[str, 1]
@@ -161,9 +165,9 @@ class TaskBody(TaskRecord):
     placement: Annotated[Placement | None, 6] = None
 
     def hash(self, data: bytes) -> bytes:
-        """Hash the task's content for deduplication. `data` is the encoded body.
+        """Hash the task's content for deduplication. `data` is this body in encoded form.
 
-        The trace context and placement are excluded, because they may differ on a retry.
+        The trace context and pool assignment are excluded, because they may differ on a retry.
         """
         message, traceparent = split_traceparent(self.message)
         if traceparent or self.placement is not None:
@@ -215,8 +219,9 @@ def load_task(data: bytes, author: bytes) -> TaskBody:
 
 
 def task_id_of(envelope: Envelope) -> bytes:
-    """Return the task ID for a TASK envelope, falling back to the envelope's ID if it is
-    malformed.
+    """Return the ID of the task that `envelope` carries.
+
+    This is the envelope's own ID, except for a well-formed task that was sent to a pool of nodes.
     """
     try:
         return TaskBody.decode(envelope.body).pool_task_id(envelope.author) or envelope.id

@@ -37,7 +37,7 @@ _CLOCK_STEP_MS = 1_000
 
 
 class Outbox:
-    """Reliable envelope delivery for both sender and receiver.
+    """Stores outgoing signed messages (envelopes), and resends them until they are acknowledged.
 
     Call its methods in a transaction.
     """
@@ -164,8 +164,9 @@ class Outbox:
         return effects
 
     def offered(self, peer: bytes, envelope_id: bytes) -> Outgoing | None:
-        """Return an unacknowledged envelope that was sent over the current link or by mail, or
-        None.
+        """Look up an envelope that was sent to `peer` and still awaits acknowledgment.
+
+        Return None unless it was sent over the current connection or via a broker's mailbox.
         """
         number = self.delivery.number(peer, envelope_id) or self.mail.number(peer, envelope_id)
         return None if number is None else self._store.outbox.get(peer, number)
@@ -219,7 +220,7 @@ class _Attempt:
 
 @dataclass(slots=True)
 class _Link:
-    """The state of the link to one peer."""
+    """Tracks the unacknowledged messages and the flow control state of one peer connection."""
 
     attempts: dict[bytes, _Attempt] = field(default_factory=dict)
     in_flight: int = 0
@@ -392,7 +393,10 @@ class Delivery:
         return is_new
 
     def due(self, now: float) -> list[tuple[bytes, bytes, int]]:
-        """Return the envelopes to retry. The caller reports `sending` or `answered` for each."""
+        """Return (peer, envelope ID, outbox row) for each envelope that is due to be resent.
+
+        The caller must then call `sending` or `answered` for each envelope.
+        """
         found: list[tuple[bytes, bytes, int]] = []
         while self.deadline <= now:
             _, peer, number, id_ = heapq.heappop(self._heap)
@@ -433,16 +437,14 @@ class _Noted:
 
 
 class PendingReceipts:
-    """Delay acknowledgments briefly, so that one signature covers many.
+    """Batches acknowledgments for a short time, so that one signed receipt covers many.
 
-        noted ──after a delay, or immediately for a refusal──▶ one RECEIPT per peer
-          └──the result is sent first──▶ dropped, since the result implies it
+    Refusals are sent without delay. If a task's result is ready first, its acknowledgment is
+    dropped, because the result implies it. The peer's other tasks are then likely to finish quickly
+    too, so their acknowledgments are delayed a little longer.
 
-    A lost receipt costs the sender one retry. An acknowledgment is noted only in the transaction
-    that stores its envelope, and replaces any earlier one for that envelope.
-
-    If one result beats its receipt, others probably will too. So each such result extends the delay
-    for the remaining ACCEPTED acknowledgments.
+    Add an acknowledgment only in the transaction that stores the acknowledged message. It replaces
+    any earlier one for that message. A lost receipt costs the sender one retry.
     """
 
     def __init__(self, delay_s: float) -> None:

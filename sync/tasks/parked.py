@@ -50,8 +50,8 @@ class ParkedTasks:
     Methods use the caller's transaction.
 
     Attributes:
-        on_wake: Called with each key passed to `wake`, inside the transaction. It must not write.
-        has_woken: Set when `wake` makes a task due. The engine resets it.
+        on_wake: Called with the key of each event that occurs. It must not write to the database.
+        has_woken: Set when an event makes a task ready to resume. The task engine resets it.
     """
 
     def __init__(self, database: SqlConnection) -> None:

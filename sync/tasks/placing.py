@@ -35,13 +35,11 @@ _TASK_ID: Final = re.compile(r"[0-9a-f]{64}")
 class Placing:
     """Assigns each task sent to a pool (the nodes with a given tag) to one of those nodes.
 
-    Call its methods in a transaction.
-
-    Both hooks run inside the transaction and must not write.
+    Call its methods in a transaction. The callbacks below must not write to the database.
 
     Attributes:
         on_change: Called when a task may have become ready to assign.
-        on_answer: Called with a member, and whether it refused its task.
+        on_answer: Called with an assigned node's key, and whether that node refused the task.
     """
 
     def __init__(self, store: TaskStore, outbox: Outbox) -> None:

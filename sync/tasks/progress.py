@@ -29,7 +29,10 @@ class RecentProgress:
         self._characters = 0
 
     def add(self, task_id: bytes, update: ProgressUpdate) -> None:
-        """Store `update`, replacing any with the same step left by a rolled-back transaction."""
+        """Buffer a task's progress update, evicting the oldest updates if the buffer is full.
+
+        An update with the same `step` number, left by a rolled-back transaction, is replaced.
+        """
         self._drop((task_id, update.step))
         self._updates[task_id, update.step] = update
         self._characters += ENTRY_CHARACTERS + len(update.text)

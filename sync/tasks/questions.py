@@ -148,7 +148,10 @@ class _QuestionSide:
 
 
 class Asking(_QuestionSide):
-    """Question handling on the node that runs the task. Call its methods in a transaction."""
+    """Sends local agents' questions to their tasks' senders, and receives the replies.
+
+    It also maintains the conversation history that agents read. Call its methods in a transaction.
+    """
 
     def __init__(
         self,
@@ -200,9 +203,9 @@ class Asking(_QuestionSide):
         return [*effects, Changed(task_id)]
 
     def withdraw(self, task_id: bytes, call: int | None, now: Moment) -> list[Effect]:
-        """Delete the open question and notify the sender, best-effort.
+        """Withdraw a task's unanswered question, and try to notify the task's sender.
 
-        See `TaskEngine.withdraw`.
+        If `call` is given, do so only if the agent's call with that number asked the question.
         """
         task = self._store.received.get(task_id)
         question = self._table.open(task_id)
@@ -335,7 +338,10 @@ class Asking(_QuestionSide):
 
 
 class Replying(_QuestionSide):
-    """Question handling on the node that sent the task. Call its methods in a transaction."""
+    """Receives agents' questions about the tasks that this node sent, and sends the replies.
+
+    Call its methods in a transaction.
+    """
 
     def __init__(self, store: TaskStore, outbox: Outbox, limits: TaskLimits) -> None:
         super().__init__(store, store.questions, outbox, limits)
@@ -372,7 +378,7 @@ class Replying(_QuestionSide):
         return [Changed(task_id)]
 
     def reply(self, order: NewReply, now: Moment) -> list[Effect]:
-        """Store a reply, and send it if there is a link. See `TaskEngine.reply`."""
+        """Queue a reply to an agent's question, and send it now if the peer is connected."""
         task = self._store.sent.get(order.task_id)
         if task is None:
             raise UnknownTask(order.task_id)

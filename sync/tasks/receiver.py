@@ -63,7 +63,10 @@ _Turn = tuple[tuple[bytes, bool], bytes, str]
 
 
 class TaskReceiver:
-    """The tasks that peers send to this node. Call its methods in a transaction."""
+    """Accepts tasks from peers, schedules them on local agents, and sends back their results.
+
+    Call its methods in a transaction.
+    """
 
     def __init__(
         self,
@@ -190,9 +193,9 @@ class TaskReceiver:
     def posted_task(self, envelope: Envelope, now: Moment) -> list[Effect]:
         """Handle a task that arrived through this node's mailbox on a broker.
 
-        Even for an expired task, tell the sender whether it ran. An expired task that is not stored
-        here gets no response if its record may have been purged, or if the sender is over its
-        quota.
+        If the task has expired, the sender is still told whether it ran. The exception is an
+        unknown expired task that is old enough for its record to have been deleted, or whose sender
+        is over its quota: that task is ignored.
         """
         offer = _Offer.of(envelope)
         peer = envelope.author
@@ -246,11 +249,11 @@ class TaskReceiver:
             self._evict_results(result)
 
     def _evict_results(self, result: Outgoing) -> None:
-        """Drop the content of acknowledged results, oldest first, until the peer is within its
-        quota.
+        """Enforce a peer's storage quota after it acknowledged `result`.
 
-        If the bounded search frees too little, the new result is dropped so that usage cannot grow.
-        Results of local tasks are always dropped, since the sending side has a copy.
+        The content of its oldest acknowledged results is deleted first. If a limited scan frees too
+        little, the content of `result` is deleted as well. For a task that this node sent to
+        itself, the content is always deleted, because the sent record has a copy.
         """
         rows = self._store.received
         sponsor = self._sponsor(result.peer)
@@ -370,8 +373,9 @@ class TaskReceiver:
         return notice + self._fill_slots(task.agent, now)
 
     def tell_if_held(self, task_id: bytes, now: Moment) -> list[Effect]:
-        """If a task is waiting for `task resume`, tell its sender, who would otherwise assume it is
-        running.
+        """Notify a task's sender if the task is paused until the operator resumes it.
+
+        The sender would otherwise assume that the task is running.
         """
         task = self._store.received.get(task_id) if task_id in self._held_tasks else None
         return self._tell_sender(task, TaskState.SUBMITTED, messages.HELD, now) if task else []
@@ -481,7 +485,10 @@ class TaskReceiver:
     def _reason_to_refuse(
         self, envelope: Envelope, now: Moment, *, is_of_agents: bool
     ) -> tuple[Disposition, str] | None:
-        """Return the reason for refusing the task without storing anything, or None."""
+        """Return a receipt code and reason if the task has expired or its sender is over quota.
+
+        Otherwise, return None. No record of the task is stored for these refusals.
+        """
         clock_ms = self._clock.ms(now)  # may correct the stored clock
         purged_through_ms = self._store.peer(envelope.author).purged_through_ms
         assert envelope.expires_ms is not None, "task envelopes always expire"
@@ -554,10 +561,10 @@ class TaskReceiver:
         return effects
 
     def _has_room(self, peer: bytes, agent: str, *, is_of_agents: bool) -> bool:
-        """Return whether the agent's queue can accept another task from this peer.
+        """Return whether the agent's queue can accept another task from `peer`.
 
-        A peer may hold only as many slots as remain free, so the last slot goes to a peer with
-        none. This node's agents count as one peer, and its owner gets extra capacity.
+        For fairness, a peer must have fewer queued tasks than the queue has free slots. All local
+        agents together count as one peer, and the node's owner gets extra capacity.
         """
         if self._store.parked.counts[agent] >= self._limits.parked_max:
             return False
@@ -851,8 +858,9 @@ def _repeatable(task: ReceivedTask, now: Moment) -> str:
 
 
 def sendable(outcome: Outcome) -> Outcome:
-    """Make `outcome` fit in an envelope: truncate its reason, or fail an invalid or oversized
-    result.
+    """Return a version of a task's `outcome` that is valid and small enough to send.
+
+    A long failure reason is truncated. An invalid or oversized result becomes a failure.
     """
     if isinstance(outcome, Completed):
         try:

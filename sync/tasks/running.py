@@ -77,9 +77,10 @@ class StoredCall:
 
 
 class RunningTasks:
-    """Storage for running and paused tasks, and for their recorded host calls.
+    """Storage for running and paused tasks, and for the logs needed to replay them after a crash.
 
-    Methods use the caller's transaction, except `load`, `interrupt` and `hold_unfinished`.
+    `load`, `interrupt` and `hold_unfinished` open their own transaction. Other methods use the
+    caller's.
     """
 
     def __init__(self, database: SqlConnection) -> None:
@@ -174,8 +175,8 @@ class RunningTasks:
     def rest(self, task_id: bytes, *, is_for_person: bool) -> None:
         """Record that a task is only waiting, so that it is not blamed if the node crashes.
 
-        `is_for_person` means that it waits for a user, in which case stopping the node does not
-        pause it.
+        If the owner stops the node, a waiting task normally has to be resumed manually afterward.
+        Set `is_for_person` to exempt a task that is waiting for a user.
         """
         self.release(task_id)
         # Keep a row so that `stop` pauses the task, unless it is waiting for a user.

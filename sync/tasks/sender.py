@@ -116,8 +116,9 @@ class NewTask(NamedTuple):
 
     @property
     def sent_message_id(self) -> str | None:
-        """The message ID to send, hashed per client so that clients cannot probe each other's
-        IDs.
+        """The message ID to send to the peer.
+
+        An API client's ID is hashed with its name, so that clients cannot probe each other's IDs.
         """
         if self.client is None or self.message_id is None:
             return self.message_id
@@ -126,7 +127,10 @@ class NewTask(NamedTuple):
 
 
 class TaskSender:
-    """The tasks that this node sends. Call its methods in a transaction."""
+    """Sends tasks to peers, and tracks each task until it ends.
+
+    Call its methods in a transaction.
+    """
 
     def __init__(
         self,
@@ -159,7 +163,7 @@ class TaskSender:
             self._offered_at = commits
 
     def submit(self, order: NewTask, now: Moment) -> tuple[bytes, list[Effect]]:
-        """Store a task, and send it if there is a link; return its id. See `TaskEngine.submit`."""
+        """Queue a task, and send it now if the peer is connected. Return its ID and the effects."""
         origin = order.origin
         message_id = order.sent_message_id or self._author.nonce().hex()
         self._require_own_conversation(order)
@@ -221,11 +225,13 @@ class TaskSender:
         return task_id, effects
 
     def _same(self, order: NewTask, message_id: str, body_hash: bytes) -> bytes | None:
-        """Return the ID of an earlier task of which the request `order` is a retry, or None.
+        """If `order` is a retry of an earlier task, return that task's ID.
 
-        Raises SubmitRefused if `message_id` was used for a different task to the same agent. The
-        content is not compared if `order.given_id` is set. Any node may be in a pool, so the
-        message ID of a task sent to a pool conflicts with those for the same agent on any node.
+        Otherwise return None.
+
+        Raises SubmitRefused if a different task to the same agent already used `message_id`. If
+        either task is addressed to a pool of nodes, agents with the same name on any node count as
+        the same agent. The content is not compared if `order.given_id` is set.
         """
         hint = "use a unique id for each new message"
         for same in self._store.sent.by_message_id(message_id):
@@ -465,10 +471,7 @@ class TaskSender:
         return effects
 
     def _body(self, order: NewTask, message_id: str) -> tuple[bytes, bytes, str]:
-        """Build a TASK body and validate it as the receiver will.
-
-        Return it with its hash and title.
-        """
+        """Encode and validate the task `order`. Return (encoded body, content hash, title)."""
         if len(order.chain) > HOPS_MAX + is_begun_by_node(order.chain):
             hops = f"{len(order.chain)} agents, at most {HOPS_MAX} are allowed"
             raise SubmitRefused(f"the task was delegated through {hops}")
@@ -608,9 +611,10 @@ def _require_movable(order: NewTask) -> None:
 
 
 def _with_client_data(order: NewTask, bare: str, room: int) -> str:
-    """Return the A2A Message `bare` with the API client's message ID and history as metadata.
+    """Add an API client's message ID and history from `order` to the A2A Message JSON `bare`.
 
-    Both come from `order`. The oldest history is dropped so that they fit in `room` bytes.
+    They are stored as metadata. The oldest history is dropped until the additions fit in `room`
+    bytes.
     """
     own_id = order.given_id or (order.message_id if order.client is not None else None)
     room -= len(dialogue.compact(own_id).encode()) + _CARRIED_BYTES

@@ -141,7 +141,10 @@ class DeliveryStatus(enum.IntEnum):
 class SenderPhase(enum.Enum):
     """The lifecycle phases of a sent task.
 
-    Each value is a tuple of the three database column values that represent the phase.
+    Attributes:
+        status: The task's delivery status.
+        is_ended: Whether the task has a final result.
+        is_answered: Whether that result came from the peer, rather than being generated locally.
     """
 
     # Each line: status, is_ended, is_answered.

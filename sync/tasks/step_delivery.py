@@ -40,7 +40,9 @@ class StepDelivery:
         return min(self._due.values(), default=math.inf)
 
     def record(self, task_id: bytes, step: WorkStep, now: Moment) -> tuple[int, list[Effect]]:
-        """Store or replace a coding agent's action (step) in an unfinished task. Return its number.
+        """Store or update a coding agent's action (step), and report it to the task's sender.
+
+        Return the step's number and the side effects to perform.
 
         Raises:
             MalformedTask: the task has ended, or has no step with this number.

@@ -240,14 +240,14 @@ class SentTable:
     def get_for(self, task_id: bytes, author: bytes) -> SentTask | None:
         """Return the sent task that a message from the node `author` refers to, or None.
 
-        A pool task that is not assigned to `author` also gives None. That node may be honest: a
-        restored database may predate the assignment.
+        Also return None if the task was sent to a pool of nodes and is not assigned to `author`.
+        That is not a protocol violation, because a restored database may predate the assignment.
         """
         task = self.get(task_id)
         return None if task and task.pool is not None and task.peer != author else task
 
     def client_of(self, task_id: bytes) -> str:
-        """Return the API client that a task originated from, through any local subtasks, or ""."""
+        """Return the name of the API client that sent this task or its top-level parent, or ""."""
         task = self.get(task_id)
         while task is not None and task.origin_task is not None:
             task = self.get(task.origin_task)
@@ -323,9 +323,7 @@ class SentTable:
         return [row[0] for row in rows]
 
     def queued(self, peer: bytes | None) -> int:
-        """Count the queued tasks for `peer` (or all peers) from the rows, bypassing the
-        counters.
-        """
+        """Count the unfinished tasks that `peer` has not yet acknowledged. None means all peers."""
         sql = "SELECT count(*) FROM tasks_sent WHERE ended_ms IS NULL AND counted = ?"
         params = (DeliveryStatus.QUEUED,) if peer is None else (DeliveryStatus.QUEUED, peer)
         count: int = self._db.value(sql if peer is None else f"{sql} AND peer = ?", params)
@@ -418,12 +416,10 @@ class SentTable:
         )
 
     def purge(self, before_ms: int, keep: int, limit: int) -> int:
-        """Delete ended tasks that are older than `before_ms` or not among the `keep` latest.
+        """Delete up to `limit` finished tasks, and return how many were deleted.
 
-        Tasks whose creator still runs are kept: otherwise a new attempt would send them again.
-
-        Returns:
-            The number of deleted tasks.
+        A task is deleted if it ended before `before_ms` or is not among the `keep` newest. Subtasks
+        of an unfinished task are kept, because replaying their parent would send them again.
         """
         self._new.clear()
         self._db.execute(
@@ -770,10 +766,11 @@ class OutboxTable:
         )
 
     def offer_kept(self, peer: bytes) -> bool:
-        """Requeue the peer's acknowledged envelopes. Return False if it has no envelopes.
+        """Queue `peer`'s acknowledged envelopes for resending, in case a restart lost them.
 
-        `waiting` updates the rows lazily, because updating 10,000 takes over 20 ms. A crash in
-        between is harmless, since every startup requeues them all.
+        Return False if the outbox has nothing for `peer`. The rows are updated only as they are
+        read, because updating 10,000 takes over 20 ms. A crash in between is harmless, since every
+        startup requeues them all.
         """
         last = self._db.value("SELECT max(number) FROM tasks_outbox WHERE peer = ?", (peer,))
         if last is not None:

@@ -44,8 +44,8 @@ class WaitNotices:
     ) -> list[Effect]:
         """Tell the sender of each task in `due` why it is waiting. Call this in a transaction.
 
-        `waits` maps task IDs to reasons. For a task not in it, empty text clears the earlier
-        reason.
+        `waits` maps task IDs to reasons. If a task is no longer listed there, its sender gets an
+        empty notice, which clears the earlier reason.
         """
         effects: list[Effect] = []
         for task_id in due:

@@ -15,7 +15,10 @@ _COLORS = {"quote": "cyan", "check": "green"}
 
 
 class Narrator:
-    """Prints each line as it happens. Uses color only on a terminal, and honors NO_COLOR."""
+    """Prints the narration of the `testnet tour` demo, as text or as JSON lines.
+
+    It uses color only on a terminal, and honors NO_COLOR.
+    """
 
     def __init__(self, *, as_json: bool) -> None:
         self._as_json = as_json

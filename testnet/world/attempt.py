@@ -49,7 +49,7 @@ if TYPE_CHECKING:
 
 
 class NonblockingTaskAdapter(TaskAdapter):
-    """A `TaskAdapter` that returns the current state instead of waiting."""
+    """Gives simulated agents access to their subtasks. Its `wait` polls instead of blocking."""
 
     async def wait(
         self,
@@ -176,9 +176,10 @@ class SimulatedAttempt:
             self._process.world.oracle.settled(self._process, self.run.id, self._answers)
 
     def poll(self, *, is_late: bool) -> bool:
-        """Resume the simulated agent and return True if its wait ended, timed out or was cancelled.
+        """Check on a waiting simulated agent, and return whether its wait is over.
 
-        `is_late` says that the wait's timeout has passed.
+        The agent is resumed if the awaited event occurred, the task was cancelled, or the wait has
+        timed out (`is_late`).
         """
         wait = self._wait
         script = self._script

@@ -51,7 +51,7 @@ class Job:
 
 @dataclass(frozen=True, slots=True)
 class GuestStep:
-    """One step of a script. `verb` names an action, such as "append", "send" or "fail"."""
+    """One step of a simulated agent's script. `verb` is an action such as "append" or "send"."""
 
     verb: str
     target: str = ""

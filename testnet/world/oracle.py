@@ -109,10 +109,11 @@ class Oracle:
                     )
 
     def fault(self, process: "Process", label: str, fault: Fault, *, may_be_late: bool) -> None:
-        """Check that a failed host call has a valid cause, since the agents make no bad calls.
+        """Check that the simulation's faults explain why an agent's call to the node failed.
 
-        `may_be_late` marks a send that the engine can rightly refuse: a reply that the user may
-        have given first, or a subtask of a task that has expired.
+        Simulated agents never make invalid calls. Set `may_be_late` if the call could be refused
+        for coming too late: a reply to a question that the user may already have answered, or a
+        subtask sent by an expired task.
         """
         plan = self._world.plan
         is_expected = (

@@ -192,4 +192,4 @@ class Crashed(BaseException):
 
 
 def _nothing(_point: str) -> None:
-    """Do nothing. This is the default crash point callback, which never crashes."""
+    """The default callback for points at which a simulated crash may occur. It never crashes."""
