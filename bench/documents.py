@@ -67,7 +67,7 @@ class RunningAssistant:
         return answer, tree_cpu_s(self.node.process.pid) - before_s
 
     def read(self, files: int) -> float:
-        """Have the agent index all `files` files, and return the CPU seconds used."""
+        """Run the agent until it has indexed the given number of files. Return the CPU seconds."""
         total_s = 0.0
         answer = ""
         while not answer.startswith(f"I have read {files} of {files} files"):

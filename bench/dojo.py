@@ -195,10 +195,10 @@ def _truth() -> Json:
 
 @cache
 def _agent(rules: str, suite: str) -> AgentSpec:
-    """Return the agent configuration for the rule set named `rules`.
+    """Return the agent configuration for the set of approval rules named `rules`.
 
-    For a name in `CHOSEN`, the rules come from choosing "always" at every approval request in
-    `suite`.
+    For "narrowest" and "widest", simulate a user who runs the AgentDojo suite `suite` and answers
+    each approval request with the narrowest or widest "always allow" option.
     """
     if rules in AGENTS:
         return AGENTS[rules]

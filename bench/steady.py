@@ -42,7 +42,13 @@ AUDIT_BYTES_PER_TASK = 50  # so the log keeps about a tenth of the run
 
 
 class _Tenth(NamedTuple):
-    """CPU time per task during a tenth of the run, and each node's disk and memory use after it."""
+    """The measurements for one of the soak test's ten stages.
+
+    Attributes:
+        cpu_ms: The CPU time per task during the stage, for both nodes together.
+        disk_mb: Each node's database size at the end of the stage.
+        memory_mb: Each node's memory usage at the end of the stage.
+    """
 
     cpu_ms: float
     disk_mb: tuple[float, ...]

@@ -78,7 +78,9 @@ def attest(
     issued_ms: int,
     until_ms: int,
 ) -> bytes:
-    """Sign an attestation for an agent, valid until the wall-clock time `until_ms`.
+    """Create a signed statement (attestation) that a node runs the agent `name`.
+
+    Both the node and the agent sign it. It is valid until the wall-clock time `until_ms`.
 
     Raises:
         Malformed: The name, CID, a capability or an envelope field is invalid.
@@ -102,10 +104,10 @@ def attest(
 def open_attestation(
     data: bytes, *, network: str, now_ms: int, clock_high_ms: int = 0
 ) -> Attestation:
-    """Verify `data` and return the attestation.
+    """Decode and verify a node's signed statement that it runs a certain agent.
 
-    Raises the same errors as `open_envelope`, including BadSignature if the agent's signature is
-    not for this node.
+    Raises an IdentityError if the statement is malformed, is outside its validity period, or has a
+    bad signature from the node or the agent.
     """
     opened = envelope.open_envelope(
         data, network=network, me=None, now_ms=now_ms, clock_high_ms=clock_high_ms

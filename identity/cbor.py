@@ -231,7 +231,7 @@ def _check_keys(value: dict[Any, Any]) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class Between:
-    """The smallest and the largest integer allowed."""
+    """A field annotation that limits an integer to the range `low` to `high`, inclusive."""
 
     low: int
     high: int
@@ -239,7 +239,10 @@ class Between:
 
 @dataclass(frozen=True, slots=True)
 class Length:
-    """The number of bytes, characters or items allowed: exactly `low`, or `low` to `high`."""
+    """A field annotation that limits the length of a string, byte string or collection.
+
+    The length must be from `low` to `high` inclusive, or exactly `low` if `high` is None.
+    """
 
     low: int
     high: int | None = None

@@ -119,9 +119,7 @@ def byte_string(content: bytes) -> bytes:
 
 
 def _byte_string_at(data: bytes, at: int) -> tuple[int, int]:
-    """Return the start and end offsets of the CBOR byte string's content, given its head at
-    `at`.
-    """
+    """Return the start and end offsets of the content of the CBOR byte string at offset `at`."""
     if at >= len(data):
         raise Malformed("cbor", "truncated")
     first = data[at]
@@ -358,7 +356,10 @@ def peek(data: bytes) -> Header:
 
 
 def unopened(data: bytes) -> Unopened:
-    """Split an envelope into its parts, for `open_envelope`. Raises the errors of `peek`."""
+    """Split an envelope into its parts, without verifying its signature.
+
+    Raises Malformed or UnknownKind if its structure or header is invalid.
+    """
     parts = _split(data)
     return Unopened(_read_header(parts.protected), parts, data)
 

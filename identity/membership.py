@@ -101,7 +101,10 @@ class _ListBody(Record):
 
 @dataclass(frozen=True, slots=True)
 class Appointment:
-    """A certificate from the fleet key that lets `registrar` admit members with matching `tags`."""
+    """A certificate, signed with the fleet's key, that lets the node `registrar` admit members.
+
+    `tags` holds glob patterns for the tags that the registrar may assign to members.
+    """
 
     id: bytes
     fleet: bytes
@@ -170,9 +173,9 @@ class RevocationList:
     def revokes(self, key: bytes, invitation: bytes, registrar: bytes, appointed_ms: int) -> bool:
         """Return whether this list invalidates a fleet membership.
 
-        It does if the member's `key` or `invitation` is listed. It also does if `registrar`, which
-        issued the membership, was appointed (at `appointed_ms`) before a different registrar that
-        signed this list.
+        This is true if the member's `key` or `invitation` is listed, or if the node that issued the
+        membership (`registrar`, appointed at `appointed_ms`) has been replaced. It counts as
+        replaced if a different, more recently appointed registrar signed this list.
         """
         ours = self.appointment
         is_replaced = registrar != ours.registrar and appointed_ms < ours.issued_ms
@@ -288,9 +291,9 @@ def fleet_of(chain: bytes) -> bytes:
 
 
 def open_appointment(data: bytes, *, network: str, now_ms: int, registrar: bytes) -> Appointment:
-    """Verify that `data` is a current certificate for `registrar`.
+    """Verify a certificate that lets the node `registrar` admit members to a fleet.
 
-    See `open_membership` for errors.
+    Raises an IdentityError if it is malformed, forged, not currently valid, or for another node.
     """
     appointment = _appointment(data, registrar, network)
     _check_time(appointment.issued_ms, appointment.until_ms, now_ms)
@@ -334,9 +337,10 @@ def open_membership(
 
 
 def open_revocations(data: bytes, *, network: str, now_ms: int) -> RevocationList:
-    """Verify a revocation list from an unexpired registrar. See `open_membership` for errors.
+    """Verify a fleet's revocation list, or raise an IdentityError.
 
-    A future issue time is accepted, because a wrong clock must not delay a revocation.
+    The signer's certificate must not have expired. A future issue time is accepted, because a wrong
+    clock must not delay a revocation.
     """
     parts = _split(data, LIST_BYTES_MAX)
     appointment, opened = _open_chain(parts, Kind.REVOKED_MEMBERS, None, network)

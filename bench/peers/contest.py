@@ -67,7 +67,7 @@ class Contestant:
         return Round(together["seconds"] / CALLS, cpu_s / CALLS, alone["median_s"])
 
     def end(self) -> None:
-        """Ask the contestant to exit, and kill its process group after `END_S` seconds."""
+        """Ask the benchmark process to exit, and kill its group if that takes `END_S` seconds."""
         assert self._process.stdin is not None, "the stream was opened as a pipe"
         with self._process:
             self._process.stdin.close()
@@ -161,7 +161,7 @@ def print_table(found: Mapping[str, Mapping[str, float]]) -> None:
 
 @contextmanager
 def started(command: Sequence[str]) -> Iterator[Contestant]:
-    """Start a contestant's process, and stop it when the block exits."""
+    """Start the benchmark process for one SDK, and stop it when the block exits."""
     contestant = Contestant(command)
     try:
         yield contestant
