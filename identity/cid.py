@@ -54,5 +54,7 @@ def respelled(text: str) -> str:
         raise Malformed("cid", "expected a CID such as bafkrei…", text=text) from failure
     if (cid.codec.name, cid.hashfun.name) != ("raw", "sha2-256"):
         found = f"{cid.codec.name} and {cid.hashfun.name}"
-        raise Malformed("cid", f"expected raw and sha2-256, not {found}", text=text)
+        raise Malformed(
+            "cid", f"unsupported codec or hash: expected raw and sha2-256, not {found}", text=text
+        )
     return wasm_cid(bytes(cid.raw_digest))

@@ -508,12 +508,12 @@ def _check_rule(kind: Kind, payload: _Payload) -> None:
     if payload.topic is not None and (rule.direct or payload.audience is not None):
         raise Malformed("envelope", "expected an audience or a topic, not both")
     if rule.direct and payload.audience is None:
-        raise Malformed("envelope", f"a {kind.value} must have an audience")
+        raise Malformed("envelope", f"a {kind.value} must have an audience (a recipient)")
     if rule.answers and payload.in_reply_to is None:
         raise Malformed("envelope", f"a {kind.value} must specify what it replies to")
     if payload.expires_ms is None:
         if rule.must_expire:
-            raise Malformed("envelope", f"a {kind.value} must expire")
+            raise Malformed("envelope", f"a {kind.value} must expire, but has no expiry time")
     elif rule.never_expires:
         raise Malformed("envelope", f"a {kind.value} must not expire")
     elif payload.expires_ms - payload.issued_ms > rule.life_ms_max:

@@ -230,7 +230,9 @@ def _batches(
         grown = edge.extended(leaves)
         signed = Checkpoint.open(raw, network=network)
         if (signed.log, signed.size, signed.previous) != (log.name, end, log.previous):
-            raise JournalError(f"the checkpoint at {end} is for a different log or position")
+            raise JournalError(
+                f"the signed checkpoint stored at entry {end} is for a different log or position"
+            )
         if signed.root != grown.root:
             raise JournalError(f"entries {edge.size} to {end - 1} do not match the signed root")
         times = [Entry.time_of(data) for data in entries]
@@ -272,7 +274,9 @@ def _entries(database: SqlConnection, log: Log, start: int, end: int) -> list[by
         )
         found += [data for (data,) in rows]
     if len(found) != end - start:
-        raise JournalError(f"{end - start - len(found)} entries are missing after {start}")
+        raise JournalError(
+            f"{end - start - len(found)} entries are missing after index {start} of the journal log"
+        )
     return found
 
 

@@ -133,9 +133,13 @@ class Entry:
         text = fields.get(5)
         task_id = fields.get(6)
         if type(time) is not int or type(nonce) is not bytes or type(text) is not str:
-            raise JournalError("a field is missing or of the wrong type in the journal entry")
+            raise JournalError(
+                "the entry's time, nonce or text field is missing or of the wrong type"
+            )
         if type(originator) is not str or type(tag) is not str:
-            raise JournalError("a field is missing or of the wrong type in the journal entry")
+            raise JournalError(
+                "the entry's originator or tag field is missing or of the wrong type"
+            )
         if len(fields) == 6 and type(task_id) is not bytes:
             raise JournalError("the task id is not bytes")
         assert task_id is None or type(task_id) is bytes

@@ -186,7 +186,7 @@ class Entries(Record):
     def check(self) -> None:
         total = sum(map(len, self.entries))
         if total > BATCH_BYTES_MAX:
-            raise JournalError(f"{total} bytes of entries are too many for one signature")
+            raise JournalError(f"{total} bytes of entries are too many for one signed batch")
         if (self.checkpoint is None) == (self.proof is None):
             raise JournalError(
                 "a message with journal entries must have either a signed checkpoint or a "

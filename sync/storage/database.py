@@ -446,7 +446,7 @@ class Database:
         try:
             package = find_spec("sqlite_vec")  # importing it would spend 150 ms loading numpy
             if package is None or package.origin is None:
-                raise ImportError("the package is not installed")
+                raise ImportError("the sqlite-vec package is not installed")
             self._connection.enable_load_extension(True)
             try:
                 self._connection.load_extension(str(Path(package.origin).with_name("vec0")))

@@ -58,7 +58,7 @@ def check_within(text: str, task_id: bytes, role: str) -> str:
     """Validate that a Message belongs to this task and has this role. Return its message ID."""
     message = read_message(text)
     if message.get("taskId") != task_id.hex():
-        raise MalformedTask("the message is about another task")
+        raise MalformedTask("mismatched task ID: the message is about another task")
     if message["role"] != role:
         raise MalformedTask(f"the role of this message must be {role}")
     return str(message["messageId"])

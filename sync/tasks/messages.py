@@ -303,7 +303,9 @@ def check_message(text: str) -> A2AMessage:
     """Validate the A2A Message that starts a task, and return its IDs and title."""
     message = _object(_load(text), _MESSAGE, "message")
     if "taskId" in message:
-        raise MalformedTask("the message continues a task: send it as a reply")
+        raise MalformedTask(
+            "a message with a taskId continues a task and cannot start one: send it as a reply"
+        )
     if message.get("role") != "ROLE_USER":
         raise MalformedTask("the role of a task's message must be ROLE_USER")
     _check_message(message)
@@ -338,7 +340,7 @@ def check_result(text: str, task_id: str) -> TaskState:
     """Check the A2A Task in `text` with the id `task_id`, and return its final state."""
     task = _object(_load(text), _TASK, "task")
     if task.get("id") != task_id:
-        raise MalformedTask("the result is about another task")
+        raise MalformedTask("mismatched task ID: the result is about another task")
     _name(task, "contextId", "task")
     state = _check_status(task.get("status"))
     if not state.is_final:
@@ -355,7 +357,7 @@ def check_update(text: str, task_id: str) -> TaskState:
     """Check the TaskStatusUpdateEvent in `text` about `task_id`, and return its state."""
     update = _object(_load(text), _UPDATE, "update")
     if update.get("taskId") != task_id:
-        raise MalformedTask("the progress update is about another task")
+        raise MalformedTask("mismatched task ID: the progress update is about another task")
     _required_name(update, "contextId", "update")
     _check_struct(update, "metadata")
     state = _check_status(update.get("status"))

@@ -93,7 +93,7 @@ class _QuestionSide:
             body = ReplyBody(question.id, question.reply).encode()
         if len(body) > BODY_BYTES_MAX:
             too_long = f"{len(body)} bytes, but the limit is {BODY_BYTES_MAX}"
-            raise SubmitRefused(f"the {kind.value} has {too_long}")
+            raise SubmitRefused(f"the {kind.value} is too large: it has {too_long}")
         if question.outbox is not None:
             self._outbox.drop(task.peer, question.outbox)
         until_ms = task.expires_ms + self._limits.result_grace_ms
@@ -140,7 +140,9 @@ class _QuestionSide:
         if question is None:
             raise SubmitRefused(f"task {short} is not waiting for a reply", hint=hint)
         if order.question_id not in {None, question.id}:
-            raise SubmitRefused(f"task {short} is now asking another question", hint=hint)
+            raise SubmitRefused(
+                f"the reply is out of date: task {short} is now asking another question", hint=hint
+            )
         return message, question
 
     def _acknowledge(self, envelope: Envelope, disposition: Disposition, now: Moment) -> None:
@@ -175,7 +177,7 @@ class Asking(_QuestionSide):
         """
         task = self._store.received.get(task_id)
         if task is None or task.finished_ms is not None:
-            raise SubmitRefused("the task has ended")
+            raise SubmitRefused("cannot ask a question: the task has ended")
         same = self._table.by_call(task_id, call)
         if same is not None and same.id == dialogue.question_id(task_id, same.number, parts):
             return []
@@ -234,7 +236,7 @@ class Asking(_QuestionSide):
         if question is None:
             return []
         if len(ReplyBody(question.id, message).encode()) > BODY_BYTES_MAX:
-            raise SubmitRefused(f"the reply has more than {BODY_BYTES_MAX} bytes")
+            raise SubmitRefused(f"the reply is too large: it has more than {BODY_BYTES_MAX} bytes")
         notice = self._tell_withdrawn(task, question, now)
         return [*notice, *self._take_reply(task, question, message, now)]
 

@@ -239,7 +239,9 @@ class TaskSender:
             if same.agent != order.agent or not (is_same_target or same.pool or tag_of(order.peer)):
                 continue
             if order.client is not None and same.client is None:  # its client was removed
-                why = "an earlier token with this name already used the message id"
+                why = (
+                    "cannot reuse this message id: an earlier token with this name already used it"
+                )
                 raise SubmitRefused(why, hint=hint)
             if not is_same_target or (same.body_hash != body_hash and order.given_id is None):
                 why = f"message id {message_id!r} belongs to task {same.id.hex()}"
@@ -258,7 +260,8 @@ class TaskSender:
         found = sent_conversation(order.peer, order.agent, order.context_id, order.client)
         if self._store.conversations.is_closed(found.key):
             raise SubmitRefused(
-                "an earlier token with this name already used the context id",
+                "cannot continue this conversation: an earlier token with this name already "
+                "used the context id",
                 hint="start a new conversation",
             )
 
@@ -474,7 +477,9 @@ class TaskSender:
         """Encode and validate the task `order`. Return (encoded body, content hash, title)."""
         if len(order.chain) > HOPS_MAX + is_begun_by_node(order.chain):
             hops = f"{len(order.chain)} agents, at most {HOPS_MAX} are allowed"
-            raise SubmitRefused(f"the task was delegated through {hops}")
+            raise SubmitRefused(
+                f"the delegation chain is too long: the task was delegated through {hops}"
+            )
         if dialogue.OURS in (order.metadata or ()):
             raise MalformedTask(f"the metadata key {dialogue.OURS!r} is reserved")
         bare = messages.user_message(order.parts, message_id, order.context_id, order.references)
@@ -487,7 +492,7 @@ class TaskSender:
         body = task.encode()
         if len(body) > BODY_BYTES_MAX:
             too_long = f"{len(body)} bytes, but the limit is {BODY_BYTES_MAX}"
-            raise SubmitRefused(f"the task has {too_long}")
+            raise SubmitRefused(f"the task is too large: it has {too_long}")
         if order.scope is not None:  # a scope's limits are only checked on decoding
             TaskBody.decode(body)
         check_task(task, self._author.public_key)
@@ -533,7 +538,9 @@ class TaskSender:
                 expires_ms = max(expires_ms, now.wall_ms + self._limits.mail_life_ms)
         if not from_ms < expires_ms <= until_ms:
             span = f"between {from_ms} and {until_ms} ms"
-            raise SubmitRefused(f"expiry {expires_ms} ms is not {span}")
+            raise SubmitRefused(
+                f"the task's expiry is in the past or too far ahead: {expires_ms} ms is not {span}"
+            )
         short_ms = now.wall_ms + SHORT_LIFE_MS
         support = PeerSupport(self._store.database, me=self._author.public_key)
         is_pool = bool(tag_of(order.peer))  # every release with pools supports long tasks

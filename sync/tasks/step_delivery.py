@@ -50,7 +50,10 @@ class StepDelivery:
         task = self._store.received.get(task_id)
         count = self._store.steps.count(task_id)
         if task is None or task.finished_ms is not None or step.number > count:
-            raise MalformedTask("the task has ended, or has no step with this number")
+            raise MalformedTask(
+                "cannot record the progress step: the task has ended, or has no step with "
+                "this number"
+            )
         step = replace(step, number=step.number or count + 1)
         self._store.steps.put(task_id, task.peer, [step], is_unsent=task.peer != self._me)
         return step.number, [Changed(task_id), *self._send(task.peer, now)]
