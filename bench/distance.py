@@ -194,7 +194,10 @@ def _extra_trips(scale: float, what: str) -> Sample:
 
 
 def _longer_way_trips(scale: float) -> Sample:
-    """Measure a file transfer's worst-case extra round trips just after link latency rises."""
+    """Measure how much a sudden rise in network latency slows down a file transfer.
+
+    The result is the extra time in the worst run, expressed in round trips.
+    """
     delay = _Delay(0.0)
     size = round(scale * LONGER_BYTES)
 

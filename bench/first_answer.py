@@ -28,7 +28,12 @@ AGENT: Final = Path(__file__).with_name("agents") / "plain.py"
 
 @dataclass(frozen=True, slots=True)
 class FirstAnswer:
-    """The duration of `agents add` and `task send`, and the CPU time since `run --init`."""
+    """The cost of getting the first answer from an agent on a new node.
+
+    Attributes:
+        wait_s: The wall-clock time needed to add the agent and run its first task.
+        cpu_s: The CPU time of those two commands, plus the node's CPU time since it started.
+    """
 
     wait_s: float
     cpu_s: float
@@ -60,7 +65,7 @@ def _cold_and_warm() -> tuple[FirstAnswer, FirstAnswer]:
 
 
 def first_answer(home: Path, cache_home: Path) -> FirstAnswer:
-    """Set up a new node in `home`, and get one answer from it."""
+    """Start a new node in `home`, and time adding a Python agent and running its first task."""
     environment = {**os.environ, "AKSHI_HOME_DIR": str(home), "XDG_CACHE_HOME": str(cache_home)}
     program = (sys.executable, "-m", "akshi_mesh")
 

@@ -117,8 +117,9 @@ class Rig:
         return Sample(1e3 * took_s["plain"], 1e3 * took_s["echo"])
 
     def questions_cpu_s(self, count: int, times: int) -> float:
-        """Return the mean CPU time of a task with `count` model calls and questions to its
-        sender.
+        """Return the mean CPU seconds per task, over `times` runs of an interactive task.
+
+        Each task calls the model and asks its sender a question, `count` times.
         """
         ask = partial(self.client.ask, "there/stepper", on_question=lambda _: "yes")
         ask("ask 1")
@@ -136,9 +137,7 @@ class Rig:
 
     @cached_property
     def waiting(self) -> _Waiting:
-        """Measure resource usage while 10,000 tasks wait for input, and the cost of resuming
-        one.
-        """
+        """The resource usage while 10,000 tasks wait for input, and the cost of resuming a task."""
         count = int(10_000 * self.scale)
         # Let other agents' idle workers exit first, or they would distort the counts.
         time.sleep(pool.IDLE_S + IDLE_S)

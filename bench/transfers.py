@@ -151,7 +151,10 @@ def _small_task_ms(node: NodeProcess) -> float:
 
 
 def _beside_downloads() -> tuple[Sample, Sample]:
-    """Return a small task's median latency and the node's peak memory, each against idle."""
+    """Measure a small task's median latency and the node's peak memory during large downloads.
+
+    Each sample's baseline is the same measurement on an idle node.
+    """
     with temporary_directory() as path, _serving(os.urandom(DOWNLOAD_BYTES)) as server:
         url = f"http://127.0.0.1:{server.server_port}"
         limits = f"[agents.limits]\nmemory_mb = {NEW_MEMORY_MB}\n"

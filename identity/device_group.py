@@ -24,11 +24,16 @@ ROSTERS_MAX: Final = 16  # each takes a removal in a separate network partition
 
 
 class DeviceGroup:
-    """The valid records of the group whose recovery key has the public key `id`.
+    """Works out which devices belong to one owner's group, from the group's signed records.
+
+    A roster is a device list signed with the group's recovery key. Existing members can admit more
+    devices afterward.
 
     Attributes:
-        removed: the keys that can never be members again.
-        admitted: the devices on all current rosters and those admitted since, even if they left.
+        id: The public half of the recovery key, which identifies the group.
+        removed: The keys of the devices that can never be members again.
+        admitted: The devices that are on every current roster or were admitted later, including
+            devices that have since left.
     """
 
     def __init__(self, id: bytes, records: Iterable[SignedStatement] = ()) -> None:
@@ -44,7 +49,7 @@ class DeviceGroup:
 
     @property
     def epoch(self) -> bytes:
-        """A digest of the current rosters, which changes with every removal."""
+        """A hash of the group's current signed device lists. Removing a device changes it."""
         return hashlib.blake2b(b"".join(sorted(self._rosters)), digest_size=ID_BYTES).digest()
 
     @property
@@ -64,7 +69,7 @@ class DeviceGroup:
         return self._contacts[key][1] if key in self._contacts else None
 
     def records(self) -> list[SignedStatement]:
-        """Return all records, each after those that it depends on."""
+        """Return the group's signed records, ordered so that dependencies come first."""
         return [
             *(record for record, _ in self._rosters.values()),
             *self._admissions.values(),
@@ -93,7 +98,10 @@ class DeviceGroup:
         return DeviceAdmission(min(self._rosters), device)
 
     def descendants(self, keys: Collection[bytes], *, sparing: Collection[bytes]) -> set[bytes]:
-        """Return the devices that `keys` added, directly or through devices not in `sparing`."""
+        """Return the devices that were admitted, directly or indirectly, by the devices `keys`.
+
+        Devices in `sparing` are excluded, and the search does not continue through them.
+        """
         found: set[bytes] = set()
         sponsors = set(keys)
         while sponsors:
@@ -107,10 +115,11 @@ class DeviceGroup:
         return found
 
     def suspects(self, removing: Collection[bytes], *, me: bytes) -> set[bytes]:
-        """Return the members that a thief of the devices in `removing` could have added.
+        """Return the members that a thief could have admitted using the devices in `removing`.
 
-        Sponsors that have left count as stolen, because the next roster forgets them. A thief could
-        otherwise hide a device behind one.
+        Members admitted by a device that has since left are included too. Otherwise a thief could
+        cover their tracks by using an intermediate device and making it leave. This node, `me`, is
+        assumed not to be stolen.
         """
         members = self.members().keys()
         gone = {device.sponsor for device in self.admitted} - members
@@ -121,7 +130,11 @@ class DeviceGroup:
     def next_roster(
         self, removing: Collection[bytes], *, me: bytes, keeping: Collection[bytes] = ()
     ) -> DeviceRoster:
-        """Draft a roster without `removing`, and without the suspects that are not in `keeping`."""
+        """Build a new, unsigned list of the group's devices that omits those in `removing`.
+
+        Devices that a thief could have admitted through them are omitted too, unless they are in
+        `keeping`. `me` is this node's key.
+        """
         leaving = self.suspects(removing, me=me).difference(keeping).union(removing)
         staying = {key: device for key, device in self.members().items() if key not in leaving}
         devices = tuple(
@@ -145,7 +158,7 @@ class DeviceGroup:
         return True
 
     def _revalidate(self) -> None:
-        """Discard the records that the current rosters no longer support."""
+        """Discard the records that became invalid when the group's signed device lists changed."""
         admissions = self._admissions
         departures = self._departures
         self._admissions = {}

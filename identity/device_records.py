@@ -40,7 +40,11 @@ class _GroupRecord(Record):
 
 @dataclass(frozen=True, slots=True)
 class GroupDevice(_GroupRecord):
-    """A device as it was admitted. It is its own `sponsor` if the owner confirmed it."""
+    """A device's entry in a device group.
+
+    `sponsor` is the key of the device that admitted it, or the device's own key if the group's
+    owner confirmed it directly.
+    """
 
     key: PublicKey
     name: str
@@ -60,7 +64,12 @@ class GroupDevice(_GroupRecord):
 
 @dataclass(frozen=True, slots=True)
 class DeviceRoster(_GroupRecord):
-    """The devices that the owner keeps. It replaces the rosters whose IDs are in `earlier`."""
+    """A list of a group's devices, which the owner signs with the group's recovery key.
+
+    Attributes:
+        removed: The keys of the devices that are permanently excluded.
+        earlier: The IDs of the older lists that this list replaces.
+    """
 
     devices: Annotated[tuple[GroupDevice, ...], Length(1, DEVICES_MAX)]
     removed: Annotated[tuple[bytes, ...], Packed(PUBLIC_KEY_BYTES), Length(0, REMOVALS_MAX)] = ()
@@ -74,7 +83,10 @@ class DeviceRoster(_GroupRecord):
 
 @dataclass(frozen=True, slots=True)
 class DeviceAdmission(_GroupRecord):
-    """Adds a device for as long as the roster with the ID `roster` is current."""
+    """A record in which an existing member admits `device` to the device group.
+
+    `roster` is the ID of the group's signed device list. Replacing that list voids this record.
+    """
 
     roster: Annotated[bytes, Length(ID_BYTES)]
     device: GroupDevice
@@ -86,7 +98,11 @@ class DeviceAdmission(_GroupRecord):
 
 @dataclass(frozen=True, slots=True)
 class DeviceDeparture(_GroupRecord):
-    """Ends one admission, so that a replay has no effect after the device has joined again."""
+    """A record in which the device `key` leaves its device group.
+
+    `added_ms` is the time when it joined, so that replaying the record after it rejoins is
+    harmless.
+    """
 
     key: PublicKey
     added_ms: _Time
@@ -94,7 +110,12 @@ class DeviceDeparture(_GroupRecord):
 
 @dataclass(frozen=True, slots=True)
 class DeviceContact(_GroupRecord):
-    """How to reach a device, and which rosters it has applied (`DeviceGroup.epoch`)."""
+    """A record in which a device tells its group how to reach it.
+
+    Attributes:
+        sequence: A version number. The device's record with the highest number applies.
+        epoch: A hash of the signed device lists that the device has applied.
+    """
 
     key: PublicKey
     sequence: _Time
@@ -114,7 +135,7 @@ _KINDS: Final[tuple[type[Statement], ...]] = (
 
 @dataclass(frozen=True, slots=True)
 class SignedStatement(_GroupRecord):
-    """An encoded statement with its signatures, which only `open` verifies."""
+    """An encoded device group record with its signatures. Call `open` to verify and decode it."""
 
     kind: Annotated[int, Between(1, len(_KINDS))]
     body: Annotated[bytes, Length(1, RECORD_BYTES_MAX)]

@@ -58,8 +58,9 @@ _TAG: Final = re.compile(r"[a-z0-9][a-z0-9_-]{0,31}")  # tags also appear in NAT
 class Right:
     """Permission to use the agents, journals or models whose names match a glob.
 
-    A node with both `keeper:` and `journal:` stores a journal on behalf of a fleet's members.
-    Matching is case-sensitive, and the only wildcard is `*`, for zero or more characters.
+    `act` is "a2a" (send tasks), "journal" (share a journal), "keeper" (also store a shared journal
+    for a fleet's members) or "inference" (call models). Matching is case-sensitive, and the only
+    wildcard is `*`, for zero or more characters.
 
     >>> Right.parse("a2a:read*").covers("a2a", "reader")
     True
@@ -235,14 +236,14 @@ class CapRight:
 
     @property
     def is_absolute(self) -> bool:
-        """Whether this permission means the same on every node, that is, it does not use
-        `self/`.
-        """
+        """Whether this permission avoids the prefix `self/`, and so means the same on all nodes."""
         return self.capability != "a2a" or not (self.scope or "").startswith(f"{SELF}/")
 
 
 class _ScopeForm(NamedTuple):
-    """How to validate and compare the scopes of one capability.
+    """Functions that validate and compare one capability's scopes.
+
+    A scope is the part after the colon in a permission such as `filesystem:notes`.
 
     Attributes:
         why_not: Returns the reason that a string is not a valid scope, or None.
@@ -400,8 +401,9 @@ class Scope(Record):
         return Scope(kept, spend)
 
     def join(self, other: "Scope") -> "Scope":
-        """Return the union of two scopes, with the larger budget (or ours, if currencies
-        differ).
+        """Return a scope with the capabilities of both scopes, and the larger of their budgets.
+
+        If the budgets have different currencies, this scope's budget is used.
         """
         spend = self.spend or other.spend
         if other.spend and spend and other.spend.covers(spend):

@@ -16,13 +16,16 @@ _LOOKALIKES: Final = str.maketrans("018", "OIB", "-")  # Base32 has none of thes
 
 
 def format_recovery_code(secret: bytes) -> str:
-    """Return the code for `SECRET_BYTES` random bytes, in groups of four characters."""
+    """Format `secret` as a recovery code: Base32 with a checksum, in groups of four characters."""
     text = base64.b32encode(secret + _checksum(secret)).decode()
     return "-".join(text[start : start + 4] for start in range(0, len(text), 4))
 
 
 def recovery_key(code: str) -> SigningKey:
-    """Derive the group's key. Raises Malformed, with a message that does not contain `code`."""
+    """Derive a device group's signing key from its recovery code.
+
+    Raises Malformed if `code` is invalid. The error message never contains the code.
+    """
     try:
         data = base64.b32decode("".join(code.split()).upper().translate(_LOOKALIKES))
     except ValueError:

@@ -160,15 +160,16 @@ class TrustStore:
         as_member: bool = False,
         approves: bool = False,
     ) -> "TrustStore":
-        """Return a copy that trusts this node, merging the arguments into any existing entry.
+        """Return a copy of the store that trusts the node `public_key`.
 
-        Arguments that are None leave their field unchanged. The entry depends on fleet membership
-        only if every addition was made with `as_member`.
+        The arguments are merged into any existing entry, and None leaves a field unchanged.
+        `as_member` makes the trust last only while the node is a fleet member, unless the node is
+        already trusted without that condition.
 
         Raises:
             MalformedKey: The key is weak or invalid.
-            TrustRefused: The key is revoked, its negation is revoked or trusted, or the name is
-                in use.
+            TrustRefused: The key is revoked, its negated Ed25519 point is revoked or trusted, or
+                the name is in use.
             Malformed: The name or address is invalid, or there are too many capabilities.
         """
         self._check_new(public_key, self._trusted)
@@ -233,9 +234,9 @@ class TrustStore:
         return self._with({**self._trusted, public_key: replace(trusted, approves=False)})
 
     def without_cap(self, public_key: bytes, cap: CapRight) -> "TrustStore":
-        """Return a copy with exactly `cap` removed from this node.
+        """Return a copy of the store with the capability `cap` removed from a node's entry.
 
-        Raises TrustRefused if absent.
+        Raises TrustRefused if the entry does not list exactly that capability.
         """
         trusted = self._trusted.get(public_key)
         if trusted is None or cap not in trusted.scope.caps:

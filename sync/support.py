@@ -28,7 +28,12 @@ SCHEMA: Final = """CREATE TABLE IF NOT EXISTS peer_support (
 
 
 class Feature(Enum):
-    """An optional protocol feature: its wire name, and a phrase to follow "cannot" in errors."""
+    """A protocol feature that older peers may not support.
+
+    Attributes:
+        wire_name: The name under which a node advertises the feature.
+        ability: A phrase for error messages that completes "the peer cannot ...".
+    """
 
     AGENT_ENTRIES = ("agent-entries", "exchange the journal entries of agents")
     JOURNAL_HOLES = ("journal-holes", "catch up with a journal whose old entries are removed")
@@ -87,7 +92,7 @@ class PeerSupport:
     def require(self, peer: bytes, feature: Feature, *, name: str) -> None:
         """Raise `PeerTooOld` if `peer` is known not to support `feature`.
 
-        `name` is for the message.
+        `name` is the peer's display name in the error message.
         """
         if self.lacks(peer, feature):
             raise self.too_old(peer, feature, name=name)

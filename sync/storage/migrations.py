@@ -47,7 +47,7 @@ def _search_apart(database: "Database") -> None:
 
 
 def _mutual_attestations(database: "Database") -> None:
-    """Format 2: record whether an agent's key has countersigned its attestation."""
+    """Format 2: record whether an agent countersigned its node's claim to run it."""
     columns = _columns(database, "journal_attestations")
     if columns and "mutual" not in columns:
         database.execute(
@@ -127,11 +127,11 @@ def _pools(database: "Database") -> None:
 
 
 def _labels(database: "Database") -> None:
-    """Format 10: labels, denials and other tables that release 0.2 would ignore.
+    """Format 10: mark the database as having tables, such as data labels, that 0.2 would ignore.
 
-    This also records whether the node and its agents keep the default settings of 0.2 or 0.3. Both
-    releases wrote format 9, but only 0.3 created `kept_defaults`, so they must be told apart before
-    startup creates that table. See akshi_mesh/compat/kept_defaults.py.
+    This also records whether the node and its agents keep the default settings of release 0.2 or
+    0.3. Both releases wrote format 9, but only 0.3 created `kept_defaults`, so they must be told
+    apart before startup creates that table. See akshi_mesh/compat/kept_defaults.py.
     """
     is_unstarted = not _columns(database, "peer_support")  # only offline commands have run
     has_records = is_unstarted and _columns(database, "agent_records")
@@ -149,14 +149,19 @@ def _labels(database: "Database") -> None:
 
 
 def _task_steps(_: "Database") -> None:
-    """Format 11: add stored task steps, which an older release would not erase with their task."""
+    """Format 11: the database may hold the recorded actions (steps) of coding agents.
+
+    No data changes. The new format number locks out older releases, which would leave the steps
+    behind when deleting a task.
+    """
 
 
 def _assistant_memory(_: "Database") -> None:
-    """Format 12: add assistants' facts and tool history, named schedules and their notifications.
+    """Format 12: the database may hold assistant memory, named schedules and their notifications.
 
-    An older release would neither erase the former nor keep the latter. It would also replay a
-    stored HTTP response as an empty one.
+    No data changes. The new format number locks out older releases, which would fail to erase an
+    assistant's facts and tool history, lose the schedules and notifications, and replay a stored
+    HTTP response as an empty one.
     """
 
 

@@ -121,9 +121,10 @@ class TaskLists:
         return _page(self._database, "tasks_sent", sql, rows, wanted, limit=limit, below=below)
 
     def open_of_owner(self, devices: Collection[bytes], limit: int) -> list[bytes]:
-        """Return the ids of the newest unfinished tasks that the owner sent here or from `devices`.
+        """Return the IDs of the node owner's newest unfinished tasks, up to `limit`.
 
-        This only reads the indexes of unfinished tasks, and the newest OPEN_ROWS sent tasks.
+        These are the tasks that the owner sent from this node, followed by those received from the
+        nodes in `devices`. At most OPEN_ROWS sent tasks are examined.
         """
         rows = self._database.rows(
             "SELECT id FROM tasks_sent WHERE number IN (SELECT number FROM tasks_sent"
@@ -144,9 +145,11 @@ class TaskLists:
     def new_of_owner(
         self, devices: Collection[bytes], after: tuple[int, int] | None
     ) -> tuple[list[bytes], tuple[int, int]]:
-        """Return the owner's tasks that were stored since the cursor `after`, and the next cursor.
+        """Return the IDs of the node owner's tasks added since `after`, and the next cursor.
 
-        None starts at the end. This reads at most the newest OPEN_ROWS rows of each table.
+        Tasks received from the nodes in `devices` count as the owner's. If `after` is None, return
+        no tasks and a cursor for the present. Only the newest OPEN_ROWS sent tasks and OPEN_ROWS
+        received tasks are examined.
         """
         sent = self._database.value("SELECT coalesce(max(number), 0) FROM tasks_sent")
         received = self._database.value("SELECT coalesce(max(number), 0) FROM tasks_received")

@@ -64,9 +64,9 @@ class OwnDevices:
         return task.finished_ms is None and not task.chain and self.is_other(task.peer)
 
     def copy_of(self, agent: str, context: DeviceContext) -> Conversation:
-        """Identify the chat history that the node's owner sees for a conversation with `agent`.
+        """Return the record under which the node's owner sees a conversation with a local agent.
 
-        `agent` runs on this node, and its own history is stored separately.
+        This is separate from the history that the agent itself reads.
         """
         return sent_conversation(self._me, agent, context.at(self._me), None)
 

@@ -56,8 +56,9 @@ class TaskView(NamedTuple):
 
     @property
     def step(self) -> int:
-        """A version counter: 0 when submitted, plus one for starting, each progress update, and
-        finishing.
+        """A counter that increases as the task advances, so that watchers can detect changes.
+
+        It starts at 0, and goes up by one when the task starts, reports progress or ends.
         """
         if self.state is TaskState.SUBMITTED and not self.progress_count:
             return 0
@@ -131,10 +132,10 @@ class TaskViews:
         raise UnknownTask(task_id)
 
     def of_own_device(self, task_id: bytes) -> ReceivedTask | None:
-        """Return a received task if the owner sent it directly from another of their devices.
+        """Return a received task if the node's owner sent it from another device, or else None.
 
-        A finished task no longer has its delegation chain, so it qualifies if it is in that
-        device's conversation.
+        Tasks sent by agents or API clients do not count. A finished task no longer records who sent
+        it, so it counts if it is part of one of the owner's conversations from that device.
         """
         task = self._store.received.get(task_id)
         devices = self._receiver.devices
@@ -171,7 +172,7 @@ class TaskViews:
         return row.id if row else view.id
 
     def delivery_word(self, view: TaskView) -> str:
-        """Return a task's delivery status as the string used in `TaskInfo`."""
+        """Return a task's delivery status as the API reports it, such as "queued" or "expired"."""
         if view.delivery is None:
             return "accepted"
         if view.delivery is DeliveryStatus.QUEUED and self.posted_ms(view):
