@@ -416,7 +416,8 @@ class TrustStore:
         if other in trusted:
             twins = f"{did} is the twin (negated key) of {Did(other)}"
             raise TrustRefused(
-                f"{twins}, which is already trusted and has the same secret",
+                f"{twins}, which is already trusted; one private key can sign for both, so "
+                "only one of them may be trusted",
                 hint=(
                     "to trust this key, first remove the other one; to find it: akshi-node "
                     "trust list"
