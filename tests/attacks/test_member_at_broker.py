@@ -184,7 +184,10 @@ async def try_all_reply_subjects(fleet, url: str) -> None:
         await wait_answered(session, f"{LETTERS}.nobody.{me}")
         await wait_answered(session, f"{info}.{me}")
         await wait_answered(third, f"{info}.{other}")
-        await ask(session, f"{LETTERS}.{other}.{me}", bytes(jetstream.POSTED_BYTES_MAX))
+        for _ in range(3):  # a new cluster drops mail until all its servers know the mailbox
+            await ask(session, f"{LETTERS}.{other}.{me}", bytes(jetstream.POSTED_BYTES_MAX))
+            if await gets_mail(third, f"{info}.{other}"):
+                break
         held = await fetch(third, f"{pull}.{other}")
         replies = [f"{api}.{act}" for api in ("$JS.API", API) for act in acts]
         for reply in (*replies, held.reply, f"{LETTERS}.{other}.{other}"):
@@ -222,6 +225,15 @@ async def wait_answered(session, subject: str) -> None:
                 if not jetstream.lacks_leader(await jetstream.ask(session, subject)):
                     return
             await trio.sleep(0.1)
+
+
+async def gets_mail(session, info: str) -> bool:
+    with trio.move_on_after(20):
+        while True:
+            if (await ask(session, info))["num_pending"]:
+                return True
+            await trio.sleep(0.1)
+    return False
 
 
 async def fetch(session, pull: str):

@@ -297,6 +297,7 @@ async def test_a_request_does_not_leave_if_the_price_has_risen_since_its_reserva
         _, call = call_of("chat", body)
         context = SimpleNamespace(
             reserved=far.router.route("ann", call.prompt).ceiling,
+            agent=SimpleNamespace(hide_reasoning=False),
             task=SimpleNamespace(agent="ann"),
             ports=SimpleNamespace(models=far.router, conversations=None),
             paying=nullcontext,
