@@ -113,7 +113,11 @@ class Mailbox:
             await trio.sleep(POLL_S)
 
     async def require_mailbox(self, peer: bytes) -> None:
-        """Raise MailRefused if `peer` has no mailbox here, as the broker would drop its mail."""
+        """Check that mail to `peer` can be stored on this broker.
+
+        Raises MailRefused if mail is unavailable here or `peer` has no mailbox. The mailbox check
+        is skipped if the broker does not let this node look up other mailboxes.
+        """
         if self.error is not None:
             raise MailRefused(
                 f"mail is unavailable at {self.session.url}: {self.error}", hint=self.error.hint

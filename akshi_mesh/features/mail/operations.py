@@ -11,7 +11,11 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class MailboxInfo:
-    """The mailbox status on a connected broker. `why` and `hint` are empty if mail works."""
+    """The status of this node's mailbox on the connected broker at `url`.
+
+    If mail does not work there, `why` is the error and `hint` suggests a fix. Otherwise both are
+    empty.
+    """
 
     url: str
     why: str
@@ -26,7 +30,12 @@ class MailboxInfo:
 
 @dataclass(frozen=True, slots=True)
 class MailStatus:
-    """A node's mail status. `unposted` counts the peers whose mail has not reached a broker."""
+    """The status of this node's store-and-forward mail.
+
+    Attributes:
+        boxes: this node's mailbox on each connected broker.
+        unposted: the number of peers with outgoing mail that has not reached a broker yet.
+    """
 
     boxes: tuple[MailboxInfo, ...]
     unposted: int

@@ -151,7 +151,10 @@ class Poster:
             await trio.lowlevel.checkpoint()
 
     async def _mailbox_of(self, peer: bytes) -> Mailbox:
-        """Return the first broker at which `peer` has a mailbox. Raises MailRefused."""
+        """Return this node's `Mailbox` on the first broker where `peer` also has a mailbox.
+
+        Raises MailRefused if there is no such broker, or mail may not be sent to `peer`.
+        """
         trust = self.trust
         own = self.trust.members.own
         if not trust.may_dial(peer):

@@ -103,9 +103,10 @@ class MailService:
         return ("", "") if error is None else (str(error), error.hint or "")
 
     def is_read(self) -> bool:
-        """Return whether each mailbox was recently empty, or the wait for that has timed out.
+        """Return whether the caller may assume that all incoming mail has been read.
 
-        Mailboxes that were not recently empty are checked again.
+        This is true once each mailbox was recently seen empty, or has timed out. The call also
+        starts a new check of any mailbox that was not recently seen empty.
         """
         now_s = trio.current_time()
         asleep_s = self.slept_s()

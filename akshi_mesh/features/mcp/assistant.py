@@ -125,7 +125,10 @@ def serve(url: str, token: str, lines: TextIO, answers: TextIO) -> None:
 
 
 def _post(ask: Callable[[dict[str, str], str], tuple[int, bytes]], token: str, line: str) -> str:
-    """Forward one message, and return the response as one line, or "" if none is needed."""
+    """Forward one JSON-RPC message to the node, and return the response as one line of JSON.
+
+    Return "" if the message gets no response, as with a notification.
+    """
     request_id = None
     try:
         message = json.loads(line)

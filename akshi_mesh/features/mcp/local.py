@@ -103,7 +103,10 @@ def installed_environment(program: str) -> Path | None:
 
 
 def _has_lost_python(program: str) -> bool:
-    """Return whether `program` is an installed server's Python, and is gone or another version."""
+    """Return whether `program` is an MCP server's virtualenv Python that no longer works.
+
+    This happens when the base interpreter is removed, or upgraded to another minor version.
+    """
     folder = installed_environment(program)
     if folder is None or Path(program).name != "python":
         return False
@@ -145,10 +148,11 @@ def cause_in(lines: Sequence[str]) -> str:
 
 
 def _modules_of(script: str) -> list[str]:
-    """Return the `node_modules` directory that contains a script, or its project's.
+    """Return the `node_modules` directories that a Node.js script needs.
 
-    The outermost one is used, because it includes pnpm's `.pnpm`. A symlink is ignored, because its
-    author could point it anywhere.
+    This is the outermost `node_modules` above the script (which includes pnpm's `.pnpm`), or else
+    the one in the script's project. A symlinked directory is ignored, because the server's author
+    could point it anywhere.
     """
     found = []
     for path in {Path(script), Path(os.path.realpath(script))}:

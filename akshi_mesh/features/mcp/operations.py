@@ -22,9 +22,14 @@ INSTALL_S = 2_000.0  # two installer steps and a test run
 
 @dataclass(frozen=True, slots=True)
 class McpServerInfo:
-    """One configured server. `trouble` is why its last start or request failed, or empty.
+    """The status of one of an agent's MCP servers.
 
-    A server that is `down` is idle: it starts at its next use.
+    Attributes:
+        where: the server's URL or executable.
+        state: `down` means that the server is idle, and starts at its next use.
+        trouble: why the server cannot start or its last request failed, or empty.
+        approved: the number of approved tools.
+        waiting: the number of new or changed tools that need approval.
     """
 
     agent: str
@@ -90,7 +95,14 @@ class OAuthTokens:
 
 @dataclass(frozen=True, slots=True)
 class TrialHeader:
-    """An HTTP header for a test run. `value` fills in `format`, and is later stored as `secret`."""
+    """An HTTP header with a credential, for the test run of a remote MCP server.
+
+    Attributes:
+        secret: the name under which the vault will store the credential.
+        header: the header's name.
+        format: the template for the header's value, such as "Bearer {}".
+        value: the credential.
+    """
 
     secret: str
     header: str
@@ -100,8 +112,12 @@ class TrialHeader:
 
 @dataclass(frozen=True, slots=True)
 class ServerTrial:
-    """The result of test-running a server: its tool definitions, refused tools, or `why` it
-    failed.
+    """The result of test-running an MCP server.
+
+    Attributes:
+        tools: the JSON definition of each accepted tool, by name.
+        refused: the reason why each other tool was refused, by name.
+        why: the error message if the run failed, otherwise empty.
     """
 
     tools: dict[str, str]
@@ -139,7 +155,10 @@ class LoginTarget:
 
 @dataclass(frozen=True, slots=True)
 class AddedServer:
-    """A server that was saved in `file`. `is_tried` is False if it requires a login first."""
+    """The result of adding an MCP server to the configuration file `file`.
+
+    `is_tried` is False if the server could not be test-run because it requires a login.
+    """
 
     agent: str
     server: str

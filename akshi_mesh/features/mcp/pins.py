@@ -225,10 +225,14 @@ class Pins:
     def judge(
         self, agent: str, spec: McpServerSpec, listing: Listing
     ) -> tuple[dict[str, Definition], dict[str, str]]:
-        """Return the tools in `listing` that the agent may call, and why it may not call others.
+        """Compare an MCP server's tools with their approved definitions, and store any changes.
+
+        Return the tools that the agent may call, and the reason why each other tool is refused. A
+        tool is approved automatically in the server's first listing, or when it first appears if
+        the configuration names it.
 
         Raises:
-            AuditUnavailable, StoreError: nothing was pinned, and no tool may be called.
+            AuditUnavailable, StoreError: nothing was approved, and no tool may be called.
         """
         usable: dict[str, Definition] = {}
         refused = {n: why for n, why in listing.refused.items() if spec.allows(n)}
@@ -353,7 +357,10 @@ class Pins:
         )
 
     def rows(self, agent: str | None = None, server: str | None = None) -> list[Pinned]:
-        """Return the approval records of all MCP tools, or an agent's or server's, by name."""
+        """Return the approval records of MCP tools, sorted by name.
+
+        `agent` and `server` filter the records, if given.
+        """
         found = self.database.rows(
             "SELECT agent, server, tool, pinned, offered, at_ms, pinned = definition"
             " FROM mcp_pins LEFT JOIN mcp_reads USING (agent, server, tool)"
@@ -364,9 +371,10 @@ class Pins:
         return [replace(Pinned(*row[:-1]), reads=bool(row[-1])) for row in found]
 
     def _settle(self, agent: str, server: str, definition: Definition, *, is_new: bool) -> None:
-        """Approve a new tool's definition, or clear a known tool's pending change.
+        """Record that the server currently offers an approved `definition` of a tool.
 
-        The latter is for a tool whose definition matches the approved one again.
+        If `is_new`, the definition is stored as approved. Otherwise it was approved earlier, and
+        any pending change to the tool is cleared.
         """
         if is_new:
             row = Pinned(agent, server, definition.name, definition.text, None, self.wall_ms())

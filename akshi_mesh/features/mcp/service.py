@@ -118,7 +118,10 @@ class Server:
 
     @property
     def urls(self) -> tuple[Url, ...]:
-        """Return the URL of a remote server, which may have received credentials."""
+        """A remote server's URL as a one-item tuple, or () for a local server.
+
+        Secrets that are bound to this URL must be redacted from the server's responses.
+        """
         try:
             return () if self.spec.url is None else (Url.parse(self.spec.url),)
         except MalformedInput:  # then nothing was sent there either
@@ -235,7 +238,10 @@ class McpService:
         return self._logins.of(server.agent, server.spec)
 
     def why_down(self, server: Server) -> str:
-        """Return a server's error for the owner, or "" if there is no known problem."""
+        """Explain to the owner why an MCP server failed or cannot start.
+
+        Return "" if it seems fine.
+        """
         if server.session is not None:
             return server.error or ""
         cause = cause_in(server.said) if server.error else ""

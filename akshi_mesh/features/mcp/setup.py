@@ -28,10 +28,12 @@ ResultT = TypeVar("ResultT")
 
 @dataclass(slots=True)
 class Dialog:
-    """Interaction with the owner. This base class collects notes and never prompts.
+    """The user interface for adding or changing an MCP server.
+
+    This base class only collects notes, and never prompts.
 
     Attributes:
-        environ: supplies values for a recipe's placeholders.
+        environ: environment variables that fill in placeholders in the server's settings.
         can_ask: whether there is a terminal to prompt on.
     """
 
@@ -53,7 +55,11 @@ class Dialog:
         return ""
 
     def remedy(self, words: str, *, options: str) -> str:
-        """Pick the wording of a hint: plain `words` by default, or CLI `options` in a subclass."""
+        """Choose between two wordings of the same hint.
+
+        This class returns `words`, which suits the API and the dashboard. The terminal subclass
+        returns `options`, which names command-line flags.
+        """
         del options
         return words
 
@@ -68,9 +74,10 @@ class BlockingCall(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class ServerSetup:
-    """Access to the node whose servers are being changed.
+    """The paths and callbacks that are needed to add, change or remove a node's MCP servers.
 
     Attributes:
+        call: calls an operation of the node's API.
         reload: reloads the configuration if the node is running.
         run: runs an async server test to completion.
     """

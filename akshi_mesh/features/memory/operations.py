@@ -15,8 +15,9 @@ class StoredFact:
     """A fact that an assistant remembers across conversations.
 
     Attributes:
-        sender: whose fact it is: a node's name, or NODE/NAME for an agent or client.
-        is_private: whether the task that stored it had read private data.
+        sender: who sent the task that stored the fact: a node's name, or NODE/NAME for an agent
+            or API client. Each sender has separate facts.
+        is_private: whether that task had read private data.
     """
 
     id: int

@@ -44,7 +44,10 @@ BEGIN DELETE FROM tool_history WHERE task_id = old.task_id AND conversation = ol
 
 @dataclass(eq=False, repr=False)
 class MemoryService:
-    """Lists and deletes facts. `agents` returns the names of the configured agents."""
+    """Lists and deletes the facts that assistants remember.
+
+    `agents` returns the names of the configured agents.
+    """
 
     database: Database
     name_of: Callable[[bytes], str]

@@ -234,9 +234,10 @@ def _code_of_tasks(home: Home, database: "Database") -> list[Path]:
 
 
 def _packages(home: Home, config: "Config") -> list[Path]:
-    """Return the files of the packages that this node deployed or runs, including signer records.
+    """Return the files of the agent packages that this node deployed or runs.
 
-    This includes the agent records that release 0.2 stored there, even for removed agents.
+    This includes the JSON records in the package directories (signers, and release 0.2's agent
+    records), even for agents that were removed.
     """
     folders = (
         home.sent_packages_path,

@@ -167,7 +167,7 @@ def _isolation(config: "Config | None") -> "Iterator[Finding]":
 
 
 def _self_test(config: "Config", host: "HostReport") -> "Iterator[Finding]":
-    """Run a test agent and a test database, and yield the results."""
+    """Check that the sandbox can run a test agent and a database query, and yield the findings."""
     import tempfile
 
     import structlog
@@ -206,7 +206,10 @@ def _self_test(config: "Config", host: "HostReport") -> "Iterator[Finding]":
 
 
 def _workspaces(config: "Config", host: "HostReport") -> "Iterator[Finding]":
-    """Check the sandbox for coding agents' workspaces. Report success only if an agent has one."""
+    """Check that the sandbox for coding agents' workspaces works on this machine.
+
+    Success is only reported if some agent has a workspace.
+    """
     if host.programs.level != "full":  # already reported by the "programs" finding
         return
     from sandbox.runtimes.native import workspace_jail

@@ -211,7 +211,10 @@ def _verdict(tier: int, *, works: bool, is_needed: bool) -> str:
 
 
 def _microvms(config: "Config", programs: "IsolationInfo", *, may_boot: bool) -> "IsolationInfo":
-    """Return the isolation available for microVMs (tier 3). Boots a guest only if one is needed."""
+    """Return the isolation available for microVMs (tier 3).
+
+    A test VM is booted only if `may_boot` is true and some agent uses tier 3.
+    """
     import trio
 
     from sandbox.runtimes.native.microvm import MicrovmHost, MicrovmSupport

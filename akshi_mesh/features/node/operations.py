@@ -42,11 +42,14 @@ class Reloaded:
 
 
 class IsolationInfo(TypedDict):
-    """The isolation available for one tier: components, native programs, or microVMs.
+    """The isolation available for one tier: WebAssembly components, native programs, or microVMs.
 
-    If `ok` is false, agents of this tier cannot start. `level` is empty if no isolation is
-    available. `remedy` explains how to get stronger isolation. Local MCP servers count as native
-    programs.
+    Local MCP servers count as native programs.
+
+    Attributes:
+        ok: false if the configuration needs more isolation than this machine offers.
+        level: the kind of isolation, or empty if none is available.
+        remedy: how to get stronger isolation.
     """
 
     tier: int

@@ -127,7 +127,6 @@ class ConfigReload:
 
 
 def _needs_restart(change: ConfigChange) -> bool:
-    """Return whether the change requires a restart."""
     names = {change.subject, f"{change.subject} {change.setting}"}
     return change.subject.startswith("[") and names.isdisjoint(CHANGES_LIVE)
 

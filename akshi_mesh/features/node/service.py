@@ -79,7 +79,10 @@ STOPPED_S = 0.5
 
 
 class Peers:
-    """Reports on, and connects to, the nodes that are trusted or currently linked."""
+    """Lists this node's peers with their connection state, and connects to them on request.
+
+    A peer is any node that is trusted or currently connected.
+    """
 
     def __init__(
         self,
@@ -388,7 +391,10 @@ class NodeService:
         return await self.ending.in_order()
 
     def under_way(self, agent: str | None) -> str:
-        """Describe the in-flight calls that a shutdown would wait for. None selects all agents."""
+        """Describe the in-flight calls that a shutdown would wait for.
+
+        If `agent` is given, only that agent's calls are described.
+        """
         return self._supervisor.acts.describe(agent)
 
     def interrupt_tasks(self, *, by_owner: bool) -> None:

@@ -50,10 +50,10 @@ SECTIONS: Final = {"notify": NotifyConfig}
 def with_kept_defaults(
     config: Config, kept: Callable[[str, str, Defaults | None], Defaults | None]
 ) -> Config:
-    """Return `config` with [notify] set to an older release's defaults, where those still apply.
+    """Return `config` with older [notify] defaults if its webhook predates an upgrade.
 
-    A webhook that predates an upgrade can keep its release's defaults; `kept` looks up that
-    release. An explicit `defaults` setting takes precedence.
+    `kept` looks up the release whose defaults the webhook keeps. `config` is returned unchanged if
+    there is none, or if [notify] sets `defaults` explicitly.
     """
     notify = config.section(NotifyConfig)
     release = kept("webhook", "", None) if notify.webhook else None  # 0.3 had no such key

@@ -53,7 +53,13 @@ class NotifyEvent:
 
 @dataclass(frozen=True, slots=True)
 class Notice:
-    """One notification. `ids` are approval request IDs, and `link` may be empty."""
+    """A formatted notification that is ready to send.
+
+    Attributes:
+        ids: the IDs of the approval requests that it reports.
+        task_ids: the IDs of the tasks that it reports.
+        link: the dashboard URL to open, or empty.
+    """
 
     title: str
     text: str

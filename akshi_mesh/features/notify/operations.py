@@ -14,7 +14,12 @@ SENDING_S = 60.0  # covers the timeouts of both a webhook and the desktop
 
 @dataclass(frozen=True, slots=True)
 class SentTest:
-    """A test notification that was delivered to `places`. `has_link` needs a dashboard URL."""
+    """The result of sending a test notification.
+
+    Attributes:
+        places: the destinations that received the notification.
+        has_link: whether the notification linked to the dashboard.
+    """
 
     places: tuple[str, ...]
     has_link: bool

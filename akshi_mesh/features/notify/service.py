@@ -163,12 +163,12 @@ class NotifyService:
         return SentTest(tuple(senders), has_link=bool(link))
 
     async def turn_off(self) -> None:
-        """Remove the receivers from [notify]."""
+        """Turn notifications off by removing `webhook` and `desktop` from [notify]."""
         assert self._keep is not None, "the node runs"
         await self._keep({"webhook": None, "desktop": None})
 
     def announce_device(self, sentence: str) -> None:
-        """Report a new member of the device group, which a thief could have added."""
+        """Notify the owner that a device joined their device group; it may be an intruder's."""
         if self._config.is_on:
             event = NotifyEvent("device", sentence, "A device", sentence, "/devices")
             self._enqueue(event, is_open=True)

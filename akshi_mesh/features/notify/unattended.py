@@ -50,7 +50,7 @@ class UnattendedPoller:
     _last_failures: dict[tuple[bytes, str], TaskView] = field(default_factory=dict, init=False)
 
     def reset(self) -> None:
-        """Start over from the notifications that were delivered."""
+        """Discard the polling state, and reload each schedule's last reported outcome from disk."""
         rows = self.database.rows("SELECT schedule, task, has_failed FROM notified_runs")
         self._outcomes = {name: _Outcome(task_id, bool(failed)) for name, task_id, failed in rows}
         self._cursor = None
@@ -75,7 +75,11 @@ class UnattendedPoller:
             del self._outcomes[removed]
 
     def covers(self, task_id: bytes) -> bool:
-        """Return whether a task's schedule replaces the notification for a long task's end."""
+        """Return whether to skip the usual "long task finished" notification for a task.
+
+        It is skipped if the task's schedule has its own `notify` setting, or already reports the
+        task's failure.
+        """
         is_tracked_failure = _Outcome(task_id, has_failed=True) in self._outcomes.values()
         return is_tracked_failure or self._scheduled.get(task_id) is not None
 
@@ -131,7 +135,10 @@ class UnattendedPoller:
                 self._failed.append(view)
 
     def _note_failure(self, view: TaskView) -> bool:
-        """Remember a failure. Return False if it repeats the agent's previous one."""
+        """Record a task's failure, and return whether to notify the owner about it.
+
+        Return False if the agent's previous failure was recent and had the same title or reason.
+        """
         last = self._last_failures.pop((view.peer, view.agent), None)
         self._last_failures[view.peer, view.agent] = view._replace(result=None, progress=None)
         if len(self._last_failures) > AGENTS_MAX:

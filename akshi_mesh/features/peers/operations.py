@@ -14,11 +14,13 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class PendingPeer:
-    """An untrusted node that tried to connect. It proved its key, but got no response.
+    """An untrusted node that tried to connect, and that the owner can accept or ignore.
+
+    The node proved that it owns its key. This node did not respond to it.
 
     Attributes:
-        source: its latest IP address, or ``through DID``.
-        knocks: its connection attempts, counted at most once every 10 minutes.
+        source: its latest IP address, or ``through DID`` for a relayed attempt.
+        knocks: the number of its connection attempts, counted at most once every 10 minutes.
     """
 
     did: str
@@ -40,11 +42,13 @@ class AcceptedPeer:
 
 @dataclass(frozen=True, slots=True)
 class BrokerInfo:
-    """The status of a configured broker. `why` and `hint` are empty if it works.
+    """The status of a configured broker.
 
     Attributes:
+        why: the connection error; empty if the broker works.
+        hint: a suggested fix for that error, or empty.
         version: the nats-server version; empty if not connected.
-        is_unsafe: anyone can crash this version through its WebSocket or leaf node port.
+        is_unsafe: whether anyone can crash this version through its WebSocket or leaf node port.
     """
 
     url: str

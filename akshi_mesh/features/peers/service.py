@@ -54,7 +54,7 @@ _Row = tuple[bytes, str, int, int, int, int]
 
 @dataclass(eq=False, repr=False)
 class PeersService:
-    """The table of unknown nodes that want to connect."""
+    """Tracks unknown nodes that try to connect, so that the owner can accept or ignore them."""
 
     database: Database
     trust: TrustedNodes
@@ -126,11 +126,12 @@ class PeersService:
             yield f"{nodes} to connect: akshi-node peers pending"
 
     def accept(self, who: str, *, name: str | None, allow: Sequence[str]) -> AcceptedPeer:
-        """Trust a node that has tried to connect.
+        """Trust a node that has tried to connect. `who` is its DID, or the end of its DID.
 
         Raises:
-            NotFound, BadRequest: `who` names none or several of them.
-            IdentityError: the name is taken, or a right is malformed; nothing has changed.
+            NotFound: no pending node matches `who`.
+            BadRequest: `who` is too short, or matches several nodes.
+            IdentityError: the name is taken, or a permission is malformed; nothing was changed.
         """
         peer = self._find(who)
         self.trust.add(str(Did(peer)), name=name, allow=allow)  # `changed` removes its row

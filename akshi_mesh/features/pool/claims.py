@@ -107,9 +107,9 @@ class Claims:
         return True
 
     def standing_of(self, member: bytes, agent: str) -> Standing | None:
-        """Return whether `member` accepts pool tasks for `agent`, as the `Standing` it reported.
+        """Return the state that a pool member last reported for `agent`, such as open or draining.
 
-        Return None if it responded to neither of the last two capacity queries.
+        Return None if the member responded to neither of the last two capacity queries.
         """
         question = self._questions.get(agent, {}).get(member)
         room = question and (question.room or question.earlier)
@@ -134,10 +134,10 @@ class Claims:
         return is_awaited
 
     def best(self, members: Collection[bytes], agent: str, now: float) -> tuple[bytes, int] | None:
-        """Return the least busy free member and its load. Ties are broken round-robin.
+        """Return (key, load) of the least busy pool member with capacity, or None to wait.
 
-        A failing member always looks free, because its tasks fail immediately. So if a healthy
-        member exists, return None and wait for that one.
+        Ties are broken round-robin. A member whose tasks keep failing always seems to have
+        capacity, so it is not chosen while a healthy member exists, even a busy one.
         """
         found: list[tuple[int, float, bytes]] = []
         for member in members:

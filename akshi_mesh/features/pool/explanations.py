@@ -78,7 +78,10 @@ def obstacle_of(standings: Mapping[bytes, Standing | NoResponseReason]) -> Obsta
 
 
 def stored_obstacle(why: str) -> Obstacle | None:
-    """Parse a finished pool task's reason text into the cause for which no member took it."""
+    """Return why no pool member took a task, parsed from the task's stored failure message `why`.
+
+    Return None if the message is not recognized.
+    """
     return _ENDS.get(pool_end_in(why))
 
 

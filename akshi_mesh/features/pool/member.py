@@ -151,9 +151,9 @@ class PoolMember:
                     pause_s = min(pause_s, ABLE_S)
 
     def _tell(self, agent: str) -> bool:
-        """Tell one waiting task sender about each free slot of `agent`.
+        """Notify nodes that are waiting to send `agent` a task, one node per free slot.
 
-        Return True if more senders should be notified later.
+        Return True if more nodes should be notified later.
         """
         room = self.room(agent)
         askers = self._askers[agent]

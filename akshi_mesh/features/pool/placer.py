@@ -231,7 +231,10 @@ class Placer:
         self._wake()
 
     def _send_home(self, queue: OrderQueue, home: bytes) -> None:
-        """Assign follow-up tasks to the member with their conversation, even if it is busy."""
+        """Assign a conversation's follow-up tasks to `home`, the pool member that holds it.
+
+        The tasks go there even if that member is busy, and fail if it has left the pool.
+        """
         if queue.tag in self.tags_of(home):
             self._bind(queue, home, BOUND_AT_ONCE)
         elif home == self.me or home in self.linked or not self.may_dial(home):
@@ -273,9 +276,10 @@ class Placer:
         self._wake()
 
     def _give_up_if_hopeless(self, queue: OrderQueue) -> None:
-        """Fail the tasks in `queue` if every member of its pool has permanently refused them.
+        """Fail the tasks in `queue` if no pool member will ever run them.
 
-        An empty pool only counts if no node can join it later.
+        This is so if every member lacks the agent or denies this node permission, or if the pool is
+        empty and no node can join it later.
         """
         standings = self.standings(queue)
         if _NEVER.issuperset(standings.values()) and (standings or not self.may_join()):

@@ -27,12 +27,14 @@ CLAIMED_PER_S: Final = 4.0
 
 @dataclass(eq=False, repr=False)
 class MemberSearch:
-    """Connects to nodes that may belong to a task pool. Only the handshake shows whether they do.
+    """Finds and connects to more members of a task pool.
+
+    A node is only a candidate until the handshake confirms its membership.
 
     Attributes:
-        linked: the peers that have a link now.
+        linked: the keys of the connected peers.
         member_list: returns all nodes that have a given tag, including those that are offline.
-        reach: returns once a node is linked, or raises DialFailed.
+        reach: connects to a node, or raises DialFailed.
         start: runs a function in the background.
     """
 
@@ -53,9 +55,11 @@ class MemberSearch:
     ) -> set[bytes] | None:
         """Find and connect to pool members that could run `count` tasks from `queue`.
 
-        `members` returns those already connected. Return None if enough new nodes responded to work
-        offers and a new member connected. Otherwise, fetch and return the keys of all the pool's
-        members.
+        First ask for free members through the brokers. If that is not enough, fetch the pool's full
+        member list and try some of those. `members` returns the members that are already connected.
+
+        Returns:
+            The keys in the full member list, or None if the list was not needed.
         """
         before = set(members())
         claims = await self.offers.find(queue.tag, queue.agent, min(count + 1, OFFERS_MAX))

@@ -32,7 +32,10 @@ RESULTS_S: Final = 10.0  # wait for the last acknowledgments; senders may be off
 
 @dataclass(eq=False, repr=False)
 class PoolService:
-    """Stops this node from taking pool tasks on request, and explains unassigned pool tasks."""
+    """Lets the owner pause and resume this node's participation in task pools.
+
+    It also explains why a task that this node sent to a pool has not been assigned to a member.
+    """
 
     member: PoolMember
     placer: Placer
@@ -68,7 +71,10 @@ class PoolService:
             )
 
     def require(self, tag: str) -> None:
-        """Raise NotFound if no node has `tag`, and none can join with it."""
+        """Raise NotFound if no known node has `tag`.
+
+        The check is skipped if this node trusts a fleet, where a node with the tag may join later.
+        """
         if not (self.trust.store.fleets or self.trust.tagged(tag) or tag in self.trust.own_tags()):
             raise NotFound(explanations.EMPTY + tag, hint=hint_for_tag(self.trust, tag))
 

@@ -24,10 +24,11 @@ ONE_RULE = 'a schedule needs exactly one rule: every = "15m", cron or on_journal
 
 @dataclass(frozen=True, slots=True)
 class ScheduleConfig:
-    """[agents.schedule]: when to start an agent's tasks, and their text.
+    """[agents.schedule]: when to send an agent a task automatically, and the task's text.
 
-    The trigger is one of `every`, `cron` and `on_journal`. An invalid trigger is parsed as None, so
-    `check` reports a missing one separately.
+    The trigger is exactly one of `every`, `cron` and `on_journal`. The constructor rejects several
+    triggers. It accepts none, because an invalid trigger is parsed as None; the module's `check`
+    reports that case.
     """
 
     every: Interval | None = None

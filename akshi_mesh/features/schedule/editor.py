@@ -20,7 +20,10 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class ScheduleEditor:
-    """Edits the file at `path`. After an error, the file is unchanged."""
+    """Adds and removes schedules in the runtime.toml at `path`, and reloads the node.
+
+    After an error, the file is unchanged.
+    """
 
     path: Path
     reload: Callable[[], Awaitable[object]]
@@ -49,7 +52,7 @@ class ScheduleEditor:
 
 
 def _check(table: Mapping[str, str]) -> None:
-    """Report common mistakes by option name, rather than by a line that was never written."""
+    """Validate a new schedule's settings. Raises a UsageError that names the invalid option."""
     if len(table.keys() & {"every", "cron", "on_journal"}) != 1:
         raise UsageError("expected exactly one of --cron, --every and --on-journal")
     if "timezone" in table and "cron" not in table:

@@ -135,9 +135,10 @@ def _malformed(text: str, why: str) -> MalformedInput:
 
 
 def done_until(times: Times, due_ms: int, now_ms: int, zone: tzinfo = MACHINE_ZONE) -> int:
-    """Return the time up to which a schedule is done once the task due at `due_ms` starts.
+    """Return the time from which to compute a schedule's next run, after the run due at `due_ms`.
 
-    This is `due_ms`, or `now_ms` if later due times were also missed: one task covers them all.
+    This is normally `due_ms`. If later runs were also missed, it is `now_ms`, so that one task
+    covers them all.
     """
     following = times.after(due_ms, zone)
     return now_ms if following is not None and following <= now_ms else due_ms

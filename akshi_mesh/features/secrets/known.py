@@ -116,11 +116,13 @@ def judge(value: str) -> None:
 
 @dataclass(frozen=True, slots=True)
 class Held:
-    """A secret's value and its binding (where it may be sent), or `why` the value is missing.
+    """A secret's value, paired with one endpoint that it may be sent to.
 
-    The repr omits the value.
-
-    `source` is `box` (the vault), `$VARIABLE`, or `none` for a configured binding with no value.
+    Attributes:
+        binding: the secret's name, and where and how it may be sent.
+        value: the value, or None if it is missing. The repr omits it.
+        source: `box` (the vault), `$VARIABLE`, or `none` if no value was stored.
+        why: why the value is missing, or empty.
     """
 
     binding: SecretBinding
@@ -383,7 +385,10 @@ def _is_key_sealed(home: Home) -> bool:
 
 @dataclass(frozen=True, slots=True, order=True)
 class Revocation:
-    """A secret that must not be used; an empty `agent` or `place` means any."""
+    """A ban on using the secret `name` by `agent` at the endpoint `place`.
+
+    An empty `agent` means all agents, and an empty `place` means all endpoints.
+    """
 
     name: str
     agent: str = ""

@@ -15,13 +15,16 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class SecretInfo:
-    """One binding of one secret.
+    """The status of a secret at one endpoint that it may be sent to.
+
+    It never contains the value.
 
     Attributes:
-        source: ``box`` (the vault), ``$VARIABLE`` or ``none``.
+        source: where the value comes from: ``box`` (the vault), ``$VARIABLE`` or ``none``.
         key: where the vault's key is stored; None if the secret is not in the vault.
+        why: why the value is unavailable, or empty.
         is_weak: whether the value is guessable.
-        revoked: the agents that may not use this binding; ``*`` for all.
+        revoked: the agents that may not use the secret at this endpoint; ``*`` for all.
         uses: the number of uses since the node started.
     """
 

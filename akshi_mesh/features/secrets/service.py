@@ -55,7 +55,7 @@ ANY = "*"
 
 @dataclass(eq=False, repr=False)
 class SecretsService:
-    """The operations on secrets for the owner of the node."""
+    """Lets the node's owner set, rotate, remove, revoke and list secrets."""
 
     broker: Broker
     _: KW_ONLY
@@ -77,9 +77,10 @@ class SecretsService:
         return sorted({held.why for held in self.broker.held if held.value is None})
 
     async def prepare(self, name: str, value: str, *, key: str | None = None) -> None:
-        """Do the slow part of `set` or `rotate` in advance.
+        """Do the slow work for `set` or `rotate` in advance, without blocking a running node.
 
-        Raises: MalformedInput, BadRequest, SecretStoreLocked: as `set`.
+        This rates how guessable `value` is, and creates the vault's key if there is none. It raises
+        MalformedInput, BadRequest or SecretStoreLocked, as `set` does.
         """
         kind = _kind(key)
         check_value(name, value)
@@ -208,9 +209,9 @@ class SecretsService:
             self._record(row.name, "revoked", agent=row.agent, detail=row.place)
 
     def restore(self, name: str, *, agent: str | None, endpoint: str | None) -> list[SecretInfo]:
-        """Undo `revoke` with the same agent and endpoint; with neither, undo all for this secret.
+        """Undo the revocations of the secret `name` that match `agent` and `endpoint`.
 
-        Raises: NotFound, BadRequest, AuditUnavailable.
+        None matches any agent or endpoint. Raises NotFound, BadRequest or AuditUnavailable.
         """
         place = self._place(name, endpoint)
         rows = [
@@ -257,7 +258,11 @@ class SecretsService:
                     yield Lack(state="no-secret", why=why, hint=hint)
 
     def _known(self, name: str) -> tuple[SecretBinding, ...]:
-        """Return where a secret may already be sent, for when it is set without an endpoint."""
+        """Return the endpoint bindings to use when the secret `name` is set without `--endpoint`.
+
+        They come from the configuration, or else from the vault. Raises BadRequest if there are
+        none.
+        """
         written = tuple(
             source.binding
             for source in self.sources
@@ -284,7 +289,11 @@ class SecretsService:
                     )
 
     def _place(self, name: str, endpoint: str | None) -> str:
-        """Normalize `endpoint` and check that the secret `name` has it. Return "" for None."""
+        """Return `endpoint` in normalized form, or "" if it is None.
+
+        Raises NotFound if there is no secret `name`, or BadRequest if the secret is not bound to
+        `endpoint`.
+        """
         places = {h.binding.place for h in self.broker.held if h.binding.name == name}
         if not places:
             raise NotFound(f"no secret {name[:64]!r}", hint=LIST)

@@ -504,7 +504,10 @@ def _stretched(passphrase: Callable[[], str] | None, salt: bytes) -> bytes:
 
 
 class Vault:
-    """A node's encrypted secret store. `locked` is why it cannot be decrypted, or empty."""
+    """A node's encrypted secret store.
+
+    If the vault could not be decrypted, `locked` holds the reason. Otherwise it is empty.
+    """
 
     def __init__(self, path: Path, keys: KeySource) -> None:
         self._path = path

@@ -54,9 +54,10 @@ class BranchHints:
         return f"to combine both: {self._program()} rebase {self.tracking} {self._name}"
 
     def to_merge_into(self, other: str) -> str:
-        """Suggest a git merge when the owner's branch is not the conversation's branch, `other`.
+        """Suggest how to merge the agent's work with an owner's branch such as main.
 
-        A branch such as main must not receive the agent's work unreviewed.
+        `other` is the branch that `task checkout` maintains for the conversation. Where possible,
+        the hint merges into `other`, so that the owner's branch receives no unreviewed work.
         """
         program = self._program(is_here=True)
         name = shlex.quote(other)

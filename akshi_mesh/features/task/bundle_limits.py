@@ -41,7 +41,11 @@ def check_pack_size(pack: bytes, *, id_bytes: int) -> None:
 
 
 def _object_sizes(pack: bytes, count: int, id_bytes: int) -> Iterator[int]:
-    """Yield each entry's size before inflating it, and for a delta also the size that it adds."""
+    """Yield byte counts that add up to the unpacked size of the git `pack`.
+
+    Each entry's declared size is yielded before the entry is decompressed, so that the caller can
+    stop early. A delta also yields how much larger than the delta its result is.
+    """
     offset = _PACK_HEADER_BYTES
     for _ in range(count):
         header, offset = _varint(pack, offset)
@@ -120,7 +124,11 @@ def listing_bytes(trees: Mapping[bytes, bytes], roots: Iterable[bytes]) -> int:
 def _measure(
     tree: bytes, trees: Mapping[bytes, bytes], listings: dict[bytes, _Listing]
 ) -> Iterator[bytes]:
-    """Store the listing of `tree`. Instead of recursing, yield each subtree to measure first."""
+    """Compute the path count and listing size of a git `tree`, and store them in `listings`.
+
+    To avoid recursion, this yields each unmeasured subtree, which the caller must measure before
+    resuming the generator.
+    """
     data = trees.get(tree, b"")
     paths = 0
     size_bytes = 0

@@ -661,7 +661,7 @@ def _address(task: TaskInfo, name_of: Callable[[str], str]) -> str:
 
 
 def _agent_of(task: TaskInfo, name_of: Callable[[str], str]) -> str:
-    """Describe a task's agent for display. Unlike `_address`, show received tasks under `self`."""
+    """Format a task's agent as NODE/AGENT, or as "self/AGENT for SENDER" if it was received."""
     if task["direction"] == "received":
         return f"self/{task['agent']} for {name_of(task['peer'])}"
     return _address(task, name_of)

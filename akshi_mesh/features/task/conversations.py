@@ -95,10 +95,11 @@ class OwnConversations:
             )
 
     async def copy_earlier(self) -> None:
-        """Copy earlier conversations of the owner's other devices into the owner's list here.
+        """Add conversations that the owner's other devices had with this node to the owner's list.
 
-        These took place before the node became one of the owner's devices, or under a release that
-        made no copies. The source is the agent's history, which omits failed tasks.
+        New conversations are listed automatically. This copies the older ones, from before a device
+        was registered or from an earlier release. They are taken from the agent's history, which
+        omits failed tasks.
         """
         devices = self.forgetting.eraser.devices()
         self._copied.intersection_update(devices)

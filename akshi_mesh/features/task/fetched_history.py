@@ -25,11 +25,11 @@ def workspace_tip(repository: Repository, commit: str) -> str:
 
 
 def extend(repository: Repository, earlier: str, tip: str, known: Sequence[str]) -> str:
-    """Return a commit with the files of the agent's `tip` to which `earlier` can fast-forward.
+    """Return a commit with the files of the agent's `tip`, descending from `earlier` if possible.
 
-    If the agent rewrote its own commits since `earlier` was fetched, this creates a merge of the
-    two. If they diverged in any other way, `tip` is returned unchanged. `known` lists local commits
-    that the agent's workspace also has.
+    `earlier` is a previously fetched commit. If the agent has since rewritten its own commits, this
+    creates a merge of `earlier` and `tip`. If the two diverged in any other way, `tip` is returned
+    unchanged. `known` lists local commits that the agent's workspace also has.
     """
     git = repository.git
     if not earlier or git.is_ancestor(earlier, tip):
@@ -70,7 +70,10 @@ def _was_replaced(repository: Repository, sent: str, tip: str, known: Sequence[s
 
 
 def move_tracking_ref(repository: Repository, ref: str, tip: str) -> str:
-    """Point `ref` at `tip`. If that would orphan commits, save them on a new ref and return it."""
+    """Point `ref` at `tip`, first saving any commits that this would orphan on a backup ref.
+
+    Return the name of the backup ref, or "" if none was needed.
+    """
     git = repository.git
     earlier = git.commit_of(ref)
     backup = ""

@@ -28,9 +28,10 @@ FIRST_POLL_S = 0.1  # short, because the task id and first text only arrive afte
 
 
 class _Preview:
-    """Prints an agent's streamed text, skipping the first `offset` characters.
+    """Prints an agent's text as it is streamed, skipping the first `offset` characters.
 
-    Streamed text may differ from the result, so a pipe gets only the result unless `stream` is set.
+    Streamed text may differ from the final result. So if stdout is a pipe, the text goes to stderr
+    unless `stream` is set.
     """
 
     def __init__(self, session: Session, *, stream: bool | None, offset: int = 0) -> None:
@@ -92,9 +93,7 @@ def follow(
 
 
 def wait_ended(session: Session, task: TaskInfo, *, wait_s: float) -> TaskInfo:
-    """Wait up to `wait_s` for a task to end or ask a question, printing the reason for any
-    delay.
-    """
+    """Wait up to `wait_s` for a task to end or ask a question. Print the reason for any delay."""
     return _wait(session, task, wait_s=wait_s, outlasts=False)
 
 

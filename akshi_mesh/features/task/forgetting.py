@@ -48,7 +48,10 @@ RETRY: Final = Backoff(0.1, 300.0)
 
 @dataclass(frozen=True, slots=True)
 class ForgetMessage(Record):
-    """A request to delete a conversation or, if `is_done` is not None, the response."""
+    """A peer-to-peer request to delete a conversation, or the response to such a request.
+
+    `is_done` is None in a request. In a response, it says whether the conversation was deleted.
+    """
 
     BYTES_MAX: ClassVar = 4_096
     FORMAT: ClassVar = "forget"

@@ -105,8 +105,9 @@ class AgentStep:
 
     @property
     def outcome(self) -> str:
-        """The step's exit code or status for display; empty if it completed without an exit
-        code.
+        """The step's outcome for display, such as "exit code 1" or "failed".
+
+        It is empty if the step completed without an exit code.
         """
         if self.exit_code is not None and self.has_failed == bool(self.exit_code):
             return f"exit code {self.exit_code}"
@@ -143,7 +144,15 @@ class AgentDay:
 
 
 class TaskReplayed(TypedDict):
-    """The result of replaying a task. `differs` describes where it diverged from the original."""
+    """The result of replaying a finished task and comparing it with the original run.
+
+    Attributes:
+        differs: where the replay diverged; empty if it matched.
+        calls: the number of host calls in the replay.
+        calls_then: the number of host calls in the original run.
+        module: the content ID of the agent's current code.
+        module_then: the content ID of the code that originally ran.
+    """
 
     id: str
     agent: str
@@ -158,9 +167,11 @@ class TaskReplayed(TypedDict):
 class TaskEvent(TypedDict):
     """An update on a watched task. The last event has `final` set and includes the task.
 
-    `text` is the progress message, or the text of `question`. An event with a `piece` carries only
-    streamed text, which starts at character `offset`. Streamed text is a preview and may differ
-    from the result; see `rest_of`.
+    Attributes:
+        text: the progress message, or the text of the agent's `question`.
+        piece: a chunk of the agent's streamed text, or empty. Streamed text is only a preview,
+            and may differ from the result.
+        offset: the position of `piece` in the streamed text, in characters.
     """
 
     id: str
@@ -197,11 +208,13 @@ class TaskPage:
 class ConversationInfo(TypedDict):
     """A conversation with the agent at `target`.
 
-    `title` defaults to the start of its first text.
-
-    If another of the owner's nodes started it, `device` is that node's DID and `name` is the
-    context id there. `expires_ms` is when this node will delete the conversation unless it gets a
-    new message; the key is absent if there is no age limit.
+    Attributes:
+        title: by default, the start of the first message.
+        device: the DID of the owner's other node that started the conversation; absent if this
+            node started it.
+        name: the conversation's context ID on `device`.
+        expires_ms: when this node deletes the conversation, unless a new message arrives; absent
+            if there is no age limit.
     """
 
     context_id: str

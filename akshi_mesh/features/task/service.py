@@ -203,7 +203,7 @@ class TaskService:
         return await self._wait_ended(self.mesh.tasks.views.get(task_id, "sent"), wait_s)
 
     def _require_available(self, peer: bytes, agent: str) -> None:
-        """Raise ControlError if it is already clear that the agent cannot get a task."""
+        """Raise ControlError if a task for `agent` on `peer` is known to be undeliverable."""
         if tag := tag_of(peer):
             self.require_pool(tag)
         elif peer == self._me:
@@ -378,7 +378,10 @@ class TaskService:
         return self._shown(self.view(caller, task_id))
 
     def _shown(self, view: TaskView) -> TaskInfo:
-        """Return a task to a caller who is watching it, and so needs no failure notification."""
+        """Convert a task to its API form, and record that the caller has seen any failure.
+
+        A failure that was seen does not trigger a notification.
+        """
         if view.is_ended and view.state is not TaskState.COMPLETED:
             self.seen_failures.append(view.id)
         return self._info(view)
@@ -672,9 +675,9 @@ def _text_of(parts: Iterable[Mapping[str, Any]]) -> str:
 def report_waits(
     node: NodeContext, supervisor: Supervisor, asking: Callable[[], Iterable[bytes]]
 ) -> None:
-    """Set up telling senders why their tasks are waiting.
+    """Register the background service that tells senders why their tasks are waiting.
 
-    `asking` returns the tasks that are waiting for approval.
+    `asking` returns the IDs of the tasks that are waiting for approval.
     """
     is_held = node.tasks.running.why_held
     reporter = WaitReporter(

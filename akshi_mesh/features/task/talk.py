@@ -89,7 +89,10 @@ class _Writer:
         return self._decoder.decode(self.redactor.feed(data))
 
     def end_line(self, number: int) -> str:
-        """Flush the redactor's buffered text and add a newline, which no secret can span."""
+        """End the streamed text of host call `number`, and return what the redactor still buffered.
+
+        Nonempty text is followed by a newline, so that it cannot form a secret with later text.
+        """
         if self.redactor is None or number <= self._done:
             return ""
         self._done = number

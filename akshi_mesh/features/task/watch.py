@@ -26,7 +26,12 @@ STEP_CURSOR: Final = re.compile(r"([0-9]{1,18})(?:\.([0-9]{1,9}))?")  # STEP or 
 
 @dataclass(eq=False, repr=False)
 class TaskWatcher:
-    """Streams task events. `info` gives a task's API form, and `question` its pending question."""
+    """Streams a task's updates to a caller that is watching the task.
+
+    Attributes:
+        info: converts a task to its API form.
+        question: returns a task's unanswered question, or None.
+    """
 
     mesh: SyncEngine
     _: KW_ONLY

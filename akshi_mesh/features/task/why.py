@@ -67,10 +67,11 @@ def quoted(name: str, words: str) -> str:
 
 
 def hint_for_peer(view: TaskView, *, me: Did | str) -> str:
-    """Return the command for a peer's operator if the peer refused our task for lack of permission.
+    """If a peer refused our task for lack of permission, return a hint on granting it, else "".
 
-    The peer's text only decides whether there is a hint, never its content. Peers do not reveal
-    whether an agent exists, so the hint is conditional. `me` identifies this node in `trust add`.
+    The hint is a `trust add` command for the peer's owner, in which `me` identifies this node. It
+    never includes text from the peer. It starts with "if it has an agent", because peers do not
+    reveal whether an agent exists.
     """
     if view.is_by_peer and view.reason.startswith(REFUSED_RIGHT):
         command = _grant(me, view.agent)
@@ -79,9 +80,10 @@ def hint_for_peer(view: TaskView, *, me: Did | str) -> str:
 
 
 def hint_for_denied_call(view: TaskView, *, me: Did, as_member: Sequence[str] = ()) -> str:
-    """Return the command that would allow the denied host call that made a task fail, or "".
+    """If a task failed because a host call was denied, return the command that allows the call.
 
-    `as_member` lists the `FLEET --tag TAG` arguments by which the error may identify the sender.
+    Otherwise return "". `as_member` lists the other names, in the form `FLEET --tag TAG`, that the
+    task's error may use for the sender.
     """
     if view.state is not TaskState.FAILED:
         return ""
@@ -228,8 +230,9 @@ class Explainer:
     why_unplaced: Callable[[TaskView], tuple[str, str]] = lambda view: (view.reason, "")
 
     async def renew(self, view: TaskView) -> None:
-        """Refresh the agent states of the peer that runs a task, waiting briefly for its
-        response.
+        """Ask the peer that runs an unfinished task for the current state of its agents.
+
+        This waits only briefly for the response, and does nothing for a local task.
         """
         if self.ask_there and self._is_open_on_peer(view) and not view.is_placing:
             await self.ask_there(view.peer)

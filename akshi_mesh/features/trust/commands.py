@@ -98,7 +98,10 @@ def _agents_here(session: Session) -> list[str]:
 
 
 def _unknown_agents(rights: Sequence[str], agents: Sequence[str]) -> list[str]:
-    """Return the agents in `rights` that do not exist, or nothing if `agents` is empty."""
+    """Return the agent names in the `a2a:` permissions `rights` that are not among `agents`.
+
+    Return [] if `agents` is empty, as it is when the node is stopped.
+    """
     named = [right.removeprefix("a2a:") for right in rights if right.startswith("a2a:")]
     return [name for name in named if agents and "*" not in name and name not in agents]
 
@@ -151,7 +154,10 @@ def show(
 
 
 def _rights_there(session: Session, did: str) -> list[str]:
-    """Return the permissions that `did`'s invitations and grants gave us. They may be outdated."""
+    """Return what this node may do on the peer `did`, according to its invitations and grants.
+
+    The peer may have changed these permissions since.
+    """
     from akshi_mesh.client import NoNode
     from akshi_mesh.features.grant import operations as grants
 

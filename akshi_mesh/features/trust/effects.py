@@ -141,14 +141,17 @@ class TrustEffects:
             self._do(partial(self.mesh.handle_task_event, RightsChanged(key)))
 
     def keep(self, key: bytes, address: str | None) -> None:
-        """Maintain a link to a trusted node. Without an address, wait for that node to dial."""
+        """Stay connected to the trusted node `key`, dialing it at `address` if one is given."""
         if key != self.me:
             known = Address.parse(address) if address else None
             self.addresses.suggest(key, known, source="trust")
             self.links.keep(key)
 
     def keep_all(self, config: Config) -> None:
-        """At startup, maintain links to all trusted nodes. Raises Denied like `check_peers`."""
+        """At startup, start connecting to all trusted nodes.
+
+        Raises Denied if `config` lists a peer that was never trusted.
+        """
         for trusted in self.trust.store:
             self.keep(trusted.public_key, trusted.address)
         self.check_peers(config)
@@ -281,9 +284,8 @@ class TrustEffects:
     def _accept_forks(self, before: TrustStore, after: TrustStore) -> None:
         """Unhide the entries of authors whose conflicting journal histories were just accepted.
 
-        `before` and `after` are the old and new trust stores. The change is durable.
-
-        A failure is raised rather than deferred, because startup does not reapply them.
+        `before` and `after` are the old and new trust stores. A storage error is raised instead of
+        being retried later, because a restart would not repeat this step.
         """
         for author in after.accepted_forks - before.accepted_forks:
             with self.mesh.transaction(fsync=True):
@@ -318,7 +320,11 @@ class Revocations:
                 log.error("store.trouble", why=str(error), hint=error.hint)
 
     def take(self, author: bytes, data: bytes) -> bool:
-        """Permanently distrust `author` and gossip the proof. Return False if it is irrelevant."""
+        """Permanently distrust the key `author`, and forward its signed revocation `data` to peers.
+
+        A key that this node does not track is not stored, but any grant that was delegated to it is
+        withdrawn. Return False if the revocation is irrelevant to this node.
+        """
         if not self._matters(author):
             grants = self.trust.grants
             return grants is not None and grants.withdraw_origin(author)

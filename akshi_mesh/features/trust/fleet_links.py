@@ -199,7 +199,10 @@ class FleetLinks:
         self.link_room(peer)
 
     def _common_fleets(self, peer: bytes) -> list[bytes]:
-        """Return the trusted fleets that either side belongs to, keeping any others private."""
+        """Return the trusted fleets that this node or `peer` is a member of.
+
+        Other trusted fleets are left out, so that the peer does not learn about them.
+        """
         memberships = (self._book.own, self._book.last_of(peer))
         return sorted(
             {member.fleet for member in memberships if member} & self._trust.store.fleets.keys()
@@ -289,7 +292,10 @@ class FleetLinks:
                 await trio.sleep(backoff.pause_s(failures))
 
     async def _ask_once(self, session: BrokerSession, fleet: bytes) -> bool:
-        """Request `fleet`'s revocation list. Return False without an authoritative response."""
+        """Fetch and apply `fleet`'s revocation list through a broker.
+
+        Return True if the registrar responded, or the fleet's own broker had the current list.
+        """
         is_away = trio.Event()
 
         async def ask_registrar() -> None:

@@ -404,7 +404,10 @@ class MemberBook:
         return _voids(self.revocations(member.fleet), member)
 
     def _newly_out(self, before: RevocationList | None, after: RevocationList) -> list[bytes]:
-        """Return the known members' keys that are revoked by the list `after`, but not `before`."""
+        """Return the keys of the known fleet members that a revocation list newly revokes.
+
+        `after` is the new list, and `before` is the list that it replaces.
+        """
         found = set(after.keys - before.keys if before else after.keys)
         for invitation in after.invitations - before.invitations if before else after.invitations:
             found.update(self._keys("invitation = ?", invitation))

@@ -14,13 +14,14 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class TrustedInfo:
-    """A trusted node, a fleet's permissions for one tag, or a fleet member.
+    """The permissions of a trusted node, of one tag in a trusted fleet, or of a fleet member.
 
     Attributes:
-        caps: the capabilities that local agents may use for its tasks.
-        tags: a node's labels, a member's tags, or the tag that a fleet entry applies to.
-        approves: whether it may answer approval requests for the owner.
-        rate: how often it may call this node's models, such as `60/min`.
+        allow: what the node may do here, such as `a2a:reader`.
+        caps: the capabilities that local agents may use for the node's tasks.
+        tags: the tags of the node or member, or the one tag that a fleet entry applies to.
+        approves: whether the node may answer approval requests for the owner.
+        rate: how often the node may call local models, such as `60/min`.
     """
 
     did: str

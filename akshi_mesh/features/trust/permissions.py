@@ -212,7 +212,10 @@ class TrustManager:
     def shared_amount(
         self, public_key: bytes, agent: str, act: str = "a2a"
     ) -> tuple[Fleet, TagLine] | None:
-        """Return the fleet tag whose daily budget a member uses, or None if it uses its own."""
+        """Return the fleet and tag rule whose shared budget pays for a member's use of `agent`.
+
+        Return None if the node is not a fleet member, has no budget, or uses its own budget.
+        """
         member = self._member(public_key)
         scope = self.scope(public_key, agent, act)
         if member is None or scope is None or scope.spend is None:
@@ -359,9 +362,10 @@ class TrustManager:
         self._listeners.append(listener)
 
     def precede(self, listener: Listener, *, is_check: bool = False) -> None:
-        """Call `listener` before each change is written. If it raises, the change is aborted.
+        """Register `listener` to be called before each trust change is written.
 
-        A check runs before the listeners that have side effects, such as writing the audit log.
+        If it raises, the change is aborted. With `is_check`, it runs before the other listeners,
+        which may have side effects such as writing the audit log.
         """
         self._preceding.insert(0 if is_check else len(self._preceding), listener)
 
@@ -512,13 +516,19 @@ class PeerPolicy:
 
 
 class WorkPermissions:
-    """Computes a task's permissions from who it runs for. It is consulted on every host call.
+    """Computes what a task may do, based on which nodes it runs for.
 
-        task from DID X:   X's entry, grant or tags  ∩  each hop in the trust file  ∩  its own scope
+    Every host call consults it.
 
-    A task that continues an own device's conversation also has that device's limits. Any other
-    local task is only limited by the scope that it was sent with. Only the last hop of a delegation
-    chain is authenticated, so the earlier ones can only narrow permissions.
+    A task from another node gets the intersection of:
+
+    - that node's permissions, from its trust entry, grant or fleet tags;
+    - the permissions of each node in the task's delegation chain that is in the trust file;
+    - the scope that the task was sent with.
+
+    Only the last hop of a delegation chain is authenticated, so earlier hops can only narrow
+    permissions. A local task is only limited by its scope, unless it continues a conversation from
+    another of the owner's devices; then that device's limits also apply.
 
     `client_of` returns the API client that a task runs for, even after its token has expired, or an
     empty string.
@@ -555,7 +565,10 @@ class WorkPermissions:
         return (*parties.values(), self._of_task(run, run.scope))
 
     def for_model(self, peer: bytes, model: str) -> tuple[Permissions, ...]:
-        """Return the limits on a peer's direct calls to `model`: its own, then shared budgets."""
+        """Return the permission sets that limit a peer's direct calls to `model`.
+
+        The peer's own set comes first, followed by one for each shared budget that is also charged.
+        """
         did = str(Did(peer))
         scope = self._trust.scope(peer, model, "inference")
         if scope is None:

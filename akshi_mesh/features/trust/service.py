@@ -181,7 +181,11 @@ class TrustService(TrustManager):
         return _fleet_info(fleet, fleet.line(tags[-1]) if tags else None)
 
     def take_tag(self, who: str, tag: str, right: str | None = None) -> str:
-        """Remove a node's tag, or one or all of a fleet tag's permissions. Return a message."""
+        """Remove `tag` from the node `who`, and return a message that describes the change.
+
+        If `who` is a fleet, instead remove the permission `right` from that tag, or all of the
+        tag's permissions if `right` is None.
+        """
         fleet = self.store.find_fleet(who)
         if fleet is None:
             if right is not None:

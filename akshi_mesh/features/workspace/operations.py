@@ -14,12 +14,12 @@ SLOW_S = 600.0  # a workspace may have half a million files
 
 @dataclass(frozen=True, slots=True)
 class WorkspaceInfo:
-    """A conversation's workspace: its clone and home directory.
+    """A coding agent's workspace for one conversation: a git clone and a home directory.
 
     Attributes:
-        sender: the node that started the conversation, followed by its agent or API client, if any.
-        size_bytes: disk usage, or None if it could not be measured within `measure_s`.
-        limit_bytes: None if the agent has been removed.
+        sender: who started the conversation, as NODE, or NODE/NAME for an agent or API client.
+        size_bytes: the disk usage, or None if it was not measured in time.
+        limit_bytes: the disk quota, or None if the agent was removed or no longer has a workspace.
         until_ms: when the workspace will be removed, unless another task arrives.
         is_busy: whether a task is running in the workspace.
     """

@@ -27,9 +27,10 @@ def is_git_server(names: Sequence[str]) -> bool:
 def author_variables(
     given: Mapping[str, str], folders: Sequence[str], dialog: Dialog, *, yes: bool
 ) -> dict[str, str]:
-    """Return the GIT_AUTHOR_* and GIT_COMMITTER_* variables, or {} if unknown or declined.
+    """Return the GIT_AUTHOR_* and GIT_COMMITTER_* environment variables for a git MCP server.
 
-    The author comes from `given`, or else from the git configuration of the first directory.
+    The author comes from the variables in `given`, or else from the git configuration of the first
+    directory in `folders`. Return {} if there is no directory or author, or the user declines.
     """
     folder = next(filter(Path.is_dir, map(Path, folders)), None)
     if folder is None:  # without a writable directory, the server cannot commit

@@ -45,7 +45,10 @@ class Recipe:
 
 @dataclass(frozen=True, slots=True)
 class Package:
-    """What npx or uvx would install and run. `command` defaults to the first package's own."""
+    """The packages that an npx or uvx command would install, and the program that it would run.
+
+    If `command` is None, the program is the executable of the first package in `wanted`.
+    """
 
     registry: Literal["npm", "pypi"]
     wanted: tuple[str, ...]

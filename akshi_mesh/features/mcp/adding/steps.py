@@ -455,7 +455,11 @@ def _checked(function: Any, *arguments: object, **named: object) -> Any:
 
 
 def needs_assistant(edit: ConfigEdit, named: str | None) -> bool:
-    """Return whether the server is meant for the built-in assistant, which is not added yet."""
+    """Return whether the built-in assistant must be added before an MCP server can be.
+
+    This is so if the assistant is missing, and either it is the `named` agent, or no agent was
+    named and none of the existing agents can use MCP tools.
+    """
     names = [agent["name"] for agent in edit.get(("agents",), [])]
     has_only_others = named is None and bool(names) and not _users_of_tools(edit)
     return ASSISTANT not in names and (named == ASSISTANT or has_only_others)
@@ -502,7 +506,10 @@ def _known_key_path(edit: ConfigEdit, agent: str, name: str) -> KeyPath:
 
 
 def _take_old(edit: ConfigEdit, agent: str, new: NewServer, dialog: Dialog) -> Mapping[str, Any]:
-    """Remove and return any server with the same name. Raises UsageError unless replacing."""
+    """Remove the MCP server called `new.name` from `edit`, and return its table, or {} if absent.
+
+    Raises UsageError if the server exists and `new.replace` is false.
+    """
     key_path = _key_path_of(edit, agent, new.name)
     if key_path is None:
         return {}
@@ -520,7 +527,10 @@ def _append(edit: ConfigEdit, agent: str, table: Mapping[str, Any]) -> None:
 
 
 def _forget_rules(edit: ConfigEdit, agent: str, name: str) -> None:
-    """Remove the allow rules for the MCP server `name`, so a later namesake cannot inherit them."""
+    """Remove the agent's allow rules for the MCP server `name`.
+
+    Otherwise a server that is later added under the same name would inherit them.
+    """
     of_labels = [("labels", key) for key in ("allow", "trusted", "public")]
     for keys in (("approval", "mcp", "allow"), *of_labels):
         key_path = (*edit.agent(agent), *keys)

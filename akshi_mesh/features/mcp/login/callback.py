@@ -87,7 +87,7 @@ async def _answer_browser(stream: trio.SocketStream, origin: str, offer: Offer) 
 
 
 async def _read_pasted(offer: Offer) -> None:
-    """Try each line of stdin as the redirect URL. After EOF, only a local browser can finish."""
+    """Read redirect URLs that the user pastes on stdin, and pass each to `offer`, until EOF."""
     rest = b""
     while True:
         try:  # bypass Python's buffer, whose lock a blocked thread would hold at exit
