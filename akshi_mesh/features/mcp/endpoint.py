@@ -180,7 +180,9 @@ async def messages_of(text: bytes) -> list[Message]:
     try:
         return await messages_in(text)
     except MalformedInput as excess:
-        raise RequestFailed(f"a message exceeds the limits: {excess.why}") from excess
+        raise RequestFailed(
+            f"could not read the MCP server's response: a message exceeds the limits: {excess.why}"
+        ) from excess
 
 
 async def whole_body(response: HttpResponse) -> bytes:

@@ -371,7 +371,7 @@ def _prepare_restored_state(staged: Home, facts: dict[str, Any]) -> int:
     old = Home(Path(facts["home"]))
     if old.exists and old.is_held() and did_of(old) == did:
         raise Refused(
-            f"the original node is still running at {old.path}",
+            f"cannot restore the backup: the original node is still running at {old.path}",
             hint=f"akshi-node stop --home {shlex.quote(facts['home'])}",
         )
     if not staged.database_path.exists():

@@ -314,14 +314,16 @@ class NotifyService:
                     url, header_pairs, body.encode(), is_private=True, bytes_max=ANSWER_BYTES_MAX
                 )
         except trio.TooSlowError:
-            raise Unreachable(f"{place} did not respond in {ANSWER_S:g} s") from None
+            raise Unreachable(f"the webhook at {place} did not respond in {ANSWER_S:g} s") from None
         except RequestFailed as failure:
-            raise Unreachable(f"{place} cannot be reached") from failure
+            raise Unreachable(f"the webhook at {place} cannot be reached") from failure
         if status in {401, 403}:
             hint = f"akshi-node secrets set notify --endpoint {url.origin} --agent {SECRETS_USER}"
-            raise Unreachable(f"{place} returned {status}: it requires a token", hint=hint)
+            raise Unreachable(
+                f"the webhook at {place} returned {status}: it requires a token", hint=hint
+            )
         if not 200 <= status < 300:
-            raise Unreachable(f"{place} returned {status}")
+            raise Unreachable(f"the webhook at {place} returned {status}")
 
 
 def build(node: NodeContext) -> NotifyService:

@@ -283,8 +283,8 @@ class SecretsService:
                 other = held.binding
                 if other.name != binding.name and _clash(binding, other):
                     raise Denied(
-                        f"secret {other.name!r} is already sent to {binding.place} in the "
-                        "same header",
+                        f"cannot store {binding.name!r}: secret {other.name!r} is already sent to "
+                        f"{binding.place} in the same header",
                         hint=f"akshi-node secrets rm {other.name}",
                     )
 

@@ -235,7 +235,9 @@ def _open_entry(stored: _SealedEntry, key: bytes | None) -> SecretEntry:
         values = _Values.from_value(_open(stored.sealed, stored.associated_data, key))
         check_value(name, values.value)
     except CryptoError as failure:
-        raise Malformed("secrets", f"the entry of {name!r} was changed or moved") from failure
+        raise Malformed(
+            "secrets", f"the entry of {name!r} was changed or moved, so it cannot be decrypted"
+        ) from failure
     except MalformedInput as malformed:
         raise Malformed("secrets", str(malformed)) from malformed
     return SecretEntry(name, bindings, stored.set_ms, values.value, values.retired)
@@ -378,7 +380,7 @@ class KeySource:
         path = self._credential_path()
         if path is None:
             raise SecretStoreLocked(
-                f"systemd provided no credential {CREDENTIAL}",
+                f"could not get the vault's key: systemd provided no credential {CREDENTIAL}",
                 hint=(
                     f"add LoadCredentialEncrypted={CREDENTIAL} to the unit, and start the node "
                     "with systemd"
@@ -395,7 +397,8 @@ class KeySource:
             # appears as group permissions.
             if found.st_uid not in {0, os.geteuid()} or found.st_mode & stat.S_IRWXO:
                 raise SecretStoreLocked(
-                    f"{path}: others can read it", hint="systemctl cat akshi-node"
+                    f"refusing to use the vault's key in {path}: others can read it",
+                    hint="systemctl cat akshi-node",
                 )
             data = os.read(descriptor, CREDENTIAL_BYTES_MAX + 1)
         finally:

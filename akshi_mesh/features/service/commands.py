@@ -108,7 +108,10 @@ def install(
         return
     _require_systemd()
     if session.home.is_held() and not unit_path(session.home).exists():
-        raise Refused("the node is already running outside systemd", hint="akshi-node stop")
+        raise Refused(
+            "cannot install the service: the node is already running outside systemd",
+            hint="akshi-node stop",
+        )
     keep(session, listen=listen)
     path = unit_path(session.home)
     path.parent.mkdir(parents=True, exist_ok=True)

@@ -233,7 +233,10 @@ class OwnConversations:
         """
         key = sent_conversation(peer, agent, context_id, None).key
         if self.forgetting.waits_for(key) and (left := await self.forgetting.wait(key, ANSWER_S)):
-            why = f"the conversation {context_id[:40]!r} is deleted, but {self._why_kept(left[0])}"
+            why = (
+                f"cannot reuse this name yet: the conversation {context_id[:40]!r} is deleted, "
+                f"but {self._why_kept(left[0])}"
+            )
             raise BadRequest(why, hint="start a conversation with another name")
         if (context := DeviceContext.parse(context_id)) is not None:
             self._require_shared(peer, context)

@@ -220,7 +220,7 @@ class TaskService:
         self, caller: Caller, target: str, context_id: str | None
     ) -> list[Turn]:
         if not context_id:
-            raise BadRequest("to interrupt a turn, name its conversation")
+            raise BadRequest("to interrupt a turn, name its conversation in `context_id`")
         return await self.turns(caller, target, context_id, limit=MESSAGES_MAX)
 
     def _cancel_unfinished(self, caller: Caller, task_ids: Sequence[str]) -> None:

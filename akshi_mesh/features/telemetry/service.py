@@ -138,16 +138,18 @@ class SpanExporter:
                     url, headers, body, is_private=True, bytes_max=ANSWER_BYTES_MAX
                 )
         except trio.TooSlowError:
-            raise Unreachable(f"{place} did not answer in {ANSWER_S:g} s") from None
+            raise Unreachable(
+                f"the trace collector at {place} did not answer in {ANSWER_S:g} s"
+            ) from None
         if status in LATER:
-            raise Unreachable(f"{place} returned HTTP status {status}")
+            raise Unreachable(f"the trace collector at {place} returned HTTP status {status}")
         for span in spans:
             self._waiting.popleft()
             self._of_trace[span.context.trace_id] -= 1
         self._of_trace += Counter()  # removes the zero counts
         if not 200 <= status < 300:
             self._dropped += len(spans)
-            raise Unreachable(f"{place} returned HTTP status {status}")
+            raise Unreachable(f"the trace collector at {place} returned HTTP status {status}")
 
     async def _body(self, spans: list[Span]) -> bytes:
         """Serialize `spans` with secrets redacted, yielding to the event loop between batches."""

@@ -101,11 +101,17 @@ class TrustService(TrustManager):
         """
         public_key = self._key_of(did, may_be_fleet=bool(tags))
         if public_key == self._me:
-            raise BadRequest("this is the node itself, which always trusts itself")
+            raise BadRequest(
+                "cannot add a trust entry for this DID: this is the node itself, which "
+                "always trusts itself"
+            )
         scope = read_scope(caps, spend, self.store)
         if self._is_fleet(public_key, is_likely=bool(tags) and address is None):
             if approves:
-                raise BadRequest(f"{did} is treated as a fleet; only a single node can approve")
+                raise BadRequest(
+                    f"cannot use --approves: {did} is treated as a fleet; only a single node "
+                    "can approve"
+                )
             if rate is not None:
                 raise BadRequest(
                     f"{did} is treated as a fleet; --rate applies to a single node",
@@ -257,7 +263,8 @@ class TrustService(TrustManager):
         if self.store.get(key) is None and (member := self._member(key)):
             fleet = self.store.fleets[member.fleet]
             raise BadRequest(
-                f"{self.name_of(key)} is trusted as a member; only its registrar can revoke it",
+                f"cannot remove a fleet member individually: {self.name_of(key)} is trusted "
+                "as a member; only its registrar can revoke it",
                 hint=f"to remove a tag's permissions: akshi-node trust remove {fleet} --tag TAG",
             )
         self.replace(self.store.remove(key))
@@ -294,7 +301,8 @@ class TrustService(TrustManager):
         """Return a node's trust entry, or for a fleet member the permissions from its tags."""
         if fleet := self.store.find_fleet(who):
             raise BadRequest(
-                f"{fleet} is a fleet, which has a separate entry for each tag",
+                f"cannot show {fleet} as a single node: it is a fleet, whose permissions are "
+                "listed per tag",
                 hint="akshi-node trust list",
             )
         key = self.find(who)

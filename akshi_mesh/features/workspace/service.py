@@ -163,7 +163,8 @@ class WorkspaceService:
             workspace = Workspace(directory)
             if workspace.facts.repository != spec.workspace:
                 why = (
-                    "this conversation has a clone of another repository; start a new conversation"
+                    "this conversation has a clone of another repository, not of the agent's "
+                    "current `workspace`; start a new conversation"
                 )
                 raise PortRefused(FaultCode.INVALID, why)
             if not is_new:
@@ -233,7 +234,10 @@ class WorkspaceService:
         idle = (Workspace(directory) for directory in directories if directory not in self._busy)
         single = [workspace for workspace in idle if not workspace.facts.is_named]
         if not single:
-            why = f"{agent} has {WORKSPACES_MAX} workspaces; to remove some, {run_on('its node')}"
+            why = (
+                f"{agent} has {WORKSPACES_MAX} workspaces, which is the limit; to remove some, "
+                f"{run_on('its node')}"
+            )
             raise PortRefused(FaultCode.UNAVAILABLE, f"{why} akshi-node workspace list")
         try:
             await self._delete(

@@ -76,7 +76,9 @@ def from_argv(argv: Sequence[str]) -> Recipe:
         raise UsageError("the server command is empty; specify how to start the MCP server")
     if re.match(r"https?://", argv[0], re.IGNORECASE):
         if len(argv) > 1:
-            raise UsageError("a URL takes no arguments; put options before --")
+            raise UsageError(
+                "an MCP server given as a URL takes no arguments; put options before --"
+            )
         return Recipe(url=argv[0])
     if PurePosixPath(argv[0]).name in {"docker", "podman"}:
         raise UsageError(

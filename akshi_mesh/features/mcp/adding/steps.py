@@ -120,7 +120,8 @@ def give(setup: ServerSetup, agent: str, name: str, other: str) -> None:
     values = env.values() if isinstance(env, dict) else ()
     if any(f"{secret}.".startswith(prefix) for secret in names) or dict in map(type, values):
         raise UsageError(
-            f"{name} has a secret that only {agent} may use; add the server separately for {other}"
+            f"cannot copy the server: {name} has a secret that only {agent} may use; add the "
+            f"server separately for {other}"
         )
     theirs, data = (str(server_data_folder(setup.home, owner, name)) for owner in (agent, other))
     # Replace the data directory wherever a string starts with it. `[:-1]` drops the closing quote.
@@ -147,8 +148,8 @@ def reinstall(setup: ServerSetup, agent: str, name: str, python: str | None) -> 
     old = installed_environment(argv[0]) if argv else None
     if old is None:
         raise UsageError(
-            f"{agent}/{name} has no PyPI package that `mcp add` installed; add the server again "
-            "with --replace"
+            f"cannot reinstall: {agent}/{name} has no PyPI package that `mcp add` installed; "
+            "add the server again with --replace"
         )
     # The command starts with either the program, or Python and then the program.
     programs = [Path(word) for word in argv[:2] if Path(word).is_relative_to(old)]

@@ -29,7 +29,9 @@ async def ask_issuer(
     configured = [Url.parse(text) for text in (server, issuer) if text]
     same_host = [known for known in configured if known.host == url.host]
     if url.scheme != "https" and all(known.scheme == "https" for known in same_host):
-        raise RequestFailed(f"{url.origin} has no TLS; {_SETTING}", code=FaultCode.NOT_ALLOWED)
+        raise RequestFailed(
+            f"the OAuth issuer {url.origin} has no TLS; {_SETTING}", code=FaultCode.NOT_ALLOWED
+        )
     try:
         with closing(HttpClient()) as client:
             async with client.connection(
@@ -49,5 +51,5 @@ async def ask_issuer(
     except RequestFailed as failure:
         if failure.code is not FaultCode.NOT_ALLOWED or same_host:
             raise
-        why = f"{url.origin} is not a public address; {_SETTING}"
+        why = f"the OAuth issuer {url.origin} is not a public address; {_SETTING}"
         raise RequestFailed(why, code=failure.code) from failure
