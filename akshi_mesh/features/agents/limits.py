@@ -22,12 +22,15 @@ NEW_LIMITS: Final = {"memory_mb": NEW_MEMORY_MB, "fuel": NEW_FUEL}
 
 
 def write_new_limits(edit: "ConfigEdit", name: str) -> None:
-    """Write the limits for the new Python agent `name`."""
+    """Set the default memory and CPU (fuel) limits of a newly added Python agent in `edit`."""
     edit.set((*edit.agent(name), "default_limits"), NEW_LIMITS, inline=True)
 
 
 def with_new_limits(spec: AgentSpec) -> AgentSpec:
-    """Return `spec` with the limits that `agents add` gives such an agent."""
+    """Return `spec` with the memory and CPU (fuel) limits that a newly added Python agent gets.
+
+    An agent without a `source`, such as a compiled component, is returned unchanged.
+    """
     if not spec.source:
         return spec
     return replace(spec, memory_mb=NEW_MEMORY_MB, fuel=NEW_FUEL, renews_fuel=True)

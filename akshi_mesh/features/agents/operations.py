@@ -24,7 +24,7 @@ HELD_AT_START = "the node was started with --hold"
 
 
 class DoesNotStart(BadRequest):
-    """A package's code could not start. The agent is unchanged."""
+    """The agent in a package failed to start, so the installation or update was not applied."""
 
     def __init__(self, agent: str, version: str, *, why: str) -> None:
         super().__init__(f"{agent} {version} cannot start: {why}")
@@ -36,7 +36,8 @@ class AgentCaps:
     """The permissions of one agent.
 
     Attributes:
-        capabilities: the targets of each granted capability.
+        capabilities: maps each granted capability to what it covers, such as hosts or directories.
+        denied: the capabilities that are not granted.
         approval: when each capability requires approval.
         rates: the rate limit of each capability.
         budget: the spending limits; empty if the agent may not spend.
@@ -55,7 +56,7 @@ class AgentCaps:
 
 @dataclass(frozen=True, slots=True)
 class ApprovedAgent:
-    """An agent with the CID of its approved component."""
+    """An agent's name, and the content ID (CID) of the code that the owner approved for it."""
 
     name: str
     approved: str
@@ -122,12 +123,13 @@ class PackedAgent:
 
 @dataclass(frozen=True, slots=True)
 class AgentWishes:
-    """Permissions and settings that a package requests, or that an agent has or is missing.
+    """A set of agent permissions and settings, such as those that a package requests.
 
     Attributes:
-        rights: capabilities in the format of `allow`, but without directories.
+        rights: permissions such as `http_fetch:HOST`. `filesystem` appears without a directory.
         daily: the daily budget, or empty.
-        limits, schedule: keys of [agents.limits] and [agents.schedule].
+        limits: settings of the [agents.limits] table.
+        schedule: settings of the [agents.schedule] table.
         servers: the names of MCP servers.
     """
 
@@ -169,21 +171,24 @@ class AgentWishes:
 
 @dataclass(frozen=True, slots=True)
 class PackagePreview:
-    """A package, and what would change if it were installed as the agent `name`.
+    """An agent package, and what would change if it were installed as the agent `name`.
 
     Attributes:
         signer_name: `self`, the name or DID of a trusted node, or empty for an unknown signer.
+        wishes: the permissions and settings that the package requests.
         has_libraries: all libraries in the package, with their versions.
         source: the path of the agent's current code; empty if there is no such agent.
         is_installed: whether the agent already runs this package.
-        old_signer, old_wishes: from the agent's current package; empty if it has none.
+        old_signer: the signer of the agent's current package, or empty.
+        old_wishes: what the agent's current package requests, or empty.
         has: the agent's current permissions and settings.
         deployer: the DID of the node that last deployed an agent with this name, or empty.
         left: the kinds of data that a new agent with this name would inherit, such as `database`.
         wants_more: human-readable requests that the old package did not make.
         missing: permissions that the package requests and the agent does not have.
         unused: permissions that the agent has and the package does not request.
-        files, libraries: those that differ, prefixed with + if added and - if removed.
+        files: the changed files, prefixed with + if added and - if removed.
+        libraries: the added (+) and removed (-) library versions.
         denied: requested permissions that the owner revoked, which a deployment cannot grant.
     """
 
@@ -223,7 +228,10 @@ class AssistantSettings:
 
 @dataclass(frozen=True, slots=True)
 class InstalledAgent:
-    """The result of `add`, `update` or `rollback`. `lacks` lists requests that were not granted."""
+    """The result of adding, updating or rolling back an agent.
+
+    `lacks` holds the permissions and settings that its package requests but was not granted.
+    """
 
     name: str
     version: str
@@ -236,11 +244,14 @@ class InstalledAgent:
 
 @dataclass(frozen=True, slots=True)
 class NativeStart:
-    """How to start a native agent. If `a2a_port` is set, the agent is an A2A server.
+    """The settings for starting an agent that runs as a native process.
 
-    If `workspace`, the absolute path of a git repository, is set, the agent speaks ACP. `unasked`
-    lists the allow rules to add if the agent has labels. `read` lists additional paths that an
-    agent with a workspace may read and execute.
+    Attributes:
+        a2a_port: the port of the agent's A2A server, or 0 if it is not a server.
+        workspace: the absolute path of the git repository that a coding agent works on. If it is
+            set, the node talks to the agent over the Agent Client Protocol (ACP).
+        unasked: rules for calls that need no approval, added if data-flow labels are enabled.
+        read: additional paths that a coding agent may read and execute.
     """
 
     command: tuple[str, ...]
@@ -255,7 +266,7 @@ class NativeStart:
 
     @property
     def settings(self) -> dict[str, Any]:
-        """The corresponding keys of an [[agents]] table."""
+        """These settings in the form of an [[agents]] table in runtime.toml."""
         protocol = "acp" if self.workspace else ""
         given = {"a2a_port": self.a2a_port, "protocol": protocol, "workspace": self.workspace}
         keys = {
@@ -292,7 +303,10 @@ class RightsTaken:
 
 @dataclass(frozen=True, slots=True)
 class AgentReference:
-    """Something that refers to an agent, and the command that removes the reference, if any."""
+    """A setting, permission or secret that refers to an agent by name.
+
+    `what` describes the reference. `command` is a CLI command that removes it, or is empty.
+    """
 
     what: str
     command: str = ""
@@ -300,7 +314,13 @@ class AgentReference:
 
 @dataclass(frozen=True, slots=True)
 class RemovedAgent:
-    """A removed agent, the kinds of data that were deleted, and a `note` on what was kept."""
+    """The result of removing an agent.
+
+    Attributes:
+        references: the settings, permissions and secrets that referred to the agent.
+        purged: the kinds of data that were deleted, such as `database`.
+        note: why some data could not be deleted, or empty.
+    """
 
     name: str
     references: tuple[AgentReference, ...]
@@ -310,13 +330,16 @@ class RemovedAgent:
 
 @dataclass(frozen=True, slots=True)
 class ShownLabel:
-    """A label: the untrusted (`outside`) and `private` sources that the data came from."""
+    """A data-flow label, which records where a task's or an agent's data came from.
+
+    `outside` lists the untrusted sources, and `private` lists the sources of private data.
+    """
 
     outside: tuple[str, ...]
     private: tuple[str, ...]
 
     def in_words(self) -> str:
-        """Return both lists as one human-readable line."""
+        """Return the label's untrusted and private sources as one human-readable line."""
         kinds = {"outside": self.outside, "private": self.private}
         named = [f"{kind}: {', '.join(sources)}" for kind, sources in kinds.items() if sources]
         return "; ".join(named) or "clean"
@@ -324,7 +347,13 @@ class ShownLabel:
 
 @dataclass(frozen=True, slots=True)
 class WayStep:
-    """A call that `added` sources to its task's label, or needed approval to reach `place`."""
+    """One step in a task's data-flow history: it read from a new source, or needed approval.
+
+    Attributes:
+        what: a description of the step, such as the call that the task made.
+        added: the untrusted and private sources that the step exposed the task to.
+        place: the destination for which the call needed approval, or empty.
+    """
 
     what: str
     added: ShownLabel
@@ -337,7 +366,11 @@ class WayStep:
 
 @dataclass(frozen=True, slots=True)
 class LabelledTask:
-    """A task's label and its provenance (`way`), from sources to actions, oldest first."""
+    """The untrusted and private data that a task has been exposed to.
+
+    `label` lists the sources. `way` lists the steps that read from those sources or needed approval
+    because of them, oldest first.
+    """
 
     label: ShownLabel
     way: tuple[WayStep, ...]
@@ -345,7 +378,10 @@ class LabelledTask:
 
 @dataclass(frozen=True, slots=True)
 class LabelledStore:
-    """The `journal`, the `database` or an `mcp:SERVER` of an agent, with its label."""
+    """One of an agent's data stores, and the untrusted and private sources of its contents.
+
+    `name` is `journal`, `database` or `mcp:SERVER`.
+    """
 
     name: str
     label: ShownLabel
@@ -353,10 +389,13 @@ class LabelledStore:
 
 @dataclass(frozen=True, slots=True)
 class AgentLabels:
-    """An agent's [agents.labels] table and the labels on its stores.
+    """An agent's data-flow rules from [agents.labels], and the labels on its stored data.
 
     Attributes:
-        worlds: the `world` setting of each MCP server that has network access.
+        trusted: the sources whose content is trusted.
+        public: the sources that hold no private data.
+        allow: rules for calls that need no approval.
+        worlds: for each MCP server with network access, what it can reach (its `world` setting).
         sources: the agent's directories and offline MCP servers, which the owner may want to
             mark as trusted.
     """

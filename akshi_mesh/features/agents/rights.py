@@ -49,10 +49,10 @@ class NodeAccess(Protocol):
 
 
 def read_allowed(texts: Iterable[str]) -> Allowed:
-    """Parse `CAPABILITY[:TARGET]` strings into capabilities and their allowlists.
+    """Parse `CAPABILITY[:TARGET]` strings into a mapping from each capability to its targets.
 
     Raises:
-        BadRequest: a capability is unknown, or has a target but no allowlist.
+        BadRequest: a capability is unknown, or was given a target but does not accept any.
     """
     found: dict[Capability, tuple[str, ...]] = {}
     for text in texts:
@@ -67,11 +67,11 @@ def read_allowed(texts: Iterable[str]) -> Allowed:
 
 
 def from_here(session: NodeAccess, texts: Iterable[str]) -> list[str]:
-    """Return `texts` with each `filesystem` directory made absolute.
+    """Return the permissions in `texts`, with the path in each `filesystem:DIR` made absolute.
 
     Raises:
         UsageError: an MCP server could replace a directory with a symlink, or a target is a
-            placeholder copied from a hint.
+            placeholder copied from help text, such as `HOST`.
     """
     texts = tuple(texts)
     for text in texts:
@@ -231,11 +231,12 @@ class ConfiguredAgents:
         self._state: object = None
 
     def find(self, name: str) -> AgentSpec | None:
-        """Return the agent `name`, or None if it is not in the file.
+        """Return the settings of the agent `name` from the configuration file, or None if absent.
 
         Raises:
             BadRequest: the file is not a valid configuration.
-            Denied: the change affects other services, so it needs a full reload.
+            Denied: the agent's MCP servers, secrets, schedule or budget differ from the running
+                configuration. Only reloading the whole configuration can apply those.
         """
         found = next((spec for spec in self._current().agents if spec.name == name), None)
         if found and _beside(self._read, found) != _beside(self._running(), found):

@@ -129,7 +129,10 @@ def module_problem(spec: AgentSpec, cid: str, *, approved: str | None) -> Module
 
 
 def problems_offline(path: Path, agents: Sequence[AgentSpec]) -> dict[str, ModuleProblem]:
-    """Return the agents whose files are not approved in the database at `path`."""
+    """Map the name of each agent whose code on disk is not approved to the reason and a fix.
+
+    `path` is the node's database, which stores the approvals. The node need not be running.
+    """
     approved: dict[str, str] = {}
     if path.exists():
         database = Database.read_only(str(path))
@@ -268,7 +271,10 @@ class StoppedAgents:
     local: "EditedNode" = field(init=False)  # edits runtime.toml; set after construction
 
     async def pack(self, name: str, version: str | None, include: Sequence[str]) -> PackedAgent:
-        """Pack an agent's current files. Raises the same errors as `AgentFiles.pack`."""
+        """Build a signed package from an agent's current files, and write an audit log entry.
+
+        Raises BadRequest if the agent cannot be packed, for example because a file holds a secret.
+        """
         assert self.files is not None
         spec = self._spec(name)
         written = await self.local.run(lambda node: node.written(name))
@@ -280,7 +286,7 @@ class StoppedAgents:
         return packed
 
     def purge(self, name: str) -> list[str]:
-        """Delete a removed agent's database and packages, and return which of them existed.
+        """Delete a removed agent's database and packages, and return the kinds of data deleted.
 
         Raises:
             BadRequest: the agent still exists, or the name is invalid.
@@ -324,7 +330,10 @@ class StoppedAgents:
 
 @dataclass(eq=False, repr=False)
 class AgentService(StoppedAgents):
-    """The agents of a running node. Every method raises UnknownAgent for an unknown name."""
+    """Starts, stops, reloads and reports on the agents of a running node.
+
+    Methods that need an existing agent raise UnknownAgent for an unknown name.
+    """
 
     supervisor: "Supervisor"
     kept_log: "AgentLog"
@@ -448,14 +457,14 @@ class AgentService(StoppedAgents):
         return self.info(name)
 
     def of_file(self) -> tuple[AgentSpec, ...]:
-        """Return the running specs of the agents from runtime.toml, excluding temporary ones."""
+        """Return the active settings of all agents, except temporary ones from `agents dev`."""
         return tuple(spec for name, spec in self.specs.items() if name not in self._developed)
 
     async def change(self, agents: Sequence[AgentSpec]) -> None:
-        """Reconcile the running agents with `agents`, leaving those from `develop` alone.
+        """Add, update and remove running agents to match the new configuration `agents`.
 
-        Changes and removals take effect before the first await. Agents that failed are retried,
-        because their files may exist now.
+        Temporary agents from `agents dev` are not removed. Updates and removals take effect before
+        the first await. Agents that failed to start are retried, because their files may exist now.
         """
         names = {spec.name for spec in agents}
         for gone in [spec.name for spec in self.of_file() if spec.name not in names]:
@@ -480,7 +489,7 @@ class AgentService(StoppedAgents):
         self.on_removed(name, why)
 
     def forget(self, name: str) -> Done:
-        """Stop an agent that `develop` started. Other agents are not affected."""
+        """Stop and remove a temporary agent from `agents dev`. Does nothing for any other agent."""
         if name not in self._developed:
             return {"note": f"{name} keeps running"}
         self._developed.discard(name)

@@ -107,10 +107,11 @@ class PendingToolCall:
     def narrowest(self) -> Lines:
         """Return the default "always allow" rules for this tool call.
 
-        They match later calls that differ only in their free-text arguments.
+        They match later calls that differ only in their free-text arguments, such as a mail body.
 
         Raises:
-            MalformedInput: The other arguments do not look like destinations.
+            MalformedInput: The remaining arguments are too long for a rule, or do not look like
+                destinations such as addresses or paths.
         """
         leaves = self._leaves()
         return self._for_destination(leaves, self._edit_paths(leaves)[:FREE_MAX])
@@ -184,7 +185,10 @@ class PendingToolCall:
 
 
 def _string_paths(value: object, path: KeyPath = ()) -> Iterator[KeyPath]:
-    """Yield the path of every string, including empty ones: an edit may delete text."""
+    """Yield the key path of every string nested in the JSON `value`.
+
+    Empty strings are included, because an editing tool uses them to delete text.
+    """
     if isinstance(value, dict):
         for key, child in value.items():
             yield from _string_paths(child, (*path, key))
@@ -219,7 +223,10 @@ def _is_time(name: str) -> bool:
 
 
 def _folder_of(values: Sequence[ArgumentLeaf]) -> str:
-    """Return the deepest directory containing all `values`, or "" unless all are safe paths."""
+    """Return the deepest directory that contains all the file paths in the tool arguments `values`.
+
+    Return "" if any value is not such a path, or if the directory cannot be used in an allow rule.
+    """
     try:
         folder = posixpath.commonpath([posixpath.dirname(leaf.text) for leaf in values])
     except ValueError:  # no values, or a mix of absolute and relative paths
@@ -230,7 +237,14 @@ def _folder_of(values: Sequence[ArgumentLeaf]) -> str:
 
 
 class ChoiceDescription(NamedTuple):
-    """A description of an "always allow" option: its scope, unrestricted arguments and risk."""
+    """The text shown to the user for one "always allow" option of an approval request.
+
+    Attributes:
+        kind: Whether the option covers one destination, a folder or the whole tool.
+        title: The calls that it covers, such as "For the folder /notes".
+        free: The names of the arguments that may have any value.
+        gives_up: The risk that the user accepts by choosing it.
+    """
 
     kind: Kind
     title: str

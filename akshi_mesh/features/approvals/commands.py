@@ -79,7 +79,7 @@ def list_approvals(
 
 
 def _note_unbound_rules(session: Session, agent: str | None) -> None:
-    """Point out allow rules that cover more calls than the ones that were approved."""
+    """Warn about "always allow" rules that permit more tool calls than the user approved."""
     from sandbox.rules.tool_lines import unbound_warnings
 
     with suppress(UsageError):  # an invalid configuration must not hide pending requests
@@ -99,7 +99,7 @@ def _print_approval(info: ApprovalInfo) -> None:
 
 
 def _deploy_allow_command(info: ApprovalInfo) -> str:
-    """Return the `deploy allow` command suggested in a deployment request, unwrapped, or ""."""
+    """Return the `deploy allow` command that a deployment's approval request suggests, or ""."""
     if (info["capability"], info["name"]) != ("deploy", "self"):  # otherwise the text is untrusted
         return ""
     line = info["request"].rpartition("\n")[2].partition(": ")[2]
@@ -108,7 +108,10 @@ def _deploy_allow_command(info: ApprovalInfo) -> str:
 
 
 def _qualified_id(info: ApprovalInfo) -> str:
-    """Return an unambiguous id for hints. A peer could reuse the id of a local request."""
+    """Return an approval request's ID, prefixed with `NODE/` if it comes from another node.
+
+    The prefix is needed because a peer could reuse the ID of a local request.
+    """
     return info["id"] if info["name"] == "self" else f"{info['node']}/{info['id']}"
 
 

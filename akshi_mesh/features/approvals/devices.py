@@ -76,7 +76,10 @@ class DeviceRules:
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Offer "always allow" rules to own devices and save accepted ones, until cancelled."""
+        """Offer "always allow" rules to the owner's other devices, and save the rules they accept.
+
+        Runs until cancelled.
+        """
         task_status.started()
         while True:
             changed = self._has_work.watch()

@@ -63,7 +63,10 @@ def request_lines(info: ApprovalInfo, width: int) -> Iterator[str]:
 
 
 def rule_lines(rules: Sequence[AlwaysRule], width: int) -> Iterator[str]:
-    """Yield lines describing each "always allow" rule and its risk, numbered if several."""
+    """Yield terminal lines that describe each "always allow" rule and its risk.
+
+    If there are several rules, they are numbered so that the user can pick one.
+    """
     for number, rule in enumerate(rules, 1):
         if not rule.lines:
             yield escape_text(f"new rule in {rule.file}: {rule.after}")
@@ -82,9 +85,10 @@ def choice_prompt(rules: Sequence[AlwaysRule]) -> str:
 
 
 def chosen(rules: Sequence[AlwaysRule], typed: str) -> AlwaysRule | None:
-    """Return the rule that the user selected, or None.
+    """Return the "always allow" rule that the user's input `typed` selects, or None.
 
-    "yes" selects the first rule only if it is the only one, or is limited to one destination.
+    The input is a rule's number. "yes" selects the first rule, provided that it is the only rule or
+    is limited to one destination.
     """
     answers = {str(number): rule for number, rule in enumerate(rules, 1)}
     if len(rules) == 1 or rules[0].kind == "destination":
@@ -183,7 +187,10 @@ def _untrusted_lines(label: str, text: str, width: int) -> list[str]:
 
 
 def _prose(label: str, text: str, width: int, *, indent: str = "") -> list[str]:
-    """Like `_untrusted_lines`, but wrap at word boundaries. All spaces are preserved."""
+    """Word-wrap untrusted `text` to `width` columns, prefixing each line with `label` and `|`.
+
+    All spaces are preserved.
+    """
     mark = f"{label:<8}| {indent}"
     lines = []
     rest = readable(text)

@@ -209,7 +209,10 @@ class ApprovalStore:
         return count
 
     def denied_ms(self, agent: str, capability: str, *, now_ms: int) -> list[int]:
-        """Return the times of denials for this capability since the last approval."""
+        """Return the times at which the agent's recent requests for `capability` were denied.
+
+        Denials from before the latest approved request are omitted.
+        """
         rows = self._database.rows(
             "SELECT standing, changed_ms FROM approvals WHERE agent = ?"
             " AND changed_ms > ? AND capability = ? ORDER BY changed_ms DESC",
@@ -275,7 +278,7 @@ class ApprovalStore:
         return problems
 
     def _read(self, sql: str, params: Iterable[object]) -> list[Approval]:
-        """Return the rows that can be decoded; `check` reports the others."""
+        """Run a query for approval requests, skipping any row that cannot be decoded."""
         found: list[Approval] = []
         for (data,) in self._database.rows(sql, tuple(params)):
             try:
@@ -382,7 +385,10 @@ class LocalApprovals:
                 self._queued.pop(nonce, None)
 
     def has_asked(self, task_id: bytes, number: int) -> bool:
-        """Return whether a task's host call `number` has a pending approval or unused decision."""
+        """Return whether a task has already requested approval for its host call `number`.
+
+        A request that was withdrawn, or whose approval has been used, does not count.
+        """
         try:
             last = self.table.last_of_call(task_id, number)
         except (MalformedApproval, StorageUnavailable):
@@ -420,7 +426,7 @@ class LocalApprovals:
             self._used.add(approval)
 
     def withdraw(self, task_id: bytes, why: str) -> None:
-        """Withdraw a task's open requests. Must be called outside a transaction."""
+        """Cancel a task's open and queued approval requests. Call this outside a transaction."""
         with refuse_without_storage():
             if not (self.table.open_of_task(task_id) or self.queue.has_task(task_id)):
                 return  # avoids an fsync
@@ -498,7 +504,10 @@ class LocalApprovals:
             raise ApprovalRefused(why, hint="akshi-node approvals show ID")
 
     def expire(self) -> None:
-        """Close expired requests, and withdraw any that a wrong clock dated in the future."""
+        """Close expired approval requests.
+
+        Also withdraws requests that are dated in the future because the system clock was wrong.
+        """
         now_ms = self.clock.ms()
         next_ms = self.table.next_expiry_ms()
         if next_ms is None:
@@ -617,10 +626,10 @@ class LocalApprovals:
 
     @contextlib.contextmanager
     def _changes(self, *, durable: bool = True) -> Iterator[list[Approval]]:
-        """Open a transaction, and yield a list for the approval requests that it changes.
+        """Open a transaction, and yield a list to which the caller adds changed approval requests.
 
-        Listeners are notified of them after the commit. New requests need not be `durable`: if one
-        is lost in a power failure, the agent asks again.
+        Listeners are notified of those requests after the commit. `durable` makes the commit fsync.
+        New requests do not need that: if one is lost in a power failure, the agent asks again.
         """
         changed: list[Approval] = []
         with self.database.transaction(fsync=durable):
@@ -629,7 +638,7 @@ class LocalApprovals:
             self._notify(approval)
 
     def _keep(self, approval: Approval) -> Approval:
-        """Save `approval` with an audit record, and wake its task if it is no longer pending."""
+        """Save an approval request and audit the change. Unless it is pending, wake its task."""
         self.table.save(approval, asker=self._asker(approval.subject))
         self.audit.record(_record(approval))
         if approval.state is not ApprovalState.PENDING:

@@ -22,7 +22,7 @@ _BASE64: Final = re.compile(r"[A-Za-z0-9+/_\s-]{11,}(?:==?\s*)?")  # 8 bytes or 
 
 
 class VoteInfo(TypedDict):
-    """The vote of one operator."""
+    """One operator's vote on an approval request. `operator` is the voter's DID."""
 
     operator: str
     name: str
@@ -32,13 +32,18 @@ class VoteInfo(TypedDict):
 
 
 class ObjectionInfo(TypedDict):
-    """Why a task's label requires approval for a call.
+    """Why a call needs approval because of the untrusted or private data that its task has read.
 
-    `outside` lists the untrusted sources that the task read, and `is_steered` is true if they alone
-    require approval. `private` lists the private sources whose data could be sent to `place`.
-    `values` holds the first tool arguments that may be destinations. `is_reading` is true for a GET
-    or a read-only tool. `stores` lists the agent's stores that pass their label to every task that
-    reads them. `has_link` is true if a text argument contains a link that the user did not type.
+    Attributes:
+        outside: The untrusted sources that the task has read.
+        private: The private sources whose data the call could leak.
+        is_steered: Whether the untrusted sources alone make approval necessary.
+        place: The call's destination.
+        values: The first few tool arguments that may be destinations.
+        is_reading: Whether the call is an HTTP GET or uses a read-only tool.
+        has_link: Whether a text argument contains a link that the user did not type.
+        stores: The agent's data stores, such as its journal, in which earlier tasks left some of
+            this data.
     """
 
     outside: list[str]
@@ -52,22 +57,25 @@ class ObjectionInfo(TypedDict):
 
 
 class ApprovalInfo(TypedDict):
-    """An approval request. Answers are bound to `hash`, which covers `agent` through `payee`.
+    """An agent's request for a user to approve one of its calls.
 
-    `node` is the requesting node's DID, and `name` is its display name. `request` is the canonical
-    request, and `request_sha256` is its hash. If `is_cut` is true, the request is truncated and can
-    only be denied.
-
-    `names` maps the DIDs of the originator and target node to their local names. `client` is the
-    API client that sent the task, or empty. `chain` is the task's delegation chain, whose first
-    `claimed_hops` entries are a peer's unverified claims.
-
-    `answer` is this node's vote: null, ``approve`` or ``deny``. `answer_state` is empty, ``waits
-    for the link``, ``counted``, or the reason why the vote was rejected.
-
-    `why` is human-readable. Programs should use `objection`, which is null unless labels caused the
-    request, and `always`, the scope of any rule written with the answer. `is_public` is true if the
-    task is known not to have read private data.
+    Attributes:
+        node: The DID of the node that runs the agent.
+        name: That node's display name.
+        why: A human-readable explanation. Programs should use `objection` and `always` instead.
+        objection: The untrusted or private data that made approval necessary, or null.
+        always: What the "always allow" rule saved with the answer covers, or empty.
+        is_public: Whether the task is known not to have read private data.
+        hash: Identifies the call, and covers the fields from `agent` through `payee`. An answer
+            must include this hash, so that it cannot apply to a different call.
+        request: The call in canonical form. `request_sha256` is its hash.
+        is_cut: Whether `request` is truncated, in which case the call can only be denied.
+        names: The local names of the originating and target nodes, by DID.
+        client: The API client that sent the task, or empty.
+        chain: The senders that delegated the task, oldest first.
+        claimed_hops: How many leading entries of `chain` are a peer's unverified claims.
+        answer: This node's vote: ``approve``, ``deny`` or null.
+        answer_state: Empty, ``waits for the link``, ``counted``, or why the vote was rejected.
     """
 
     id: str
@@ -115,7 +123,7 @@ class ApprovalInfo(TypedDict):
 
 
 class ApprovalAnswered(TypedDict):
-    """The result of one answer: `ok`, or `why` it did not count."""
+    """The result of answering one approval request. If `ok` is false, `why` gives the reason."""
 
     id: str
     ok: bool
@@ -125,16 +133,21 @@ class ApprovalAnswered(TypedDict):
 
 @dataclass(frozen=True, slots=True)
 class AlwaysRule:
-    """A rule that lets an agent act without approval.
+    """An "always allow" rule, which lets an agent make a certain kind of call without approval.
 
-    It replaces the line `before` with `after`.
+    The fields from `lines` on are only set for rules in [agents.labels], which cover calls made
+    after a task has read untrusted or private data.
 
-    `scope` is the kind of call allowed, such as one tool. `asks_from` is the lowest risk tier at
-    which other calls still need approval, or ``never``.
-
-    A label rule adds `lines`, and its `kind` is ``destination``, ``folder`` or ``tool``. For
-    display, `title` says what it covers, `free` lists the unrestricted arguments, and `gives_up`
-    describes the risk.
+    Attributes:
+        before: The current line in the configuration file, or empty.
+        after: That line with the rule added.
+        asks_from: The lowest risk tier at which other calls still need approval, or ``never``.
+        scope: The kind of call that is allowed, such as calls to one tool.
+        lines: The entries to add to the `allow` list.
+        kind: How broad the rule is: ``destination``, ``folder`` or ``tool``.
+        title: What the rule covers, for display.
+        free: The arguments that may have any value.
+        gives_up: The risk of accepting the rule, for display.
     """
 
     file: str
@@ -259,11 +272,12 @@ async def watch(approvals: "ApprovalService", *, after: str = "") -> AsyncIterat
 def is_about(
     info: ApprovalInfo, task_ids: Collection[str], *, why: str, wait_reason: str | None = None
 ) -> bool:
-    """Return whether one of `task_ids` may be waiting for the approval request `info`.
+    """Return whether a task in `task_ids` may be waiting for the approval request `info`.
 
-    Only the remote node knows the ids of its subtasks. So while a task waits for a subtask, any
-    request made on this node's behalf through other agents matches. Pass the task's `wait_reason`;
-    its `why` text is only a fallback.
+    The request may belong to a subtask whose ID only a remote node knows. So while the task waits
+    for a subtask, every request from work that was delegated on this node's behalf matches.
+    `wait_reason` is the task's code for what it waits for. If that is None, the task's status text,
+    `why`, is used instead.
     """
     is_for_us = bool(info["chain"]) and info.get("names", {}).get(info["originator"]) == "self"
     if info["task_id"] in task_ids or not is_for_us:
@@ -276,7 +290,7 @@ def is_about(
 
 
 def is_always(info: ApprovalInfo) -> bool:
-    """Return whether a request was answered with `always`. If so, its `why` contains the scope."""
+    """Return whether an approval request was approved together with an "always allow" rule."""
     if info["state"] not in {"approved", "used"}:
         return False
     if "always" in info:

@@ -75,7 +75,7 @@ class QuestionQueue:
         return [task_id for (task_id,) in self._database.rows(sql, (limit,))]
 
     def askers(self) -> list[str]:
-        """Return the requesters with calls waiting for a slot, without scanning every row."""
+        """Return the names of the requesters that have calls waiting to request approval."""
         found: list[str] = []
         asker = ""
         sql = "SELECT min(asker) FROM approvals_queue WHERE asker > ?"

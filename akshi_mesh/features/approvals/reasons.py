@@ -33,10 +33,10 @@ _WHOLE: Final = {
 
 
 def why_of(approval: Approval) -> str:
-    """Return the explanation to display with an approval request, which may be empty.
+    """Return the explanation to display with an approval request, or "" if there is none.
 
-    This is why it was withdrawn, the scope of the "always allow" rule that answered it, or a
-    warning about untrusted or private data that the task has read.
+    Depending on the request's state, this is the reason for its withdrawal, the scope of the
+    "always allow" rule that answered it, or a warning about data that the task has read.
     """
     if approval.state is ApprovalState.WITHDRAWN:
         return approval.why

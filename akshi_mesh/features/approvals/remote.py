@@ -115,10 +115,12 @@ class AlwaysOffer(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class ApprovalNotice(Record):
-    """The current state of an approval request, as sent to an operator.
+    """The current state of an approval request, as sent to an operator's node.
 
-    `refusal` says why the recipient's last answer was rejected, or is empty. `offer` and `choices`
-    are the "always" rules that the recipient may accept; see `AlwaysOffer`.
+    Attributes:
+        refusal: Why the recipient's last vote was rejected, or empty.
+        offer: The default "always allow" rule that the recipient may accept, or empty.
+        choices: The "always allow" options to choose from, each a newline-separated set of rules.
     """
 
     BYTES_MAX: ClassVar = NOTICE_BYTES_MAX
@@ -152,9 +154,13 @@ class Seal(Protocol):
 class RemoteApproval:
     """The last known state of another node's approval request.
 
-    `approves` is this node's vote, or None. `waits` is True until the other node confirms the vote,
-    and `refusal` is its reason for rejecting it. `offer` and `choices` are not stored, because they
-    are resent on every new link.
+    Attributes:
+        refusal: Why the other node rejected this node's vote, or empty.
+        approves: This node's vote, or None if it has not voted.
+        waits: Whether the vote has yet to be confirmed by the other node.
+        offer: The default "always allow" rule that the other node offers, or empty.
+        choices: The "always allow" options to choose from. Like `offer`, they are kept only in
+            memory, because the other node resends them on every new connection.
     """
 
     peer: bytes
@@ -376,7 +382,10 @@ class RemoteApprovals:
         return found
 
     def _has_room(self, peer: bytes) -> bool:
-        """Return whether `peer` may store another approval request, evicting closed ones to fit."""
+        """Return whether there is space to store another approval request from `peer`.
+
+        If the peer is at its limit, its closed and expired requests are deleted first.
+        """
         if self._is_free(peer):
             return True
         with self.database.transaction():
@@ -442,7 +451,7 @@ class RemoteApprovals:
 
 
 def _is_too_far_ahead(approval: Approval, now_ms: int) -> bool:
-    """Return whether the request's timestamps show that its node's clock was ahead."""
+    """Return whether an approval request is dated so far ahead that a clock must be wrong."""
     return min(approval.expires_ms, approval.asked_ms + DAY_MS) > now_ms + AHEAD_MS_MAX
 
 
@@ -466,19 +475,19 @@ class OperatorNotifier:
     """Sends this node's approval requests to remote operators, and receives their votes.
 
     Every connected operator gets each new or changed request, and an operator who connects later
-    gets the open ones. If a link is full, sending resumes once it has capacity.
+    gets the open ones. If a connection's send queue is full, sending resumes once it drains.
 
-    A vote only counts if the operator signed it, it names this node, the request and its subject,
-    and it arrives in time. All operators then get the new state.
+    A vote only counts if the operator signed it, it names this node, the request and the hash of
+    the action, and it arrives in time. All operators then get the new state.
 
     Attributes:
         operators: Returns the public keys of the current operators.
         lacks_long_tasks: Whether a peer's release rejects requests that last over a day.
             Such requests are not sent to it.
         reads_reasons: Whether a peer understands structured reasons. Otherwise it gets text.
-        offer, take_always: `offer` returns the "always allow" rules that a remote operator may
-            choose from, or None if they are not ready yet. `take_always` queues the operator's
-            choice.
+        offer: Returns the "always allow" rules that a remote operator may choose from, or None if
+            they are not ready yet.
+        take_always: Queues an operator's choice of such a rule.
         hold: Delays the notification for a request that a user can see in a chat.
     """
 
@@ -593,11 +602,11 @@ class OperatorNotifier:
         return None
 
     def _refuse_former(self, peer: bytes, row: Approval, answer: ApprovalAnswer) -> None:
-        """Tell `peer`, which may no longer approve requests, that its vote was rejected.
+        """Tell a former operator, `peer`, that its vote on an approval request was rejected.
 
-        Otherwise it would keep resending the vote, which would count if it were reinstated. The
-        reply contains the request without its votes, and is only sent if the peer proves that it
-        has seen the request by knowing its hash.
+        Otherwise the peer would keep resending the vote, which would count if the peer became an
+        operator again. The reply contains the request without its votes, so it is only sent if the
+        peer has proved, by quoting the hash, that it already saw the request.
         """
         has_seen = answer.subject == row.subject.hash and self._can_take(peer, row)
         if has_seen and row.state is ApprovalState.PENDING:

@@ -92,7 +92,10 @@ def choices_of(info: ApprovalInfo, *, has_network: bool = True) -> list[Lines]:
 
 
 def explained(rule: AlwaysRule, lines: Sequence[str], info: ApprovalInfo) -> AlwaysRule:
-    """Return a copy of `rule` that adds the allow rules `lines`, with a description for users."""
+    """Return a copy of an "always allow" `rule` with its user-facing description filled in.
+
+    `lines` are the entries that the rule adds to [agents.labels] for the approval request `info`.
+    """
     texts = [name for name in _arguments(info) if name in destinations.TEXT_ARGUMENTS]
     meaning = meaning_of(lines, texts)
     return replace(rule, section=f"agents.{LABELS}", lines=tuple(lines), **meaning._asdict())
@@ -164,9 +167,10 @@ class RuleFile:
             return [explained(_with_lines(edit, agent, lines), lines, info) for lines in choices]
 
     def default(self, info: ApprovalInfo) -> AlwaysRule:
-        """Return the "always allow" rule for an approval request if the user does not pick one.
+        """Return the default "always allow" rule for an approval request.
 
-        The broader options, `folder` and `tool`, are never the default.
+        The broader options, which cover a whole folder or any call to a tool, are never the
+        default.
 
         Raises:
             Denied: No such rule can be created.
@@ -197,7 +201,10 @@ class RuleFile:
 
 
 def _has_network(edit: ConfigEdit, info: ApprovalInfo) -> bool:
-    """Return False only if the request is for an MCP server without network access."""
+    """Return whether the call in an approval request may be able to reach the network.
+
+    This is assumed unless the call goes to an MCP server configured without network access.
+    """
     name = info["target"].partition("/")[0]
     return not any(
         spec.name == info["agent"] and server.name == name and not (server.network or server.url)

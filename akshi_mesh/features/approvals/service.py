@@ -680,10 +680,10 @@ def _is_tool_line(line: str) -> bool:
 
 
 def for_notifications(asked: ApprovalInfo) -> Waiting:
-    """Describe a request for a notification.
+    """Describe an approval request for use in a notification.
 
-    Notifications leave the node before any approval, so for a task that may hold private data, the
-    summary omits all text that the agent chose.
+    A notification leaves the node before anything is approved. So if the task may have read private
+    data, the summary omits all text that the agent chose.
     """
     words = in_short(asked)
     is_private = not asked.get("is_public") and asked["capability"] != DEPLOYMENT

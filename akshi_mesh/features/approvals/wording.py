@@ -301,9 +301,10 @@ def _fetch(info: ApprovalInfo, parts: Parts) -> str:
 
 
 def _use_tool(info: ApprovalInfo, parts: Parts) -> str:
-    """Describe a tool call that awaits approval.
+    """Return a phrase for a tool call that awaits approval, such as "use the tool X of SERVER".
 
-    If data-flow labels caused the approval request, name the action and its destination.
+    If untrusted or private data caused the request and the tool's name starts with a known verb,
+    the phrase names the action and its recipients instead.
     """
     server = parts["server"]
     tool = parts["tool"]

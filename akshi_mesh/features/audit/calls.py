@@ -64,10 +64,12 @@ class CallsMessage(Record):
 
 @dataclass(eq=False, repr=False)
 class CallsExchange:
-    """Requests a task's call records from peers, and serves their requests.
+    """Asks peers which host calls their agents made for a task, and answers such requests.
+
+    Only the owner's own devices get a nonempty answer, and only for tasks that they sent.
 
     Attributes:
-        read: reads the local records; see `AuditService.of_tasks`.
+        read: returns this node's audit records for the given tasks.
         send: queues a message body for a peer, and returns False if it cannot.
         answers: returns whether a peer supports this message type.
     """

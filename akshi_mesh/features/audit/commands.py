@@ -313,7 +313,10 @@ def _reader(session: Session) -> Iterator["AuditReader"]:
 
 
 def _checkpoint(session: Session) -> bytes:
-    """Return a new checkpoint from the running node, or the latest stored one if it is stopped."""
+    """Return a signed checkpoint of the audit log.
+
+    A running node signs a new checkpoint. If the node is stopped, the latest stored one is used.
+    """
     from akshi_mesh.client import NoNode
     from akshi_mesh.features.audit.reader import checkpoint_of
 

@@ -128,7 +128,10 @@ def export_directory(reader: AuditReader, note: bytes, directory: Path) -> int:
 
 
 def note_exported(note: bytes, path: Path) -> None:
-    """Save the checkpoint of a full export, so that `SizeLimit` knows what it may remove."""
+    """Save the checkpoint `note` at `path`, to record how much of the audit log was exported.
+
+    The log's size limit only removes records that this checkpoint covers.
+    """
     with suppress(OSError):  # the home may be read-only; then nothing is removed
         path.parent.mkdir(mode=0o700, exist_ok=True)
         replace_file(path, note, mode=0o666)
@@ -183,10 +186,12 @@ def _base64(data: bytes) -> str:
 
 
 def selection(reader: AuditReader, note: bytes, seqs: Iterable[int]) -> list[File]:
-    """Return a bundle of only these records, with their inclusion proofs for the checkpoint `note`.
+    """Return the files of an audit bundle that holds only the records numbered `seqs`.
+
+    Each record comes with its inclusion proof for the signed checkpoint `note`.
 
     Raises:
-        UsageError: `note` does not cover one of them.
+        UsageError: the checkpoint does not cover one of the records.
     """
     size = checkpoint_of(note).size
     records = [proof(reader, seq, size) for seq in seqs]
@@ -194,10 +199,12 @@ def selection(reader: AuditReader, note: bytes, seqs: Iterable[int]) -> list[Fil
 
 
 def task_files(reader: AuditReader, note: bytes, task: str, *, network: str) -> list[File]:
-    """Return the files of a bundle about one task; `task` is its id or a unique prefix.
+    """Return the files of an audit bundle with one task's records, proofs and signed receipts.
+
+    `task` is the task's ID or a unique prefix of it. `note` is a signed checkpoint of the log.
 
     Raises:
-        UsageError: `task` is not an id, or `note` covers no record about the task.
+        UsageError: `task` is not a valid ID, or the checkpoint covers no record of that task.
     """
     try:
         # A full ID finds the records even after the task itself was deleted.

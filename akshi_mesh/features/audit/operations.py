@@ -17,9 +17,12 @@ TASKS_MAX = 64  # per request
 class AuditLine(TypedDict):
     """An audit record, representing `count` identical events from `at_ms` to `until_ms`.
 
-    docs/spec/audit.md lists the events and their `facts`. `number` is the host call number, or -1.
-    `code` is the error code that the agent received, the kind of change, or empty. `member` names
-    the fleet member that the record is about, or that sent the task.
+    docs/spec/audit.md lists the events and their `facts`.
+
+    Attributes:
+        number: the host call's position within its task, or -1 if the event is not a call.
+        code: the error code of a failed call, the kind of change (such as `started`), or empty.
+        member: the name of the fleet member that the record is about, or that sent the task.
     """
 
     seq: int
@@ -40,7 +43,10 @@ class AuditLine(TypedDict):
 
 
 class AuditExtent(TypedDict):
-    """The sequence numbers of the oldest and newest records. `last` < `first` if there are none."""
+    """The sequence numbers of the oldest and newest records in the audit log.
+
+    If the log has no records, `last` is less than `first`.
+    """
 
     first: int
     last: int
@@ -56,7 +62,10 @@ class AuditCheck(TypedDict):
 
 
 class SignedCheckpoint(TypedDict):
-    """A C2SP signed note covering the first `size` audit records, all of which are on disk."""
+    """A signed Merkle root of the first `size` audit records, all of which are on disk.
+
+    `note` is the checkpoint's text, in the C2SP signed note format.
+    """
 
     size: int
     note: str
@@ -72,7 +81,15 @@ class ListedFinding(TypedDict):
 
 
 class ReconcileReport(TypedDict):
-    """A comparison of the receipts of two nodes. `first` is the earliest task in dispute."""
+    """The result of comparing this node's signed task receipts with a peer's.
+
+    Attributes:
+        agreed: the number of tasks on which both nodes agree.
+        one_sided: the number of tasks for which one node lacks the record or a signature.
+        contradictory: the number of tasks whose records conflict.
+        first: the first entry of `findings`, or None.
+        findings: up to 50 disputed tasks: contradictory ones first, and then by age.
+    """
 
     peer: str
     agreed: int

@@ -129,10 +129,10 @@ class AuditCheckpoint:
 
     @classmethod
     def open(cls, data: bytes, public_key: bytes) -> Self:
-        """Verify and parse a checkpoint of the node with this key.
+        """Parse a signed audit log checkpoint, and verify it against the node's `public_key`.
 
         Raises:
-            CommandFailed: the signature is wrong, or the checkpoint is of another log.
+            CommandFailed: the signature is invalid, or the checkpoint belongs to another log.
         """
         name = origin_of(public_key)
         checkpoint = cls.parse(open_note(data, name=name, public_key=public_key))
@@ -142,7 +142,7 @@ class AuditCheckpoint:
 
 
 def checkpoint_of(data: bytes) -> AuditCheckpoint:
-    """Parse a checkpoint without checking its signature, for callers that know no key.
+    """Parse a signed audit log checkpoint without verifying its signature.
 
     Raises:
         CommandFailed: `data` is not a checkpoint.
@@ -274,7 +274,7 @@ def _lower(text: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class AuditReader:
-    """Reads the audit log from a database. Implements `Hashes` for `tree_root`."""
+    """Reads and verifies the audit log's records, Merkle tree hashes and signed checkpoints."""
 
     database: Database
 
@@ -426,10 +426,10 @@ class AuditReader:
 
 
 def _pruned_by(data: bytes) -> tuple[int, int]:
-    """Parse an audit record that reports a pruning, or return (0, 0) for any other record.
+    """Return how far the audit log was pruned, according to the encoded audit record `data`.
 
-    The result is the last sequence number whose content was deleted, and the last whose leaf hash
-    was deleted as well.
+    The result is two sequence numbers: the last record whose content was deleted, and the last
+    whose leaf hash was deleted as well. Both are 0 if `data` does not report a pruning.
     """
     if b"pruned" not in data:  # decoding takes 40 µs, and few records are about pruning
         return 0, 0

@@ -73,9 +73,13 @@ _OLDEST = "number IN (SELECT number FROM audit_receipts ORDER BY number LIMIT ?)
 class HeldReceipts(NamedTuple):
     """The signed result of a task between two nodes, and the signed receipt acknowledging it.
 
-    `asked` means that this node sent the task. `request` and `answer` are SHA-256 hashes of the
-    task and result bodies. Messages and their IDs are empty until they arrive. `other` is a signed
-    message that contradicts `result`.
+    `result`, `receipt` and their IDs are empty until those messages exist.
+
+    Attributes:
+        asked: True if this node sent the task, and False if the peer did.
+        request: the SHA-256 of the task's body.
+        answer: the SHA-256 of the result's body.
+        other: a message signed by the peer that contradicts this record, or empty.
     """
 
     peer: bytes
@@ -183,7 +187,10 @@ class ReceiptStore(TaskObserver):
     # --- upkeep ---------------------------------------------------------------------------------
 
     def turn(self) -> bool:
-        """Audit a batch of task results with overdue receipts. Return True if more may remain."""
+        """Write an audit record for each task result whose signed receipt is overdue.
+
+        One call handles one batch. Return True if more may remain.
+        """
         before_ms = self.wall_ms() - COUNTERSIGN_MS
         with self.database.transaction():
             rows = self.database.rows(
@@ -210,7 +217,7 @@ class ReceiptStore(TaskObserver):
             self._delete(f"at_ms < ? OR {_OLDEST}", before_ms, surplus)
 
     def prune_oldest(self, before_ms: int, count: int) -> None:
-        """Delete agreed receipts older than `before_ms`, among the `count` oldest of them."""
+        """Delete up to `count` of the oldest undisputed receipts, if they predate `before_ms`."""
         agreed = f"SELECT number FROM audit_receipts WHERE standing = '{AGREED}'"  # noqa: S608
         self._delete(
             f"number IN ({agreed} ORDER BY number LIMIT ?) AND at_ms < ?", count, before_ms
@@ -260,11 +267,11 @@ class ReceiptStore(TaskObserver):
         *,
         asked: bool,
     ) -> None:
-        """Store a signed receipt for a batch of task results, and audit that both nodes agree.
+        """Store a signed receipt for a batch of task results, and log the agreement for each task.
 
         `results` contains (task ID, result ID) pairs. `asked` means that this node sent the tasks;
-        in that case, any for which the peer contradicted itself are skipped. The whole batch takes
-        one SQL statement here and one in the audit log.
+        in that case, tasks on which the peer contradicted itself are skipped. The whole batch takes
+        one SQL statement for the receipts and one for the audit log.
         """
         pairs = json.dumps([(task_id.hex(), result_id.hex()) for task_id, result_id in results])
         rows = self.database.rows(
@@ -361,7 +368,10 @@ def _record(
 
 
 def one(database: Database, peer: bytes, task_id: bytes, *, asked: bool) -> HeldReceipts | None:
-    """Return the receipts for a task sent to (`asked`) or received from `peer`, or None."""
+    """Return the stored result and receipt of a task exchanged with `peer`, or None.
+
+    `asked` is True for a task that this node sent, and False for one that it received.
+    """
     row = database.row(
         f"SELECT {_COLUMNS} FROM audit_receipts WHERE peer = ? AND task_id = ? AND asked = ?",  # noqa: S608
         (peer, task_id, asked),

@@ -49,7 +49,11 @@ ASKERS_MAX: Final = 1_024
 
 @dataclass(frozen=True, slots=True)
 class ReceiptQuestion:
-    """A request for a peer's receipt rows after task ID `after`, or for one task's receipt."""
+    """A request sent to a peer to compare the two nodes' task receipts.
+
+    It asks for the page of the peer's task records that follows the task ID `after`. If
+    `receipt_of` is set, it asks for that task's signed receipt instead.
+    """
 
     after: bytes = b""
     receipt_of: bytes = b""
@@ -75,7 +79,10 @@ class ReceiptQuestion:
 
 @dataclass(frozen=True, slots=True)
 class ReceiptRow:
-    """A peer's record of one task, sent to compare receipts. `asked` means it sent the task."""
+    """A node's summary of one task, sent to a peer so that the two can compare their receipts.
+
+    `asked` is True if the node that wrote the summary is the one that sent the task.
+    """
 
     task_id: bytes
     asked: bool
@@ -396,7 +403,10 @@ class Reconciler:
     async def _shown(
         self, peer: bytes, ours: receipts.HeldReceipts, theirs: ReceiptRow | None
     ) -> tuple[str, bytes]:
-        """Fetch and verify a receipt that the peer claims. Return (problem or "", raw response)."""
+        """Ask `peer` for a task receipt that it claims this node signed, and verify that receipt.
+
+        Return an error message ("" if the receipt is valid) and the peer's signed response.
+        """
         page, raw = await self._ask(peer, ReceiptQuestion(receipt_of=ours.task_id))
         problem = "the peer claims a receipt that this node did not sign"
         if not page.receipt or theirs is None:

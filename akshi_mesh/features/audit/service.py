@@ -142,7 +142,7 @@ class StoredAudit:
 
 @dataclass(eq=False, repr=False)
 class AuditService(AuditLog, StoredAudit):
-    """The audit log that all services write to, plus the owner's operations on it."""
+    """A running node's audit log, with methods to append, query, sign and verify records."""
 
     _: KW_ONLY
     signer: "CheckpointSigner"
@@ -208,7 +208,11 @@ class AuditService(AuditLog, StoredAudit):
         return await trio.to_thread.run_sync(read)
 
     def note_past(self, event: AuditEvent, **record: Any) -> None:
-        """Append a record of a past event. If that fails, log an error instead of raising one."""
+        """Append an audit record for an event that has already happened.
+
+        The event cannot be undone, so if the write fails, a warning is logged and nothing is
+        raised.
+        """
         try:
             self.note(event, **record)
         except AuditUnavailable as unavailable:
@@ -283,9 +287,10 @@ def _changed(why: str) -> LogChanged:
 
 @dataclass(eq=False, repr=False)
 class Retention:
-    """Deletes the contents of old records, while their existence stays provable.
+    """Deletes the contents of audit records that are older than the retention period.
 
-    The salt and the record are overwritten, and the leaf hash stays. The log records each pruning.
+    Their Merkle leaf hashes are kept, so the log can still be verified. Each deletion is itself
+    recorded in the log.
     """
 
     database: Database
@@ -410,7 +415,10 @@ class AuditMaintenance:
         return False
 
     def _sign_off(self) -> None:
-        """Write and sign the last record of this run. Log errors instead of raising them."""
+        """Record the node's shutdown in the audit log, and sign the log.
+
+        Failures are only logged.
+        """
         try:
             self.audit.note(AuditEvent.NODE, subject=self.did, code="stopped")
             self.checkpoint_signer.checkpoint()

@@ -104,9 +104,9 @@ class BlobExchange:
         await self._background.run(task_status=task_status)
 
     def holds_back(self, peer: bytes, opened: Envelope) -> bool:
-        """Defer a peer's task message if the blobs that it refers to must be fetched first.
+        """Defer a peer's task message, `opened`, if its blobs must be fetched first.
 
-        Return True if the caller must not deliver the message, `opened`, yet.
+        Return True if the message was held back, in which case the caller must not deliver it.
         """
         if opened.kind is Kind.CANCEL and peer in self._fetches:
             self._fetches[peer].waiting.pop(opened.in_reply_to or b"", None)

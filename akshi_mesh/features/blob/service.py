@@ -35,7 +35,8 @@ UPLOADS_MAX: Final = 128  # unfinished uploads per account; each buffers a chunk
 class BlobService:
     """Lets agents and API callers store and read blobs, the large attachments of tasks.
 
-    `sponsor_of` returns the key whose quota a node's blobs count against.
+    `sponsor_of` maps a peer's public key to the key of the quota owner that is charged for the
+    peer's blobs.
     """
 
     def __init__(
@@ -176,7 +177,7 @@ def _missing(cid: str) -> str:
 
 
 def build(node: NodeContext) -> BlobService:
-    """Construct the service, and the exchange with peers."""
+    """Create the blob service for a running node, and set up blob transfers with its peers."""
 
     async def deliver(peer: bytes, envelope: bytes) -> None:
         if peer in node.router.is_linked:

@@ -67,7 +67,14 @@ _NEEDS: Final = """
 
 @dataclass(eq=False, repr=False)
 class Upload:
-    """A blob being written. `agent` is the writing agent and `cid` the expected CID, if any."""
+    """The state of a blob that is being written.
+
+    Attributes:
+        holder: the ID of the task or uploader that will have access to the blob.
+        account: the name of the storage quota that the blob counts against.
+        agent: the local agent that is writing the blob, or empty.
+        cid: the content ID that the data must hash to, or empty if it is not known in advance.
+    """
 
     holder: bytes
     account: str
@@ -166,7 +173,10 @@ class BlobStore:
         return BlobRef(cid, end) if cid else None
 
     def find(self, holder: bytes, cid: str) -> int | None:
-        """Return the row number of blob `cid`, or None if `holder` has no reference to it."""
+        """Return the row number of the blob with content ID `cid`.
+
+        Return None unless `holder`, the ID of a task or uploader, has a reference to that blob.
+        """
         sql = "SELECT blob FROM blob_holders WHERE holder = ? AND cid = ?"
         number: int | None = self._db.value(sql, (holder, cid))
         return number
@@ -189,7 +199,7 @@ class BlobStore:
         return bool(self._db.value(sql, (HOLDERS_MAX, number)))
 
     def hold(self, holder: bytes, cid: str, number: int) -> None:
-        """Give `holder` a reference to the blob in row `number`, so it can read and share it."""
+        """Let `holder`, the ID of a task or uploader, read and share the blob in row `number`."""
         with self._db.joined():
             self._db.execute("REPLACE INTO blob_holders VALUES (?, ?, ?)", (holder, cid, number))
 
@@ -215,7 +225,7 @@ class BlobStore:
                 await self._remove(number)
 
     def is_fresh(self, number: int) -> bool:
-        """Return whether the blob is pinned, so that it is retained without a task reference."""
+        """Return whether a blob is temporarily protected from deletion, as during its upload."""
         return number in self._fresh and self._fresh[number] > trio.current_time()
 
     def keep(self, number: int) -> None:
@@ -227,7 +237,10 @@ class BlobStore:
         self._fresh.pop(number, None)
 
     async def sweep(self) -> None:
-        """Delete unpinned blobs that no task refers to, and finished tasks' temporary blobs."""
+        """Delete the blobs that no task refers to, and the temporary blobs of finished tasks.
+
+        Blobs that are pinned, such as uploads in progress, are kept.
+        """
         for number, account in self._db.rows("SELECT number, account FROM blobs"):
             await trio.lowlevel.checkpoint()
             if self.is_fresh(number):
@@ -237,7 +250,11 @@ class BlobStore:
                 await self._remove(number)
 
     async def _make_room(self, account: str, size: int) -> None:
-        """Evict unneeded blobs until `size` bytes fit: temporary, unreferenced, then oldest."""
+        """Evict unneeded blobs until `size` more bytes fit in the account's and the node's quota.
+
+        Temporary blobs are evicted first, then unreferenced ones, then the oldest. Raises
+        PortRefused if not enough space can be freed.
+        """
         is_temporary = account.startswith(TEMPORARY)
         account_bytes_max = TEMPORARY_BYTES_MAX if is_temporary else ACCOUNT_BYTES_MAX
         while True:

@@ -17,7 +17,10 @@ from akshi_mesh.features.task.operations import TaskInfo
 
 @dataclass(frozen=True, slots=True)
 class ShownRequest:
-    """An approval request as shown to the user, whose decision applies only to that content."""
+    """An approval request that a chat shows to the user, with methods to answer it.
+
+    Each answer includes the request's hash, so it applies only to what the user saw.
+    """
 
     session: Session
     info: ApprovalInfo
@@ -69,7 +72,10 @@ class ShownRequest:
 
 
 class Attendance:
-    """Tells the node which tasks the user is watching, to suppress duplicate notifications."""
+    """Tells the node which tasks the user is watching in a chat.
+
+    The node then delays notifications about those tasks' approval requests.
+    """
 
     def __init__(self, session: Session) -> None:
         self._session = session

@@ -113,7 +113,7 @@ class TerminalChat:
             raise Unreachable(f"task {task_id} is waiting for your reply", hint=hint)
 
     def _handling_errors(self, act: Callable[[], None]) -> None:
-        """Call `act`, handling errors and Ctrl-C so that the chat can continue."""
+        """Call `act`, printing any error instead of ending the chat. Ctrl-C cancels the task."""
         try:
             act()
         except KeyboardInterrupt:
@@ -165,7 +165,10 @@ class TerminalChat:
     # --- messages ---------------------------------------------------------------------------------
 
     def _send(self, text: str) -> None:
-        """Send `text` and the attached files as a new task, or to answer the agent's question."""
+        """Send `text` and the attached files to the agent, and show its response.
+
+        If the agent has asked a question, this is the reply. Otherwise it starts a new task.
+        """
         session = self._session
         turn = self._turn
         parts = [session.node().upload(text)]

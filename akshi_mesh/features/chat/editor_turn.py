@@ -22,10 +22,12 @@ PATCH_BYTES_MAX: Final = 100_000  # the most that is shown in the editor
 
 
 class EditorTurn:
-    """A task that an editor sent or reattached to. It can span several editor prompts.
+    """Streams one task's output and approval requests to a code editor.
+
+    If the agent asks a question, the task continues with the user's next prompt.
 
     Attributes:
-        question: the open question that the next prompt replies to.
+        question: the agent's unanswered question, or None.
     """
 
     def __init__(self, session: Session, view: EditorView, task_id: str) -> None:
@@ -98,7 +100,10 @@ class EditorTurn:
         return task["question"] == question
 
     def _took_permission(self, question: TaskQuestion, cancelled: threading.Event) -> bool:
-        """If `question` is a permission request, show buttons. Return whether it was handled."""
+        """If an agent's `question` asks for permission, let the user answer with editor buttons.
+
+        Return False if the question still needs a typed reply.
+        """
         match question["message"]["parts"]:
             case [{"metadata": {"permission": {"title": str(asked)}}}]:
                 pass

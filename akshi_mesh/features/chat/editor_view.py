@@ -22,7 +22,10 @@ class EditorView:
         self._step = ""  # the id of the step that is shown as running
 
     def write(self, text: str) -> None:
-        """Append to the agent's message. The end of `text` may be buffered until `pause`."""
+        """Append `text` to the agent's message in the editor.
+
+        The end of the text may be held back until the next call to `write` or `pause`.
+        """
         if text:
             self._end_step()
             self._chunk("agent_message_chunk", self._guard.write(text))

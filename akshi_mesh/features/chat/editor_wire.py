@@ -63,7 +63,7 @@ class EditorWire:
         return None
 
     def send(self, **message: object) -> None:
-        """Send a message. A broken pipe is ignored, because `calls` detects the disconnect."""
+        """Send a JSON-RPC message to the editor. It is dropped if the editor has disconnected."""
         line = json.dumps({"jsonrpc": "2.0", **message}).encode() + b"\n"
         with self._lock, suppress(BrokenPipeError):
             self._writing.write(line)
@@ -73,7 +73,11 @@ class EditorWire:
         self.send(id=id, error={"code": code, "message": why})
 
     def ask(self, method: str, params: Json, *, is_wanted: Callable[[], bool]) -> object:
-        """Send a request and return its result, or None on error or once `is_wanted` is false."""
+        """Send a JSON-RPC request to the editor, and wait for its result.
+
+        Return None if the editor responds with an error. If `is_wanted()` becomes false during the
+        wait, cancel the request and return None.
+        """
         number = next(self._numbers)
         answer = self._asked[number] = Future()
         self.send(id=number, method=method, params=params)

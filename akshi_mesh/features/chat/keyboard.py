@@ -77,7 +77,10 @@ class Keyboard:
 
 
 def _enter_sends() -> KeyBindings:
-    """Return the chat's key bindings. They do not affect newlines in pasted text."""
+    """Return key bindings with which Enter sends a message and Alt-Enter inserts a newline.
+
+    Newlines in pasted text do not send the message.
+    """
     keys = KeyBindings()
 
     @keys.add("enter", filter=~is_searching)

@@ -27,9 +27,10 @@ ANSWERED_S: Final = 3.0
 
 
 class ChatTurn:
-    """The last known state of a task, and how much of its output has been shown.
+    """Follows one task in a terminal chat, showing its output and its approval requests.
 
-    Output is only streamed to a terminal, because the final result may differ from it.
+    Partial output is streamed only if stdout is a terminal, because the final result may differ
+    from what was streamed.
     """
 
     def __init__(self, session: Session, keyboard: "Keyboard | None", task: TaskInfo) -> None:
@@ -48,7 +49,7 @@ class ChatTurn:
         self._steps = StepPrinter(session, self._clear_line)
 
     def follow(self) -> None:
-        """Wait indefinitely, then print the task's result or question, if any.
+        """Show a task's progress until it ends or asks a question, then print what it sent.
 
         Raises:
             EOFError: the user pressed Ctrl-D at an approval prompt.
@@ -191,7 +192,10 @@ class ChatTurn:
         output.note(f"{info['id']} is no longer pending")
 
     def _answer(self, request: ShownRequest, typed: str, keyboard: "Keyboard") -> bool:
-        """Apply the user's input to the request. Return False if the request is still pending."""
+        """Answer an approval request with the user's input: "yes", "always" or "no [REASON]".
+
+        Return False if no answer was accepted, so that the user must be asked again.
+        """
         word, _, note = typed.partition(" ")
         word = word.lower().rstrip(",:")
         if typed.lower() in {"a", "always"}:

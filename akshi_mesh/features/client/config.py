@@ -29,11 +29,15 @@ def _is_agent(text: str) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class ClientsConfig(ListenerConfig):
-    """[clients]: the listener for API clients. It only opens once there is a client.
+    """The [clients] section of runtime.toml, which configures the HTTP server for API clients.
 
-    `port = 0` picks any free port. `url` is the node's external URL, if clients use a proxy or host
-    name. `push` lists the non-public addresses that may receive push notifications. `card` is the
-    agent whose card is served at the well-known path.
+    The server only starts once a client has been added.
+
+    Attributes:
+        port: the port to listen on; 0 picks any free port.
+        url: the node's external URL, if clients use a proxy or host name.
+        push: the non-public addresses that may receive push notifications.
+        card: the agent whose A2A agent card is served at the well-known path.
     """
 
     port: Annotated[int, Between(0, 65_535)] = PORT_DEFAULT

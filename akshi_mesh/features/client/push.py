@@ -98,7 +98,10 @@ class PushStore:
             )
 
     def retire(self, client: str, push: Push) -> None:
-        """Stop sending to a webhook, but keep listing it in `of_task`."""
+        """Mark a webhook as finished, and discard its `Authorization` credentials.
+
+        It gets no more notifications, but is still listed among its task's webhooks.
+        """
         with self._database.transaction():
             if self._delete(client, push.task_id, push.id):
                 row = self._row(client, replace(push, credentials=""))

@@ -197,7 +197,10 @@ class ClientService:
                             self._ended.add(client.token_hash)
 
     def _restart_lifetime(self, client: _Client, now_ms: int) -> None:
-        """Restart the lifetime of a token that was issued while the clock was ahead."""
+        """Fix the dates of a token that was issued while the system clock was set too far ahead.
+
+        The token keeps its original validity period, counted from `now_ms`.
+        """
         until_ms = client.until_ms and client.until_ms - (client.made_ms - now_ms)
         with self._database.transaction():
             self._database.execute(
@@ -208,7 +211,10 @@ class ClientService:
         self._reindex()
 
     def release_removed(self, senders: Iterable[str]) -> None:
-        """Cancel tasks from any API clients in `senders` removed while the node was down."""
+        """Cancel the tasks of API clients that were removed while the node was stopped.
+
+        `senders` holds the names of the clients that have sent tasks.
+        """
         for name in set(senders) - self._clients.keys():
             with contained("client.not_ended", client=name):
                 self._cancel_tasks(name)
@@ -254,7 +260,7 @@ class ClientService:
         return (caller for client, caller in self._callers.values() if not client.has_ended(now_ms))
 
     def named(self, client: str) -> Caller | None:
-        """Return the client with this name, or None."""
+        """Return the API client with this name, or None if it has no valid token."""
         return next((caller for caller in self._valid() if caller.name == client), None)
 
     def budget(self, agent: str) -> SpendPolicy | None:
@@ -300,7 +306,10 @@ class ClientService:
         images: bool = False,
         defaults: Defaults | None = None,
     ) -> NewClient:
-        """Add a client, or replace its permissions and token, which cancels its existing tasks.
+        """Add an API client, and return it with its new token.
+
+        If the client already exists, its token and permissions are replaced and its tasks are
+        cancelled.
 
         Raises:
             BadRequest: the name or a permission is malformed, or `until_ms` is in the past.
@@ -500,7 +509,7 @@ class ClientService:
 
 
 def build(node: NodeContext) -> ClientService:
-    """Construct the service of a running node."""
+    """Create the service that manages API clients, and register it with a running node."""
 
     async def serve(
         config: ClientsConfig,
@@ -546,7 +555,7 @@ def build(node: NodeContext) -> ClientService:
 
 
 def build_offline(node: StoppedNode) -> ClientService:
-    """Construct the service of a stopped node, which only lists and removes clients."""
+    """Create the API client service for a stopped node. It can only list and remove clients."""
     return ClientService(
         node.database,
         home_hooks().trusted_nodes(node),

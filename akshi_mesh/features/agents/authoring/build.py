@@ -92,7 +92,7 @@ LANGUAGES: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Project:
-    """An agent project directory and the settings from its `agent.toml`."""
+    """An agent's project directory, with the name and language from its `agent.toml`."""
 
     directory: Path
     name: str
@@ -269,10 +269,10 @@ def _compiles_for(target: str, rustc: str) -> bool:
 
 
 def run(command: Sequence[str], directory: Path, **more: str) -> None:
-    """Run a build step in `directory` with additional environment variables.
+    """Run a build command in `directory`. `more` holds additional environment variables.
 
     Raises:
-        BuildFailed: the step failed, or took more than ten minutes.
+        BuildFailed: the command failed, or took more than ten minutes.
     """
     name = Path(command[0]).name
     try:

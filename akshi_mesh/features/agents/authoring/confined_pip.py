@@ -17,9 +17,10 @@ _ALWAYS: Final = ("--disable-pip-version-check", "--no-input", "--no-cache-dir",
 
 
 def pip(verb: str, *arguments: str, into: Path | None = None, python: Path | None = None) -> str:
-    """Run pip with wheels only, allowing writes only under `into`, and return its output.
+    """Run a pip command with source builds disabled, and return its output.
 
-    Wheels are selected for the interpreter `python`, or by default for the agents' Python runtime.
+    pip can write only under `into` and in a temporary directory. Wheels are selected for the
+    interpreter `python`, or by default for the agents' Python runtime.
 
     Raises:
         UsageError: pip failed; the message is pip's error.

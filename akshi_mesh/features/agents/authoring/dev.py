@@ -170,7 +170,7 @@ class DevLoop:
                 refuse_inheritance(session, self._name, source)
 
     def run(self, *, once: bool) -> None:
-        """Run the agent now and after every change, until Ctrl-C."""
+        """Run the agent. Unless `once` is set, rerun it after every file change until Ctrl-C."""
         is_known = self._is_configured
         while True:
             began_s = time.perf_counter()

@@ -38,10 +38,7 @@ ALWAYS = "always allowed"
 
 @dataclass(frozen=True, slots=True)
 class Import:
-    """One import of a component. For an interface, `members` lists its functions.
-
-    Imports that the WASI adapter satisfies are omitted, but the adapter's own imports are listed.
-    """
+    """One import of a WebAssembly component. For an interface, `members` lists its functions."""
 
     name: str
     members: tuple[str, ...] = ()
@@ -83,7 +80,7 @@ class Component:
 
     @property
     def problems(self) -> tuple[str, ...]:
-        """Reasons why no node can run the component, judging by its import and export names."""
+        """Reasons why no node can run this component, as far as its imports and exports show."""
         if self.fault:
             return (self.fault,)
         return (
@@ -206,7 +203,7 @@ async def _refusal(path: Path, sha256: bytes, needs_jail: bool) -> str | None:
 
 @dataclass(frozen=True, slots=True)
 class Allowed:
-    """An imported function and what the agent's configuration permits for it."""
+    """A host function that an agent imports, and whether its configuration lets it be called."""
 
     function: str
     capability: str | None
@@ -218,7 +215,11 @@ class Allowed:
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """Any reasons why a node would reject a WebAssembly component, and what it would permit."""
+    """The result of checking whether a node would run a WebAssembly component.
+
+    `refusals` lists the reasons why it would not. If the component was checked against the settings
+    of an `agent`, `functions` shows which of its imports that agent may call.
+    """
 
     refusals: tuple[str, ...]
     is_quick: bool  # True if only the imports were checked, without compiling

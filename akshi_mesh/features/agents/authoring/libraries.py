@@ -93,9 +93,11 @@ class Library:
 
 
 def install_libraries(source: Path) -> None:
-    """Install the project's declared dependencies if `source` imports any, after confirmation.
+    """Install the dependencies that the Python agent at `source` declares.
 
-    There is no prompt without a terminal, since libraries only get the agent's own permissions.
+    Does nothing if the agent has no third-party imports. On a terminal, the user must confirm newly
+    resolved libraries. Otherwise there is no prompt, since libraries only get the agent's own
+    permissions.
 
     Raises:
         UsageError: a library cannot be found, or cannot run in an agent.
@@ -239,7 +241,9 @@ def _confirm_install(libraries: Sequence[Library]) -> None:
 
 
 def resolve(requirements: Requirements) -> list[Library]:
-    """Return the newest compatible versions that satisfy the lock file, sorted by name.
+    """Choose a wheel for each required library and its dependencies, sorted by name.
+
+    Versions pinned in the project's lock file are respected, and pure-Python wheels are preferred.
 
     Raises:
         UsageError: resolution failed, or a wheel's hash does not match.
@@ -285,7 +289,10 @@ def _check_against_lock(wanted: Requirements, found: Iterable[Library]) -> None:
 def _install(
     wanted: Requirements, *options: str, into: Path | None = None, python: Path | None = None
 ) -> list[Library]:
-    """Return the libraries that pip selects, sorted by name. Without `into`, this is a dry run."""
+    """Run `pip install` for `wanted`, and return the selected libraries, sorted by name.
+
+    `into` is the directory that pip may write to. If it is None, nothing is installed.
+    """
     if not wanted.wanted:
         return []
     limits = [
@@ -318,7 +325,9 @@ def _install(
 
 
 def _digest(download: Any, options: Sequence[str], python: Path | None) -> str:
-    """Return the SHA-256 of a wheel in pip's report, downloading it if the index gave none.
+    """Return the SHA-256 of the wheel that `download`, an entry in pip's report, describes.
+
+    If the package index did not provide that hash, the wheel is downloaded and hashed.
 
     Raises:
         UsageError: the download does not match the wheel that pip selected.

@@ -86,7 +86,10 @@ def _run_once(host: Any, source: Path, text: str) -> None:
 
 
 class NodeCalls:
-    """Forwards an agent's host calls to the proxy agent `name` on the node."""
+    """Forwards host function calls to a node, for an agent that runs in the CLI process.
+
+    Each call is sent as a task to the proxy agent `name`, which makes the call on the node.
+    """
 
     def __init__(self, host: Any, node: Client, name: str) -> None:
         self._host = host  # the module `akshi_testing`

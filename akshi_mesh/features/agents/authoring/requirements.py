@@ -131,7 +131,10 @@ def read_requirements(folder: Path, main: Path | None = None) -> Requirements:
 
 
 def required_python(folder: Path) -> SpecifierSet:
-    """Return the Python versions that a project supports: all, unless it validly declares some."""
+    """Return a project's `requires-python` specifier.
+
+    If that is missing or invalid, return an empty specifier, which matches every version.
+    """
     for file, keys in ((PYPROJECT, ("project",)), ("uv.lock", ()), (locks.PYLOCK, ())):
         with suppress(UsageError, InvalidAgent, OSError, InvalidSpecifier):
             if declared := table(settings(folder, file), *keys).get("requires-python"):
@@ -189,15 +192,17 @@ def table(outer: Mapping[str, Any], *keys: str) -> Table:
 
 
 def read_text(path: Path) -> str:
-    """Read a project file as UTF-8, with a size limit. Raises the same errors as `read_file`."""
+    """Read a project file as UTF-8. Raises InvalidAgent if the file is too large."""
     return read_file(path, bytes_max=SOURCE_BYTES_MAX).decode("utf-8-sig", errors="replace")
 
 
 def _read_inside(folder: Path, path: Path) -> str:
-    """Read a file inside `folder`, detecting its encoding as pip does.
+    """Read a file of the project in `folder`, detecting its encoding as pip does.
 
     Raises:
-        UsageError: the file links outside `folder`; pip would leak its lines to the index.
+        UsageError: the file is binary, or is a symlink that leads out of `folder`. pip could leak
+            an outside file's lines to the package index. Only the top-level requirements.txt may
+            link out, and only to another requirements.txt.
     """
     data = read_file(path, bytes_max=SOURCE_BYTES_MAX)
     real = path.resolve()
@@ -291,7 +296,10 @@ def _refuse_index(url: str, where: str) -> None:
 
 
 class _PipFiles:
-    """Reads files in pip's format into `found`. Variables such as `${TOKEN}` are not expanded."""
+    """Parses requirements.txt and the files that it includes, adding their entries to `found`.
+
+    Variables such as `${TOKEN}` are not expanded.
+    """
 
     def __init__(self, folder: Path, found: Requirements) -> None:
         self._folder = folder
@@ -368,7 +376,10 @@ class _PipFiles:
         self._found.allows_pre |= bool(options.pre)
 
     def named(self, path: Path, named: str, where: str) -> Path:
-        """Resolve a file included by `path`. Raises UsageError unless it is in the project."""
+        """Resolve the file name `named`, which appears in the file at `path`.
+
+        Raises UsageError if the named file is missing or is outside the project.
+        """
         found = Path(os.path.normpath(path.parent / named))
         if "://" in named or not found.is_relative_to(self._folder):
             raise UsageError(f"{where}: {named!r} is outside of {self._folder}; copy it there")

@@ -40,11 +40,11 @@ from sandbox.runtimes.wasm.zygote import Zygote
 def run_tests(
     folder: Path, arguments: Sequence[str], *, plain: bool, minimum: Level = "jail"
 ) -> None:
-    """Run pytest in `folder`.
+    """Run pytest in `folder`. With `plain`, the agents under test run without a sandbox.
 
     Raises:
         UsageError: pytest is not installed.
-        CommandFailed: a test failed, or there is none.
+        CommandFailed: a test failed, or no tests were found.
     """
     sys.path.insert(0, str(SDK))
     try:
@@ -161,7 +161,10 @@ class JailedAgents:
         return [] if call.is_started else [answer]
 
     async def _answer(self, call: Call) -> str | Fault:
-        """Handle a host call with the test's handlers, with defaults for basic `task.*` calls."""
+        """Respond to an agent's host function call, using the handler that the test registered.
+
+        Basic calls, such as `task.log` and `task.now`, have default handlers.
+        """
         arguments = tuple(
             guest_json.write(json_cbor.loads(arg, is_long=True)) if isinstance(arg, bytes) else arg
             for arg in call.arguments

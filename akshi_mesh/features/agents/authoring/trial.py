@@ -62,7 +62,7 @@ _SKIP_HINT: Final = "use --no-trial to add it anyway"
 
 
 def try_agent(source: Path, minimum: Level = "jail") -> None:
-    """Import a Python agent in its runtime.
+    """Check that a Python agent can start, by importing its code in the sandboxed runtime.
 
     Raises:
         UsageError: the import failed.
@@ -87,7 +87,10 @@ def try_agent(source: Path, minimum: Level = "jail") -> None:
 
 @dataclass(frozen=True, slots=True)
 class TriedProgram:
-    """What a test run found out about a native agent. None means unknown."""
+    """The port and concurrency of a native agent, as detected by starting it once as a test.
+
+    A field is None if the test run could not determine it.
+    """
 
     port: int | None = None  # its A2A port, or 0 if it is not a server
     overlaps: bool | None = None  # whether it handles tasks concurrently
@@ -96,7 +99,7 @@ class TriedProgram:
 def try_program(
     spec: AgentSpec, *, hidden: Sequence[str], is_server: bool, gets: Collection[Capability] = ()
 ) -> TriedProgram:
-    """Run a native agent until it waits for a task.
+    """Check that a native agent can start, by running it until it waits for a task.
 
     `is_server` indicates that its source looks like an A2A server. `gets` lists the capabilities
     that it will be granted.
@@ -226,7 +229,10 @@ class ProgramTrial:
         return None
 
     async def _finish(self, program: Program) -> int | str:
-        """Let the program continue with an empty task, in case it imports libraries lazily."""
+        """Give the agent an empty task by closing its stdin, so that any lazy imports run.
+
+        Return an error message if it then fails because a library is missing, and 0 otherwise.
+        """
         await program.stdin.aclose()
         with trio.move_on_after(LAST_S):
             await self._has_ended.wait()

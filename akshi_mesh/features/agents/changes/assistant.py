@@ -69,7 +69,10 @@ def write_change(node: EditedNode, edit: ConfigEdit, name: str, change: Assistan
 
 
 def write_new_settings(edit: ConfigEdit, name: str) -> None:
-    """Turn on the settings that new assistants get. They default to off for existing ones."""
+    """Write the settings that a newly created assistant starts with, such as the local time zone.
+
+    They are not the defaults, so that existing assistants keep their behavior.
+    """
     agent = edit.agent(name)
     edit.set((*agent, "timezone"), LOCAL)
     for key in ("tool_history", "hide_reasoning", "long_jobs"):
@@ -77,7 +80,10 @@ def write_new_settings(edit: ConfigEdit, name: str) -> None:
 
 
 def _set_memory(edit: ConfigEdit, name: str, *, is_on: bool) -> None:
-    """Turn memory on or off, with its capability. It needs labels, which stay on afterwards."""
+    """Enable or disable an assistant's long-term memory and the database capability it needs.
+
+    Enabling memory also enables data-flow labels. Disabling memory leaves the labels enabled.
+    """
     agent = edit.agent(name)
     setting = (*agent, "memory")
     capability = (*agent, "capabilities", Capability.DATABASE.value)

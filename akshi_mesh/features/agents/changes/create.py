@@ -41,7 +41,7 @@ from sandbox.builtin import ASSISTANT, BUILTINS, FOLDER
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FileTerms:
-    """The arguments of the `add_file` operation that control how the agent runs."""
+    """The options for adding an agent from a local file, such as its permissions and budget."""
 
     allow: Sequence[str]
     budget: str | None
@@ -152,7 +152,7 @@ def from_file(
 
 
 def _refuse_taken(node: EditedNode, name: str, *, hint: str = "") -> None:
-    """Raise UsageError if `name` is invalid or taken. An `agents dev` agent does not count."""
+    """Raise UsageError if `name` is invalid or is used by an agent in runtime.toml."""
     spec_of(name, "agent.py", {})  # validates the name
     for spec in node.last_config().agents:
         if spec.name.lower() == name.lower():
@@ -168,7 +168,10 @@ def _source(path: str) -> Path:
 
 
 def _checked(node: EditedNode, rights: Sequence[str]) -> list[str]:
-    """Normalize the permissions in `rights`. Raises UsageError for a relative directory."""
+    """Normalize the permission strings in `rights`.
+
+    Raises UsageError if a `filesystem:DIR` permission has a relative path.
+    """
     for name, _, target in (right.partition(":") for right in rights):
         if name == Capability.FILESYSTEM and target:
             _require_absolute(target)

@@ -141,7 +141,10 @@ def run_new(node: EditedNode, edit: ConfigEdit, name: str, cid: str) -> None:
 
 
 def refuse_other_kind(spec: AgentSpec) -> None:
-    """Raise UsageError unless a package can replace the code of this agent."""
+    """Raise UsageError if the agent is built in, or is defined by a command or a URL.
+
+    A package cannot replace the code of such an agent.
+    """
     if spec.builtin:
         raise UsageError(f"{spec.name} is a built-in agent, so a package cannot replace it")
     if spec.command or spec.url:
@@ -229,7 +232,10 @@ def _drop_settings(edit: ConfigEdit, name: str, before: Manifest) -> None:
 def _unpacked(
     node: EditedNode, store: PackageStore, package: AgentPackage
 ) -> Iterator[AgentVersion]:
-    """Unpack `package` and yield its version. Unused versions are deleted on exit."""
+    """Unpack an agent package into `store`, and yield a record of the unpacked version.
+
+    On exit, delete the stored versions that are neither configured nor needed for a rollback.
+    """
     manifest = package.manifest
     try:
         source = str(store.unpack(package).resolve())
@@ -313,7 +319,10 @@ def _switch(
 def _run_or_undo(
     node: EditedNode, edit: ConfigEdit, name: str, change: VersionChange, section: dict[str, Any]
 ) -> None:
-    """Start the newly configured agent. On failure, restore its old `section` and code."""
+    """Start an agent whose new configuration, `edit`, has just been saved.
+
+    On failure, restore the agent's previous code and its previous runtime.toml table, `section`.
+    """
     try:
         _run(node, name, change.new.cid)
         if node.is_running and (change.deployer or node.spec(name).workspace):

@@ -46,7 +46,10 @@ def change(
     *,
     only: str | None,
 ) -> Done:
-    """Atomically edit the lists in [agents.labels]. `added` maps each list to its new entries.
+    """Add and remove an agent's data-flow label rules in one edit of runtime.toml.
+
+    `added` maps the name of each list in [agents.labels] to its new entries. The entries in
+    `removed` are deleted from the list named by `only`, or from all lists if `only` is None.
 
     Raises:
         BadRequest, UsageError: an entry is malformed, has no effect, or was not found.
@@ -106,7 +109,10 @@ def shown(agents: "StoppedAgents", spec: AgentSpec) -> AgentLabels:
 
 
 def clear(agents: "StoppedAgents", spec: AgentSpec) -> Done:
-    """Clear the data-flow labels on an agent's stored data, and audit that. Raises BadRequest."""
+    """Clear the data-flow labels on an agent's stored data, and write an audit log entry.
+
+    Raises BadRequest if the agent does not have labels enabled.
+    """
     if spec.labels is None:
         hint = f"akshi-node agents labels {spec.name} --on --clear"
         raise BadRequest(f"labels are not enabled for {spec.name}", hint=hint)

@@ -27,7 +27,8 @@ ResultT = TypeVar("ResultT")
 class EditedNode:
     """A running or stopped node whose configuration is being edited.
 
-    Call `run` from the event loop, and the other methods from the change's worker thread.
+    `run` is called on the event loop and runs an editing function in a worker thread. The other
+    methods are for that function to call.
 
     Attributes:
         path: returns the path of the configuration file.

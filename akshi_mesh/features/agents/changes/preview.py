@@ -25,7 +25,10 @@ from sandbox.runtimes.python.source import LIBRARIES
 
 
 def preview(node: EditedNode, upload: str, agent: str | None, signer: str | None) -> PackagePreview:
-    """Compare an uploaded package with `agent`, by default the agent of the same name."""
+    """Report what installing an uploaded package as `agent` would change.
+
+    `agent` defaults to the name in the package's manifest.
+    """
     package = load(node, upload, signer)
     return compared(node, package, agent or package.manifest.name)
 
@@ -105,7 +108,7 @@ def requested_permissions(manifest: Manifest) -> AgentWishes:
 
 
 def settings_of(node: EditedNode, spec: AgentSpec) -> AgentWishes:
-    """Return an agent's current permissions and settings, in the form that packages request."""
+    """Return an agent's current permissions and settings, for comparison with a package's."""
     written = node.written(spec.name)
     return AgentWishes(
         tuple(sorted(rights_of(spec))),

@@ -80,7 +80,10 @@ def _in_config(edit: ConfigEdit, name: str) -> Iterator[AgentReference]:
 
 
 def _rights(node: EditedNode, name: str) -> Iterator[AgentReference]:
-    """Yield the permissions, grants and secrets that would apply to a later agent of this name."""
+    """Yield the permissions, grants and secrets that refer to the agent `name`.
+
+    They outlive the agent, and would apply to any new agent with the same name.
+    """
     rights = (f"a2a:{name}", f"journal:{name}")
     for peer in node.call(trust_operations.list_):
         for right in (right for right in peer.allow if right in rights):
@@ -105,7 +108,10 @@ def _rights(node: EditedNode, name: str) -> Iterator[AgentReference]:
 
 
 def _purge(node: EditedNode, edit: ConfigEdit, name: str) -> tuple[list[str], str]:
-    """Delete data that only this agent used. Return the kinds deleted and a note on the rest."""
+    """Delete the data that only the agent `name` used.
+
+    Return the kinds of data that were deleted, and a note about any data that was kept.
+    """
     purged = list(node.call(operations.purge, name))
     if has("workspace", "operations"):
         from akshi_mesh.features.workspace import operations as workspace_operations

@@ -47,7 +47,10 @@ def allow(node: EditedNode, name: str, texts: Sequence[str], budget: str | None)
 
 
 def add_rights(node: EditedNode, edit: ConfigEdit, name: str, texts: Sequence[str]) -> None:
-    """Grant the permissions in `texts` to the agent `name` in `edit`. Raises UsageError."""
+    """Add permissions for the agent `name` to the pending configuration `edit`.
+
+    `texts` holds strings such as `http_fetch:HOST`. Raises UsageError if one is invalid.
+    """
     agent = edit.agent(name)
     for directory in read_allowed(texts).get(Capability.FILESYSTEM, ()):
         if not directory.startswith(("/", "~")) or "\0" in directory:
@@ -88,7 +91,11 @@ def set_approval_timeout(edit: ConfigEdit, name: str, timeout_s: int | None) -> 
 
 
 def drop_rights(edit: ConfigEdit, name: str, texts: Collection[str]) -> None:
-    """Remove the permissions that exactly match `texts`, ignoring any that the agent lacks."""
+    """Remove the permissions in `texts` from an agent in the pending configuration `edit`.
+
+    Permissions that the agent lacks are ignored. A capability is disabled if it is listed without a
+    target, or if its last target is removed.
+    """
     agent = edit.agent(name)
     for capability, targets in read_allowed(texts).items():
         section = (*agent, str(DECLARATIONS[capability].section))

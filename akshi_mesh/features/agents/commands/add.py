@@ -82,7 +82,7 @@ _TARGETS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Choices:
-    """The options given to `agents add`. The user is prompted for anything missing."""
+    """The command-line options given to `agents add`."""
 
     name: str
     allow: Sequence[str] = ()
@@ -218,7 +218,10 @@ def _test_run(
 
 
 def _a2a_port(project: NativeProject, choices: Choices, port: int | None) -> int:
-    """Return the program's A2A port, or 0 if it has none. `port` is what the test run found."""
+    """Decide which A2A port to configure for a native agent, or return 0 if it is not a server.
+
+    `port` is the port that the test run detected, or None if the test run gave no result.
+    """
     named = project.a2a_port()
     if choices.a2a_port or port == 0 or (port is None and named is None):
         return choices.a2a_port
@@ -236,7 +239,10 @@ def _a2a_port(project: NativeProject, choices: Choices, port: int | None) -> int
 
 
 def _refuse_shared_libraries(session: Session, source: Path) -> None:
-    """Raise UsageError if a script's libraries would replace those of an agent in its directory."""
+    """Raise UsageError if installing a script's libraries would replace another agent's.
+
+    Single-file agents in the same directory share their installed libraries.
+    """
     for spec in session.last_config().agents:
         other = Path(spec.source)
         is_beside = spec.is_python and other.parent == source.parent and other.is_file()
@@ -338,7 +344,10 @@ def _uses(source: Path, code: Source) -> Uses:
 
 
 def _asked(source: Path, uses: Uses, allowed: Allowed, name: str = "AGENT") -> Allowed:
-    """Prompt for each capability in `uses` that is not yet allowed; return all that are granted."""
+    """Ask the user about each capability that the agent `uses` but that is not in `allowed`.
+
+    Return `allowed` plus whatever the user granted. Without a terminal, only warnings are printed.
+    """
     given = dict(allowed)
     for capability, hosts in uses.items():
         if capability in given:

@@ -30,10 +30,11 @@ from sandbox.runtimes.python.source import MAIN_NAMES
 
 
 def is_builtin(word: str, choices: Choices) -> bool:
-    """Return whether `word` refers to a built-in agent rather than a local agent of that name.
+    """Return whether `word`, the argument of `agents add`, names a built-in agent and not a path.
 
-    A directory such as `documents` may just contain the files for the built-in agent to read, even
-    if they look like programs because the file system marks everything as executable.
+    A local directory with the same name, such as `documents`, takes precedence only if it appears
+    to contain an agent. It may instead hold files for the built-in agent to read. Those can look
+    like programs, because some file systems mark every file as executable.
     """
     path = Path(word)
     if word not in BUILTINS or not path.is_dir():

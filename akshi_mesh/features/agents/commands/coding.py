@@ -41,7 +41,10 @@ _ENV_FILES: Final = (".env", ".env.local", ".env.test")
 def write_coding_agent(
     session: Session, word: str, choices: Choices, *, workspace: str, command: str | None
 ) -> InstalledAgent:
-    """Test-run and add a coding agent, installing it first if `word` names a recipe.
+    """Test-run a coding agent and add it to the configuration.
+
+    `word` is the argument of `agents add`. If it names an install recipe, such as `codex`, the
+    program is installed first. Otherwise it is the directory of a program that `command` starts.
 
     Raises:
         UsageError, CommandFailed: the agent cannot run; nothing was written.
@@ -90,7 +93,10 @@ def write_coding_agent(
 
 
 def _recipe(word: str, command: str | None) -> CodingRecipe | None:
-    """Return the built-in recipe or the recipe file that `word` names, if any."""
+    """Load the coding agent's install recipe that `word`, a built-in name or a path, refers to.
+
+    Return None if `word` is not a recipe, or if a custom `command` is given.
+    """
     if command is not None:
         return None
     if recipes.is_file_name(word):
@@ -118,7 +124,10 @@ def _confirm_recipe(recipe: CodingRecipe, choices: Choices, repository: str) -> 
 
 
 def _files_to_copy(repository: Path, typed: Sequence[str]) -> tuple[str, ...]:
-    """Validate the --copy-file paths, warn about them, and make them relative to `repository`."""
+    """Validate the --copy-file paths, and return them relative to `repository`.
+
+    Also warns that the model's provider and the agent's users will be able to read the files.
+    """
     names = tuple(dict.fromkeys(os.path.relpath(repository / path, repository) for path in typed))
     for name in names:
         if why := why_not_copyable(repository, name):
@@ -210,7 +219,10 @@ def _check_name(session: Session, folder: Path, choices: Choices) -> None:
 
 
 def _repository(typed: str) -> str:
-    """Return the absolute path of a git repository that has a commit. Raises UsageError."""
+    """Return the absolute path of the git repository that was passed to --workspace.
+
+    Raises UsageError unless it is the root of a repository with at least one commit.
+    """
     path = placed(str(Path(typed)), base=Path.cwd())
     if not typed or not Path(path).is_dir():
         raise UsageError(f"--workspace: no such directory: {path if typed else typed!r}")
@@ -257,7 +269,7 @@ def _routes(session: Session, model: str | None) -> list[str]:
 
 
 def _with_indexes(start: NativeStart, folder: Path, indexes: Indexes) -> NativeStart:
-    """Return `start` with the settings for the package indexes and their toolchains."""
+    """Return a coding agent's `start` settings, extended so that it can install from `indexes`."""
     program = Path(ProgramFolder(folder).program(start.command[0]))
     toolchains = toolchain_environment(indexes.toolchains, program)
     return replace(

@@ -44,9 +44,10 @@ _REFERENCES_MAX: Final = 32  # per value, which bounds the size of its expansion
 
 
 def environment_from(folder: Path, files: Sequence[str]) -> dict[str, str]:
-    """Return the non-secret variables in `files`, and report everything that the agent won't get.
+    """Read the `.env` files passed to --copy-env, and return their non-secret variables.
 
-    `files` are relative to `folder`, and later ones take precedence.
+    `files` are relative to `folder`, and later ones take precedence. Notes are printed about
+    skipped variables and about files that the sandbox hides from the agent.
 
     Raises:
         UsageError, InvalidAgent: a file cannot be read, or there are too many variables.
@@ -122,7 +123,7 @@ def _read(folder: Path, file: str) -> dict[str, str]:
 
 
 def _expanded(value: str, known: Mapping[str, str]) -> str:
-    """Replace each `${NAME}` in `value` whose name is `known`."""
+    """Replace `${NAME}` references in `value` with `known[NAME]`, leaving unknown names alone."""
     return _REFERENCE.sub(lambda found: known.get(found[1], found[0]), value, _REFERENCES_MAX)
 
 

@@ -90,7 +90,10 @@ def _note_stored(found: AgentLabels, trusted: Sequence[str]) -> None:
 
 
 def _note_unknown(session: Session, found: AgentLabels, added: Sequence[str]) -> None:
-    """Warn about entries that match nothing, but keep them: a script may add the server next."""
+    """Warn about newly added label rules that name an unknown MCP server, tool or peer.
+
+    Such a rule is not an error, because a setup script may add the server afterward.
+    """
     if not added:
         return
     from akshi_mesh.features.agents.labels.known_names import KnownNames

@@ -12,11 +12,12 @@ _PEER: Final = re.compile(r"(?:peer:|client:|send )(?!@|did:)([^/]+)")
 
 @dataclass(frozen=True, slots=True)
 class KnownNames:
-    """The names, such as those of MCP tools and peers, that data-flow label rules can refer to.
+    """The MCP server, tool and peer names used to detect typos in an agent's label rules.
 
     Attributes:
         tools: tool names by server; empty for a server whose tools are not known yet.
-        peers: the peers' names, or None in a fleet, whose members are not listed locally.
+        peers: the peers' names. None if this node is in a fleet, because fleet members are not
+            listed locally.
     """
 
     agent: str

@@ -27,7 +27,9 @@ from sync.tasks.rows import ReceivedTask
 
 @dataclass(eq=False, repr=False)
 class LabelAdapter:
-    """Connects the data-flow labels of running tasks to the node's storage.
+    """Looks up and stores data-flow labels on behalf of the sandbox.
+
+    A label lists the untrusted and private sources that a task or a piece of data has drawn on.
 
     Attributes:
         shared_journals: returns the journals that are shared with other nodes.

@@ -160,7 +160,10 @@ class LabelStore:
                     self._db.execute(f"DELETE {own} AND agent = ?3", (JOURNAL, DATABASE, agent))
 
     def has_data(self, agent: str, store: str, home: Home) -> bool:
-        """Return whether an agent's `store` is a journal with entries or an existing database."""
+        """Return whether an agent's journal has entries, or whether its database file exists.
+
+        `store` selects which to check. For any other store, the result is False.
+        """
         if store == JOURNAL:
             has_run = self._db.has_table("journal_unsealed")  # a new home has no journals
             return has_run and bool(JournalView(self._db).authors(agent))

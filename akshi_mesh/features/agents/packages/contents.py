@@ -181,7 +181,10 @@ def not_packed(spec: AgentSpec, written: Mapping[str, Any]) -> tuple[str, ...]:
 
 
 def rights_of(spec: AgentSpec) -> frozenset[str]:
-    """Return an agent's capabilities in package format, which omits directories."""
+    """Return an agent's permissions as a package would request them, such as `http_fetch:HOST`.
+
+    `filesystem` is listed without its directories.
+    """
     targets = {
         Capability.HTTP_FETCH: tuple(map(str, spec.endpoints)),
         Capability.A2A: spec.peers_allowed,

@@ -29,7 +29,10 @@ def spelled(rights: Iterable[str]) -> set[str]:
 
 
 def is_spelled(right: str) -> bool:
-    """Return whether `right` is a well-formed, known permission. May raise MalformedInput."""
+    """Return whether `right` is a permission that can be recorded as revoked by the owner.
+
+    Unknown capabilities and `filesystem` cannot. Raises MalformedInput for a malformed target.
+    """
     is_known = right == BUDGET or right.partition(":")[0] in set(Capability)
     return is_known and bool(spelled([right]))
 

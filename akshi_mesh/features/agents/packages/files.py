@@ -23,7 +23,7 @@ OVERLAP_BYTES = 16 << 10  # longer than any secret, so none is split between chu
 
 @dataclass(frozen=True, slots=True)
 class AgentFiles:
-    """The files that belong to the agents in a home.
+    """Builds signed packages from a node's agents, and deletes the files of removed agents.
 
     Attributes:
         key: returns the node's signing key.
@@ -88,7 +88,10 @@ class AgentFiles:
         )
 
     def purge(self, name: str) -> list[str]:
-        """Delete an agent's database and packages, and return which existed. Raises OSError."""
+        """Delete an agent's database and unpacked packages. Raises OSError.
+
+        Return the kinds of data that were deleted: "database", "packages", both or neither.
+        """
         from sandbox.agents.databases import delete_database
 
         self.release(name)
@@ -100,7 +103,7 @@ class AgentFiles:
 
 
 def files_offline(node: "StoppedNode") -> AgentFiles:
-    """Return the `AgentFiles` of a stopped node."""
+    """Return a helper that packs agents and deletes their files while the node is stopped."""
 
     def key() -> SigningKey:
         try:

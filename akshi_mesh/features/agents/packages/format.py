@@ -61,7 +61,7 @@ class PackedFile(Record):
 
 @dataclass(frozen=True, slots=True)
 class WantedLimits(Record):
-    """The keys of [agents.limits] that differ from the default."""
+    """The resource limits that an agent package requests. A limit that it does not set is None."""
 
     memory_mb: Annotated[int | None, 1, Between(1, PACKAGE_MEMORY_MB)] = None
     fuel: Annotated[int | None, 2, Between(1, FUEL_MAX)] = None
@@ -72,7 +72,7 @@ class WantedLimits(Record):
 
 @dataclass(frozen=True, slots=True)
 class WantedSchedule(Record):
-    """The [agents.schedule] settings that are portable between nodes."""
+    """The schedule that an agent package requests, without node-specific settings."""
 
     every: Annotated[str | None, 1, Length(1, 200)] = None
     cron: Annotated[str | None, 2, Length(1, 200)] = None

@@ -94,7 +94,10 @@ class AgentRecords:
             self._write(agent, "denied", sorted(rights))
 
     def deployer(self, agent: str) -> tuple[str, str]:
-        """Return the DID that last deployed the agent and the code's path, or two empty strings."""
+        """Return the DID of the node that deployed the agent, and the path of the deployed code.
+
+        Both are empty strings if the agent was not deployed by a node.
+        """
         did, path = self._read(agent, "deployer") or ("", "")
         return did, self._home.package_source(path)
 

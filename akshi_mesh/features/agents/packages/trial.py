@@ -135,7 +135,10 @@ class _Trial:
     _ended: list[Answer] = field(default_factory=list)
 
     async def run(self, path: Path, module: str | None) -> str:
-        """Start a worker and import `module`, if given. Return the error, or "" on success."""
+        """Start the agent at `path` in a worker process, and have it import `module`, if given.
+
+        Return an error message, or "" if the agent can start.
+        """
         spec = replace(
             spec_of("tried", str(path), {}), memory_mb=self.memory_mb, wasm_features=self.features
         )

@@ -58,7 +58,7 @@ class CodingRecipe:
 
     @classmethod
     def named(cls, name: str) -> Self:
-        """Load the recipe `name`, which must be one of `names()`."""
+        """Load the built-in install recipe for the coding agent `name`, such as `codex`."""
         return cls(**tomllib.loads((_FOLDER / f"{name}.toml").read_text("utf-8")))
 
     @property

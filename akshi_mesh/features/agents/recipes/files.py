@@ -35,7 +35,7 @@ _ARCHIVES: Final = (".tgz", ".tar", ".tar.gz")  # npm takes such a name or versi
 
 
 def read_recipe(path: Path) -> CodingRecipe:
-    """Read and validate the recipe file at `path`. Raises UsageError."""
+    """Read and validate a coding agent's install recipe from a TOML file. Raises UsageError."""
     try:
         with path.open("rb") as file:
             data = file.read(FILE_BYTES_MAX + 1)
@@ -89,7 +89,10 @@ def _value_problems(recipe: CodingRecipe) -> Iterator[str]:
 
 
 def describe(recipe: CodingRecipe) -> Iterator[str]:
-    """Yield unescaped lines that say what `recipe` installs, runs and configures."""
+    """Yield lines of text that describe what `recipe` installs, runs and configures.
+
+    The lines contain untrusted text, so escape them before printing.
+    """
     packages = ", ".join((f"{recipe.package}@{recipe.version}", *recipe.pinned))
     yield f"installs from npm, with dependencies and without install scripts: {packages}"
     interpreter = ["node"] if recipe.node else []

@@ -111,7 +111,7 @@ ScopeOf = Callable[[str, str, tuple[str, ...], Scope | None], Scope | None]
 
 
 class SecretCleaner(Protocol):
-    """Redacts secrets from strings that are shown to the owner or to others."""
+    """Redacts secrets from text, with separate rules for the node's owner and for other readers."""
 
     def cleaned(self, text: str) -> str: ...
 
@@ -128,7 +128,10 @@ class ResultLabels(Protocol):
 
 @dataclass(eq=False, repr=False)
 class Attempts:
-    """The service that runs tasks; start it with ``await nursery.start(attempts.run)``."""
+    """Runs the tasks that this node's agents receive, and stores their results.
+
+    Start it with ``await nursery.start(attempts.run)``.
+    """
 
     mesh: SyncEngine
     supervisor: Supervisor
@@ -171,7 +174,7 @@ class Attempts:
                     self._is_stopping = True
 
     def not_begun(self) -> list[bytes]:
-        """Return the tasks that the engine has started but no worker has picked up."""
+        """Return the IDs of the tasks that have been dispatched but are still awaiting a worker."""
         return [*self._begun, *self.supervisor.waiting()]
 
     @property
@@ -180,9 +183,9 @@ class Attempts:
         return len(self._ongoing)
 
     def _note_start(self, attempt: StartAttempt) -> None:
-        """Mark the task as running now, to save a separate commit.
+        """Mark a task as running in the transaction that dispatches it, which saves a commit.
 
-        This is only done if a worker is ready and no task is suspected of causing a crash.
+        This is skipped if no worker is ready, or if any task is suspected of crashing the node.
         """
         if self.supervisor.is_ready(attempt.agent) and not self.running.suspects:
             self.running.began(attempt.task_id)
@@ -531,11 +534,11 @@ def task_run(
 
 
 def originator_of(sender: str, me: str, chain: tuple[str, ...]) -> str:
-    """Return the earliest sender of a task whose identity this node can verify.
+    """Return the sender on whose behalf a task runs, as far as this node can verify.
 
-    `chain` lists the senders that delegated the task, oldest first. Any trailing entries of this
-    node (`me`) are skipped. The last remaining entry is verified, because its node signed the task.
-    Earlier entries are unverified claims.
+    `chain` lists the senders that delegated the task, oldest first. Delegations within this node
+    (`me`) are skipped, so the result is the most recent sender on another node, or `me` if there is
+    none. That sender's node signed the task, whereas earlier entries are unverified claims.
     """
     if sender != me:
         return chain[-1] if chain else sender
@@ -646,9 +649,10 @@ class CallLog:
 
 @dataclass(eq=False, repr=False)
 class ParkingAdapter:
-    """Records which tasks are suspended while they wait (the node's `ParkingPort`).
+    """Records in the database which tasks are suspended, and what each is waiting for.
 
-    A waiting task is not marked as running, so it needs no `task resume` after a crash.
+    A suspended task is not marked as running, so after a node crash it continues without the owner
+    having to resume it. Implements `ParkingPort`.
     """
 
     tables: TaskStore
@@ -763,9 +767,10 @@ class TaskAdapter:
         return is_reachable or task.ended_ms is not None
 
     def _who_waits(self, task_id: bytes, ids: Sequence[bytes]) -> tuple[str, frozenset[str]]:
-        """Return the agent that runs `task_id`, and the local agents that run its subtasks `ids`.
+        """Return the name of a waiting task's agent, and the names of the agents that it waits for.
 
-        The set is empty if any subtask is remote or finished, because it can end the wait.
+        `ids` are the subtasks that the task `task_id` waits for. The set of names is empty if any
+        subtask is remote or finished, because the wait then cannot deadlock on this node.
         """
         waiter = self.tables.received.get(task_id)
         assert waiter is not None, "only a task that runs here waits"
@@ -835,7 +840,10 @@ class JournalAdapter:
         return json.dumps({"id": entry_id})
 
     async def read(self, *, agent: str, task_id: bytes, after: str, limit: int) -> str:
-        """Return a page of entries, read in a thread because skipping hidden ones can be slow."""
+        """Return a page of the agent's journal entries as JSON, starting after the cursor `after`.
+
+        The query runs in a thread, because it may have to skip many hidden entries.
+        """
         if self.fetch is not None and not after:
             await self.fetch(agent)
         now_ms = self.clock().wall_ms
@@ -875,9 +883,10 @@ async def _answered(answer: Awaitable[AnswerT]) -> AnswerT:
 def read_page(
     view: JournalView, agent: str, task_id: bytes, *, after: str, limit: int, now_ms: int
 ) -> str:
-    """Return up to `limit` journal entries after the cursor `after`, as many as fit a response.
+    """Return a JSON page of up to `limit` journal entries that follow the cursor `after`.
 
-    Entries that the task has written but not yet committed come last.
+    The page ends early if it would exceed the response size limit. Entries that the task has
+    written but not yet committed come last.
     """
     entries: list[str] = []
     left = PAGE_BYTES_MAX
@@ -899,8 +908,8 @@ def _entries(
 ) -> Iterator[tuple[str, str | None]]:
     """Yield each journal entry after the cursor `after` as JSON, with the cursor to resume from.
 
-    The task's own uncommitted entries come last. They are counted only once, so that a task that
-    keeps writing while it reads still reaches the end.
+    The task's own uncommitted entries come last. Their number is fixed when the reader first
+    reaches them, so that a task that keeps writing while it reads still gets to the end.
     """
     if place := _STAGED_CURSOR.fullmatch(after):
         done, end = map(int, place.groups())

@@ -194,7 +194,7 @@ class AgentHost:
         return 0, 0.0
 
     def _open_records(self) -> AgentRecords:
-        """Open the agent records, and settle any version change that a crash interrupted."""
+        """Open the store of agent versions, and recover from updates interrupted by a crash."""
         node = self._node
         records = AgentRecords(node.database, node.home)
         with as_store_error():

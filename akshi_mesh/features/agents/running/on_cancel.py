@@ -34,9 +34,10 @@ AT_ONCE: Final = 8  # concurrent requests; removing trust in a peer cancels all 
 
 @dataclass(eq=False, repr=False)
 class CancelRequests:
-    """Sends the HTTP request that an agent registered in case its task is cancelled.
+    """Tells a remote server when a task that an agent forwarded to it is cancelled or times out.
 
-    Start it with ``await nursery.start(requests.run)``.
+    The agent registers the HTTP request for this in advance. Start the service with ``await
+    nursery.start(requests.run)``.
 
     Attributes:
         view: returns a task that this node received.
@@ -94,7 +95,7 @@ class CancelRequests:
                 )
 
     async def _send(self, task: TaskView) -> None:
-        """Send the stored cancel request, if the agent's current rules allow it."""
+        """Send the HTTP request that cancels `task` on a remote server, if its agent still may."""
         sql = "SELECT request FROM task_cancel_requests WHERE task_id = ?"
         stored = self.database.value(sql, (task.id,))
         spec = self.agents.get(task.agent)
@@ -118,7 +119,11 @@ class CancelRequests:
             await self.http.fetch(outbound)
 
     def _may_ask(self, spec: AgentSpec) -> bool:
-        """Return False if the agent is stopped, or if its HTTP requests need approval."""
+        """Return whether the node may send an HTTP cancel request on this agent's behalf.
+
+        The agent must be a proxy for a remote server (`url`) and must not be stopped. Its HTTP
+        requests must need approval only at high risk, or never.
+        """
         when = spec.approval.get(Capability.HTTP_FETCH, RULE_DEFAULT).when
         return bool(spec.url) and when in {"high", "never"} and not self.is_stopped(spec.name)
 
