@@ -61,7 +61,9 @@ def read_allowed(texts: Iterable[str]) -> Allowed:
             raise BadRequest(f"capability {name[:40]!r}: expected one of {', '.join(Capability)}")
         capability = Capability(name)
         if target and DECLARATIONS[capability].section is None:
-            raise BadRequest(f"{name} has no allowlist: specify {name} without a target")
+            raise BadRequest(
+                f"the capability {name} has no allowlist: specify {name} without a target"
+            )
         found[capability] = (*found.get(capability, ()), *([target] if target else []))
     return found
 
@@ -184,7 +186,10 @@ def refuse_journal_of_others(session: NodeAccess, name: str, allowed: Allowed) -
         return
     for found in session.call(journal_operations.writers, name):
         if found["writer"] != f"self/{name}":
-            why = f"{found['writer']} has written to journal {name}, which the agent would read"
+            why = (
+                f"cannot use this agent name: {found['writer']} has written to journal {name}, "
+                "which the agent would read"
+            )
             raise UsageError(f"{why}; choose another --name")
 
 
@@ -241,8 +246,8 @@ class ConfiguredAgents:
         found = next((spec for spec in self._current().agents if spec.name == name), None)
         if found and _beside(self._read, found) != _beside(self._running(), found):
             raise Denied(
-                f"the MCP servers, secrets, schedule or budget of {name} in {self._path} "
-                "have changed; reload the whole file",
+                "cannot reload this agent alone: the MCP servers, secrets, schedule or "
+                f"budget of {name} in {self._path} have changed; reload the whole file",
                 hint="akshi-node reload",
             )
         return found

@@ -292,7 +292,9 @@ class StoppedAgents:
             BadRequest: the agent still exists, or the name is invalid.
         """
         if name in self.specs or not NAME_PATTERN.fullmatch(name):
-            raise BadRequest(f"{name[:80]!r} is not the name of a removed agent")
+            raise BadRequest(
+                f"cannot purge agent data: {name[:80]!r} is not the name of a removed agent"
+            )
         self.components.audit.note(AuditEvent.AGENT, subject=name, code="purged")
         assert self.files is not None
         found = self.files.purge(name)
@@ -317,7 +319,7 @@ class StoppedAgents:
         name = spec.name
         found = await trio.to_thread.run_sync(file_cid, spec)
         if found != cid:
-            raise ModuleRefused(name, why=f"its file is {found}, not {cid}")
+            raise ModuleRefused(name, why=f"the CID of its code on disk is {found}, not {cid}")
         if (problem := module_problem(spec, cid, approved=None)) is not None:
             raise ModuleRefused(name, why=problem.why, hint=problem.hint)
         self.components.approve(name, cid)

@@ -122,7 +122,8 @@ def scope_of(info: ApprovalInfo) -> str:
     """
     if info["capability"] == "deploy":
         raise Denied(
-            "deployments are allowed permanently with `deploy allow`; answer this request once"
+            "'always' does not apply here: deployments are allowed permanently with `deploy "
+            "allow`; answer this request once"
         )
     try:
         name, *written, place = json.loads(info["request"])
@@ -133,7 +134,10 @@ def scope_of(info: ApprovalInfo) -> str:
         ]
         return function.scope_of_shown(arguments, place["at"])
     except (ValueError, LookupError, TypeError) as failure:
-        raise Denied("could not create a rule for this request; answer it once") from failure
+        raise Denied(
+            "could not create a rule for this request, because it is truncated or in an "
+            "unknown format; answer it once, without 'always'"
+        ) from failure
 
 
 @dataclass(frozen=True, slots=True)
@@ -197,7 +201,9 @@ class RuleFile:
         """
         with _denying(), changing(self.path) as edit:
             if _allow(edit, agent, capability, scope).after != shown:
-                raise Denied(f"{self.path.name} has changed; review the rule again")
+                raise Denied(
+                    f"{self.path.name} has changed since the rule was shown; review the rule again"
+                )
 
 
 def _has_network(edit: ConfigEdit, info: ApprovalInfo) -> bool:
@@ -254,7 +260,10 @@ def _with_lines(edit: ConfigEdit, agent: str, lines: Sequence[str]) -> AlwaysRul
     """Return the change to [agents.labels] that adds the allow rules `lines`."""
     section = edit.get((*edit.agent(agent), LABELS))
     if section is None:
-        raise Denied(f"agent {agent} no longer has labels; answer this request once")
+        raise Denied(
+            f"could not add the rule: agent {agent} no longer has labels enabled; answer "
+            "this request once, without 'always'"
+        )
     old = section.get("allow", [])
     new = [*old, *(line for line in lines if line not in old)]
     if len(new) > SCOPES_MAX:

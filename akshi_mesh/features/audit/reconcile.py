@@ -66,7 +66,9 @@ class ReceiptQuestion:
         """Decode a request. Raises Malformed."""
         found = _map(data)
         if list(found) not in ([1], [2]):
-            raise Malformed("malformed reconcile message", "expected a cursor or a task")
+            raise Malformed(
+                "malformed reconcile message", "expected either a page cursor or a task ID"
+            )
         after = found.get(1, b"")
         task = found.get(2, b"")
         lengths = {0, TASK_ID_BYTES} if 1 in found else {TASK_ID_BYTES}
@@ -115,11 +117,15 @@ class ReceiptRow:
         task_id, asked, state, request, answer, result, receipt, at_ms, status = value
         hashes = (request, answer, result, receipt)
         if len(task_id) != TASK_ID_BYTES or asked not in {0, 1} or at_ms < 0:
-            raise Malformed("malformed reconcile message", "a row has an impossible value")
+            raise Malformed(
+                "malformed reconcile message", "a row's task ID, direction or timestamp is invalid"
+            )
         if any(len(digest) not in {0, TASK_ID_BYTES} for digest in hashes):
             raise Malformed("malformed reconcile message", "a hash must be 32 bytes")
         if not 0 <= status < len(_STATUSES) or not 0 < len(state) <= STATE_CHARS_MAX:
-            raise Malformed("malformed reconcile message", "a row has an impossible value")
+            raise Malformed(
+                "malformed reconcile message", "a row's receipt status or task state is invalid"
+            )
         parsed_status = _STATUSES[status]
         return cls(
             task_id, bool(asked), state, request, answer, result, receipt, at_ms, parsed_status
@@ -163,12 +169,14 @@ class ReceiptPage:
         if list(found) != [1, 2] or type(values) is not list or type(following) is not bytes:
             raise Malformed("malformed reconcile message", "expected a page of rows")
         if len(values) > PAGE_ROWS:
-            raise Malformed("malformed reconcile message", "too many rows")
+            raise Malformed("malformed reconcile message", "the page has too many rows")
         rows = tuple(ReceiptRow.from_list(value) for value in values)
         last = after
         for row in rows:
             if row.task_id <= last:
-                raise Malformed("malformed reconcile message", "rows out of order")
+                raise Malformed(
+                    "malformed reconcile message", "the rows are not in ascending order of task ID"
+                )
             last = row.task_id
         if following and (not rows or following != last):
             raise Malformed(

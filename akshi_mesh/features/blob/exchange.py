@@ -199,7 +199,10 @@ class BlobExchange:
             self._request(peer, new)
             data = await self._wait_next_piece(peer, fetches)
             if len(data) != min(left, PIECE_BYTES):
-                raise PortRefused(FaultCode.INVALID, f"the peer does not serve {upload.cid}")
+                raise PortRefused(
+                    FaultCode.INVALID,
+                    f"could not fetch the blob: the peer does not serve {upload.cid}",
+                )
             await self.store.append(upload, data)
 
     async def _wait_next_piece(self, peer: bytes, fetches: _Fetches) -> bytes:

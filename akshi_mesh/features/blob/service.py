@@ -122,7 +122,9 @@ class BlobService:
         check_size(blobs)
         for blob in blobs:
             if not self._store.takes_holders(self._held(holder, blob.cid)):
-                why = f"too many tasks refer to {blob.cid}: store it again"
+                why = (
+                    f"cannot attach the blob: too many tasks refer to {blob.cid}; upload a new copy"
+                )
                 raise PortRefused(FaultCode.BUDGET_EXCEEDED, why)
 
     @refuse_without_storage()

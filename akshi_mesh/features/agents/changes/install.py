@@ -148,7 +148,9 @@ def refuse_other_kind(spec: AgentSpec) -> None:
     if spec.builtin:
         raise UsageError(f"{spec.name} is a built-in agent, so a package cannot replace it")
     if spec.command or spec.url:
-        raise UsageError(f"{spec.name} has a command or a url, so a package cannot replace it")
+        raise UsageError(
+            f"{spec.name} is a native program or a remote server, so a package cannot replace it"
+        )
 
 
 def rollback(node: EditedNode, name: str) -> InstalledAgent:

@@ -136,7 +136,8 @@ def deny(
         spec = next(spec for spec in edit.check().agents if spec.name == name)
         if kept := [text for text in texts if text in spec.capabilities]:
             raise UsageError(
-                f"{name} gets {kept[0]} from another key in {edit.path}; edit the file by hand"
+                f"could not revoke the capability: {name} gets {kept[0]} from another key in "
+                f"{edit.path}; edit the file by hand"
             )
         # Record the denial before the file is saved, so that a crash cannot lose it.
         revoked = [*texts, BUDGET] if budget else texts
@@ -198,8 +199,8 @@ def _remove_target(
     for line, is_match, is_broader in zip(lines, matches, covers, strict=True):
         if is_broader and not is_match:
             raise UsageError(
-                f"{line} also allows {target}; deny that entry, then allow only what the "
-                "agent needs"
+                f"could not revoke the permission: the broader allowlist entry {line} also "
+                f"allows {target}; deny that entry, then allow only what the agent needs"
             )
     if not any(matches):
         listed = ", ".join(map(str, lines)) or "nothing"

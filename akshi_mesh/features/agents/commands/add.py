@@ -251,8 +251,8 @@ def _refuse_shared_libraries(session: Session, source: Path) -> None:
             theirs = script_requirements(other)
             if ours.wanted and ours.text != theirs.text:
                 why = (
-                    f"the libraries of {source.name} would change agent {spec.name}, which is in "
-                    "the same directory"
+                    f"installing the libraries of {source.name} would replace those of agent "
+                    f"{spec.name}, which is in the same directory"
                 )
                 raise UsageError(f"{why}; move the file into its own directory")
 

@@ -51,7 +51,7 @@ def pack(
         raise UsageError(f"{out} already exists and is not a package; choose another --out")
     for spec in session.last_config().agents:
         if spec.source and out.resolve().is_relative_to(Path(spec.path).resolve()):
-            why = f"{out} would change the files of the agent {spec.name}"
+            why = f"writing the package to {out} would change the files of the agent {spec.name}"
             raise UsageError(f"{why}; choose an --out outside its directory")
     out.parent.mkdir(parents=True, exist_ok=True)
     replace_file(out, packed.data, mode=0o666)

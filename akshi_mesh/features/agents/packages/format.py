@@ -272,4 +272,4 @@ def _check_wanted(wanted: str) -> None:
     elif colon and capability is Capability.A2A:
         AgentPattern.parse(target)
     elif colon:
-        raise ValueError(f"{name} cannot have a target")
+        raise ValueError(f"the capability {name} cannot have a target in a package")
