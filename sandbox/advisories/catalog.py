@@ -16,9 +16,12 @@ from sandbox.errors import MalformedInput
 
 @dataclass(frozen=True, slots=True)
 class Assessment:
-    """Whether a wasmtime security advisory affects a node, and why.
+    """Whether a wasmtime vulnerability can be exploited on a node, and why.
 
-    The assessment is only valid while every wasmtime setting in `while_off` is disabled.
+    Attributes:
+        reaches: True if the vulnerability applies to the way that nodes use wasmtime.
+        why: The reasoning, for display.
+        while_off: The wasmtime settings that must be disabled for this assessment to be valid.
     """
 
     reaches: bool

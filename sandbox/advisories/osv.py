@@ -26,7 +26,7 @@ _Version = tuple[int, int, int, bool]  # False sorts a pre-release before its re
 
 @dataclass(frozen=True, slots=True)
 class Advisory:
-    """One OSV advisory. `record` is the complete, unmodified JSON record."""
+    """A security advisory in OSV format. `record` is its complete, unmodified JSON record."""
 
     id: str
     names: frozenset[str]  # `id` and its aliases

@@ -22,7 +22,10 @@ NO_USERS: Final[FeatureUsers] = {}
 
 @dataclass(frozen=True, slots=True)
 class Exposure:
-    """How one vulnerability affects this node. `fixed_in` is the next fixed version, if known."""
+    """How one wasmtime vulnerability affects this node.
+
+    `fixed_in` is the next wasmtime version that has a fix, if this node needs one and one is known.
+    """
 
     id: str
     aliases: tuple[str, ...]

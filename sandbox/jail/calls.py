@@ -257,11 +257,17 @@ def denylist(
     sees_routes: bool = False,
     has_group: bool = False,
 ) -> Program:
-    """Build the seccomp filter for a native program, for the architecture `of`.
+    """Build the seccomp filter for a native program.
 
-    Most arguments match `JailPolicy`. `has_own_mounts` means that every non-writable path is
-    mounted read-only, which makes it safe to allow mode and timestamp changes. `has_workspace`
-    selects the more permissive workspace jail.
+    Args:
+        of: The system call table for the CPU architecture.
+        network: Allow IPv4 and IPv6 sockets.
+        is_agent: Forbid allocations that would escape an agent's memory limit.
+        has_own_mounts: Every non-writable path is mounted read-only, so it is safe to allow
+            changes to file modes and timestamps.
+        has_workspace: Allow what development tools need, such as Unix sockets and inotify.
+        sees_routes: Allow netlink sockets for reading addresses and routes.
+        has_group: A cgroup limits memory, so a program with a workspace may use shared memory.
     """
     which = 0 if of is X86_64 else 1
     program = preamble(of)
@@ -353,7 +359,10 @@ def _shared_memory(which: int) -> Program:
 
 
 def _no_new_set_id_files(which: int) -> Program:
-    """Forbid creating setuid and setgid files, whose owner on the host may be root."""
+    """Return seccomp rules that forbid creating setuid and setgid files.
+
+    On the host, such a file could belong to root.
+    """
     program = _always([_OPENAT2], which, ENOSYS)  # its mode is in memory; programs fall back
     for numbers, flags, mode in _CREATING:
         if (number := numbers[which]) is None:
@@ -368,7 +377,7 @@ def _no_new_set_id_files(which: int) -> Program:
 
 
 def _only_counted_memory(which: int) -> Program:
-    """Forbid memory allocations that `sandbox.jail.memory` cannot account for."""
+    """Return seccomp rules that forbid allocations that the jail's memory monitor cannot see."""
     program = _always(_UNCOUNTED.values(), which, EPERM)
     program += _always(_ZERO_COPY.values(), which, EINVAL)
     # Such memory stays allocated when it is unmapped.

@@ -38,7 +38,7 @@ class Uncountable(Exception):
 
 
 class Tally:
-    """A running total of disk usage and files. Hard links count as files, but add no bytes."""
+    """A running total of bytes and files on disk. A hard-linked file's bytes count only once."""
 
     def __init__(self) -> None:
         self.bytes = self.files = 0

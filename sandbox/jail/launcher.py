@@ -178,7 +178,7 @@ def _watch_workspace(
 ) -> tuple[int, str]:
     """Wait until `child` or the node exits, or the jail exceeds its disk or memory limit.
 
-    Return the exit code and the reason for the exceeded limit, or (0, "") if there is none.
+    Return (EXIT_DISK, an explanation), (EXIT_MEMORY, ""), or (0, "") if no limit was exceeded.
     """
     waiting = select.poll()
     waiting.register(libc.pidfd_open(child), select.POLLIN)
@@ -259,7 +259,7 @@ def _require_scopes() -> None:
 def _run_init(
     of: seccomp.Table, policy: JailPolicy, granted: list[PathGrant], status: int, heartbeat: int
 ) -> NoReturn:
-    """Run as PID 1 of the namespace: start the program, reap orphans, and exit when it does."""
+    """Run as PID 1 of the jail: start the program, and reap orphans until the program exits."""
     libc.prctl(libc.PR_SET_PDEATHSIG, signal.SIGKILL)
     ready, _, _ = select.select([heartbeat], [], [], 0)
     if ready:  # EOF: the launcher died before the death signal was set
@@ -374,7 +374,7 @@ def _close_pipes(dev_null: int, status: int, policy: JailPolicy) -> None:
 def _supervise(
     child: int, lifeline: int, memory: TreeMemory | None, policy: JailPolicy, *, kill_orphans: bool
 ) -> int:
-    """Wait until `child` or the node exits, kill all remaining processes, and return the code.
+    """Wait until `child` or the node exits, kill the jail's processes, and return the exit code.
 
     If `memory` is given, also enforce `policy.memory_bytes` on the whole process tree.
     """

@@ -43,11 +43,11 @@ _EXPLAINED: Final = b"MemFree Active Inactive Unevictable Slab PageTables Vmallo
 
 
 class PinnedPages:
-    """Estimates the memory that a program's sockets pin without being charged for it.
+    """Estimates the kernel memory that a program's sockets pin without being charged for it.
 
-    One byte in a TCP buffer can pin a 32 KiB page, up to 166 MiB per socket (measured). That only
-    shows up as system memory that /proc/meminfo does not account for. `unexplained` is its initial
-    amount.
+    One byte in a TCP buffer can pin a 32 KiB page, up to 166 MiB per socket (measured). Such pages
+    only show up as system memory that /proc/meminfo does not account for. `unexplained` is the
+    number of unaccounted bytes before the program starts.
     """
 
     def __init__(self, unexplained: int) -> None:
@@ -56,10 +56,16 @@ class PinnedPages:
         self._suspected = 0  # memory growth while the program was sending packets
 
     def is_over(self, bytes_max: int, *, unexplained: int, packets: int, available: int) -> bool:
-        """Return whether the program's sockets seem to hold over `bytes_max` of kernel memory.
+        """Return whether the program's sockets seem to pin over `bytes_max` of kernel memory.
 
-        The estimate is the growth in `unexplained` system memory that the program's `packets` could
-        account for. If the growth also exceeds the `available` memory, all of it counts.
+        Growth in unaccounted memory is blamed on the program as far as its packets could have
+        caused it. If the growth exceeds the available memory, all of it is blamed on the program.
+
+        Args:
+            bytes_max: The limit. Values below `_PINNED_BYTES_MIN` are raised to that minimum.
+            unexplained: The bytes of system memory that /proc/meminfo does not account for.
+            packets: The total number of packets on the program's loopback interface so far.
+            available: The bytes of system memory that are still available.
         """
         possible = (packets - self._packets) * _PACKET_PINS_BYTES
         self._suspected += min(max(unexplained - self._last, 0), possible)
@@ -108,9 +114,10 @@ class TreeMemory:
         return sum(self._resident(thread) for thread, _ in self._tree(root))
 
     def may_have_grown(self) -> bool:
-        """Return False if the next poll can be skipped, because no process has run.
+        """Return whether the process tree's memory should be measured again.
 
-        A full poll takes 0.6 ms, and this check is 50 times faster.
+        A few measurements in a row may be skipped while no process has used any CPU time. Measuring
+        takes 0.6 ms, and this check is 50 times faster.
         """
         is_still = all(ns is not None and ns == _ran_ns(pid) for pid, ns in self._ran_ns.items())
         may_rest = is_still and bool(self._ran_ns) and self._skipped_polls < _SKIPPED_POLLS_MAX
@@ -118,7 +125,10 @@ class TreeMemory:
         return not may_rest
 
     def is_over(self, root: int, bytes_max: int) -> bool:
-        """Return whether the memory is more than `bytes_max`, with shared pages counted once."""
+        """Return whether process `root` and its descendants use more than `bytes_max` of memory.
+
+        Kernel buffers are included, and shared pages count once.
+        """
         tree = self._tree(root)  # first, so that `may_have_grown` notices any later activity
         if self._pins_over(bytes_max):
             return True

@@ -101,9 +101,10 @@ def fork_workspace_jail(
 ) -> tuple[int, bool]:
     """Enter the namespaces for a program that has a workspace, and fork.
 
-    Return the results of `os.fork` and of `enter`. The child calls `in_child` and then builds the
-    root file system, because only it can mount its own /proc. The parent keeps its privileges, so
-    that it can scan directories with any mode. Both processes may raise `OSError`.
+    Return the child's PID (0 in the child), and whether the jail has a user namespace. The child
+    calls `in_child` and then builds the root file system, because only it can mount its own /proc.
+    The parent keeps its privileges, so that it can scan directories with any mode. Both processes
+    may raise `OSError`.
     """
     os.umask(0o022)
     is_root = os.geteuid() == 0

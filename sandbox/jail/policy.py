@@ -143,7 +143,13 @@ _DEVICES: Final = ("/dev/null", _ZERO, "/dev/full", "/dev/random", "/dev/urandom
 
 
 class PathGrant(NamedTuple):
-    """An allowed path: `path` is resolved; `links` are the names under which it was requested."""
+    """A host path that a jailed program may access.
+
+    Attributes:
+        path: The real path, with symlinks resolved.
+        rights: The Landlock access rights, as a bit mask.
+        links: Other names that the policy uses for the path. They become symlinks in the jail.
+    """
 
     path: str
     rights: int
@@ -236,9 +242,9 @@ def _passes_through(path: str, writable: list[str]) -> bool:
 
 
 def is_covered(grant: PathGrant, earlier: list[PathGrant]) -> bool:
-    """Return whether the path `grant` needs no mount, because one in `earlier` contains it.
+    """Return whether the path `grant` is inside one of the already mounted paths `earlier`.
 
-    A read-only path does not cover a writable one.
+    A read-only mount does not count if `grant` must be writable.
     """
     return any(
         _is_below(grant.path, other.path) and not (grant.may_write and not other.may_write)

@@ -24,10 +24,11 @@ _READ: Final = os.O_RDONLY | os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC
 
 
 class FoundPath(Protocol):
-    """A resolved file or directory.
+    """A file or directory that was looked up on behalf of an agent.
 
     Attributes:
-        is_hidden: Whether it is, or is inside, a hidden path. If so, it must not be opened.
+        found: Its `stat` result.
+        is_hidden: Whether it is at or below a path that agents must not see. If so, do not open it.
     """
 
     found: os.stat_result
@@ -41,7 +42,10 @@ class FoundPath(Protocol):
 
 
 def find(root: str, below: str, hidden: Sequence[str]) -> AbstractContextManager[FoundPath]:
-    """Resolve the path `below` relative to `root`. The `hidden` paths must be canonical.
+    """Look up the relative path `below` inside the directory `root`, without following symlinks.
+
+    `hidden` lists the canonical paths that agents must not see. A result at or below any of them
+    has `is_hidden` set.
 
     Raises:
         OSError: ELOOP for a symlink, or EXDEV if the path escapes `root` or crosses a mount.

@@ -74,7 +74,7 @@ class ChildWatch:
 
 
 def reap(pid: int) -> int:
-    """Return the wait status of a child whose `ChildWatch` is readable."""
+    """Reap the child `pid` and return its wait status. Call this once its exit was detected."""
     if not libc.LINUX:
         reaped, status = os.waitpid(pid, os.WNOHANG)
         if reaped:
@@ -87,7 +87,10 @@ def reap(pid: int) -> int:
 
 
 def send_signal(pid: int, descriptor: int, number: int) -> None:
-    """Signal a child that a `ChildWatch` monitors. Raises ProcessLookupError if it has exited."""
+    """Send signal `number` to the child `pid`. Raises ProcessLookupError if it has exited.
+
+    `descriptor` comes from the child's `ChildWatch`, and guards against PID reuse.
+    """
     if libc.LINUX:
         libc.pidfd_send_signal(descriptor, number)
         return
@@ -119,7 +122,10 @@ def control_pair() -> tuple[socket.socket, socket.socket]:
 
 
 def die_with(parent_pid: int) -> None:
-    """Arrange for this process to be killed when its parent exits. On macOS, do not fork later."""
+    """Arrange for this process to be killed when its parent exits.
+
+    On macOS this starts a watchdog thread, so the process must not fork afterwards.
+    """
     if libc.LINUX:
         libc.prctl(libc.PR_SET_PDEATHSIG, signal.SIGKILL)
         return

@@ -65,7 +65,10 @@ def _listens(port: int) -> bool:
 
 
 def _start(relay: StreamRelay, *, sockets_max: int) -> tuple[int, list[socket.socket]]:
-    """Start the launcher with its stdio attached to `relay`. Return its PID and sockets."""
+    """Start the jail's launcher process, with its stdio attached to `relay`.
+
+    Return its PID, and the sockets that it created in the jail's network namespace.
+    """
     theirs = []
     for number in range(3):
         reading, writing = os.pipe()

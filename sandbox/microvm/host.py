@@ -121,7 +121,7 @@ class HostEnd:
         self._if_late = f"the guest did not boot within {plan.boot_s_max:g} s"
 
     def watch_console(self, descriptor: int) -> None:
-        """Keep the tail of the QEMU and guest kernel output in `console`."""
+        """Start reading QEMU's output from `descriptor`, keeping its tail in `self.console`."""
 
         def read() -> None:
             piece = os.read(descriptor, 1 << 16)
@@ -132,7 +132,10 @@ class HostEnd:
         self.relay.readers[descriptor] = read
 
     def run(self) -> int:
-        """Relay until the program exits, and return its exit code. Raises `MachineLost`."""
+        """Relay the I/O of the program in the VM until it exits, and return its exit code.
+
+        Raises `MachineLost` if the VM crashes, hangs or breaks the protocol.
+        """
         while self._code is None or self.relay.has_output:
             if time.monotonic() >= self._deadline:
                 raise MachineLost(self._if_late)

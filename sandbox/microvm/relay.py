@@ -97,7 +97,10 @@ class StreamRelay:
         self.streams[number] = _Stream(descriptor, reads=reads, writes=not reads)
 
     def send(self, kind: Opcode, number: int, payload: bytes = b"") -> None:
-        """Queue a frame. Raises MachineLost."""
+        """Queue a frame for the other end of the channel.
+
+        Raises `MachineLost` if the other end has stopped reading and the queue is full.
+        """
         if len(self._unsent) > UNSENT_BYTES_MAX:
             raise MachineLost("the other end stopped reading the channel")
         self._unsent += HEAD.pack(kind, number, len(payload)) + payload
@@ -130,7 +133,7 @@ class StreamRelay:
         self.feed(data)
 
     def feed(self, data: bytes) -> None:
-        """Process bytes received from the peer. Only raises `MachineLost`."""
+        """Handle bytes received from the other end. Raises `MachineLost` on a protocol error."""
         self._received += data
         while len(self._received) >= HEAD.size:
             kind, number, length = HEAD.unpack_from(self._received)

@@ -80,18 +80,18 @@ class _Workbook:
         self._lacks_results = self._lacks_texts = False  # in the sheet that is being read
 
     def learn_texts(self, part: str) -> Iterator[Block]:
-        """Load the workbook's shared strings.
+        """Load the workbook's shared strings from the ZIP member `part`.
 
-        This is a generator that yields nothing, so that `guarded` can turn its errors into
+        This is an empty generator, so that it can be wrapped like the parsers, whose errors become
         warnings.
         """
         self._texts += map(_rich_text, self._archive.elements(part, "si"))
         yield from ()
 
     def learn_formats(self, part: str) -> Iterator[Block]:
-        """Load the workbook's date and strikethrough styles.
+        """Load the workbook's date and strikethrough styles from the ZIP member `part`.
 
-        This is a generator that yields nothing, so that `guarded` can turn its errors into
+        This is an empty generator, so that it can be wrapped like the parsers, whose errors become
         warnings.
         """
         root = self._archive.tree(part)

@@ -36,10 +36,12 @@ class ReadRequest(NamedTuple):
     """A request to extract text from a file.
 
     Attributes:
-        name, media_type: As given by the sender. Either may be empty.
-        stamp: Identifies the file and its version.
-        start: The number of pages or sections that earlier calls returned.
-        broken: The pages that crashed an earlier reader process.
+        name: The file's name, which may be empty.
+        media_type: The file's declared MIME type, which may be empty.
+        size: The file's size in bytes.
+        stamp: An opaque ID of the file and its version.
+        start: The number of pages or sections to skip, because earlier calls returned them.
+        broken: The numbers of the pages that crashed an earlier reader process.
     """
 
     name: str

@@ -63,9 +63,10 @@ def _may_be_markup(line: str) -> bool:
 
 
 def _opening_lines(block: Token, lines: int) -> int:
-    """Return how many lines open `block`: 1 for an unclosed code fence, 2 for a table, else 0.
+    """Return the length of a Markdown block's header, in lines.
 
-    Markdown is parsed in batches of lines, and a block that spans two needs these lines repeated.
+    This is 2 for a table, 1 for a code fence that is still open after `lines` lines, and otherwise
+    0. Markdown is parsed in batches, and the header is repeated if the block continues in the next.
     """
     if block.type == "fence":
         return int(block.content.count("\n") == lines - 1)  # it is not closed

@@ -173,7 +173,10 @@ def _below(element: Element, names: Collection[str]) -> Iterator[Element]:
 
 
 def _grid(rows: list[list[tuple[list[Block], tuple[int, int]]]]) -> Iterator[list[str]]:
-    """Yield rows with spans expanded. A cell that spans rows is repeated in each."""
+    """Yield table rows as lists of strings, expanding each cell's colspan and rowspan.
+
+    A cell that spans several rows is repeated in each of them.
+    """
     above: dict[tuple[int, int], str] = {}
     for number, row in enumerate(rows):
         cells: list[str] = []

@@ -122,7 +122,10 @@ class Archive:
         return found
 
     def main(self, usual: str) -> str:
-        """Return the name of the main document part, defaulting to `usual`."""
+        """Return the name of the ZIP member that holds the main document.
+
+        If the archive does not declare one, return `usual`.
+        """
         parts = self.related().values()
         return next((name for kind, name in parts if kind == "officeDocument"), usual)
 
@@ -262,9 +265,9 @@ class _WordStyles:
         self._marks: dict[str, int] = {}
 
     def read(self, archive: Archive, main: str) -> Iterator[Block]:
-        """Load the document's styles.
+        """Load the styles of the Word document in the ZIP member `main`.
 
-        This is a generator that yields nothing, so that `guarded` can turn its errors into
+        This is an empty generator, so that it can be wrapped like the parsers, whose errors become
         warnings.
         """
         for kind, name in archive.related(main).values():

@@ -125,7 +125,7 @@ class OpenDocument:
                 yield Remark(PICTURES, AS_PDF, number)
 
     def _objects(self, parent: Element, page: int = 0) -> Iterator[Block]:
-        """Yield the text of the charts and formulas, and a remark for other embedded files."""
+        """Yield the text of embedded charts and formulas, and a warning for other objects."""
         for embedded in parent.iter("{*}object", "{*}object-ole"):
             name = posixpath.normpath(f"{attribute(embedded, 'href')}/content.xml")
             if name in self._archive:
@@ -155,7 +155,7 @@ class OpenDocument:
     def _rows(
         self, table: Element, element: Element, following: Iterator[Element], more: list[Block]
     ) -> Iterator[dict[int, str]]:
-        """Yield the rows of one sheet; add its comments, text boxes and remarks to `more`."""
+        """Yield the rows of one sheet, and add its comments, text boxes and warnings to `more`."""
         number = 1
         comments = list[Block]()
         drawn = list[Block]()
@@ -194,7 +194,7 @@ class OpenDocument:
         return cells
 
     def _value(self, cell: Element) -> str:
-        """Return the stored number or date of a cell, whatever its format; or else its text."""
+        """Return a cell's raw number or date, ignoring its display format, or else its text."""
         values = {key.rpartition("}")[2]: value for key, value in cell.items()}
         if "value" in values and values.get("value-type") not in ("string", "error"):
             text = number_text(values["value"])

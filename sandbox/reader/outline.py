@@ -30,7 +30,10 @@ class TextSection(NamedTuple):
 
 
 class Remark(NamedTuple):
-    """A warning about skipped or uncertain content. Page 0 means the whole file."""
+    """A warning that part of a document was skipped or may have been misread.
+
+    It applies to the pages from `page` to `last_page`, or to the whole file if `page` is 0.
+    """
 
     why: str
     remedy: str
@@ -39,7 +42,7 @@ class Remark(NamedTuple):
 
 
 class NotReadable(Exception):
-    """No text, or no more text, can be extracted from the file."""
+    """Text extraction from a file cannot start or continue. `remark` is the user's warning."""
 
     def __init__(self, why: str, remedy: str) -> None:
         super().__init__(why)
@@ -47,7 +50,7 @@ class NotReadable(Exception):
 
 
 class Heading(NamedTuple):
-    """A heading. Lower levels are higher in the outline."""
+    """A heading in a document. A subheading has a larger `level` than its parent."""
 
     level: int
     text: str
@@ -157,7 +160,10 @@ class _Outline:
                 yield block
 
     def leave(self, level: int) -> Iterator[TextSection]:
-        """Close the headings at `level` and deeper. A heading without content becomes text."""
+        """End the open document sections at heading `level` and deeper, and yield their text.
+
+        A heading with nothing under it is yielded as ordinary text.
+        """
         yield from self._flush()
         if self._is_bare and self._headings[-1].level >= level:
             yield from self._sections(self._headings.pop().text)
@@ -213,7 +219,9 @@ def _filled(grid: Grid, remarks: list[Remark]) -> Iterator[dict[int, str]]:
 
 
 def _line(cells: Mapping[int, str], names: Mapping[int, str]) -> str:
-    """Format a table row. Distant cells go at the end, labeled with their column's name.
+    """Format a table row, given as text by column index, as one line.
+
+    Cells that follow a long run of empty columns go at the end, labeled from the header `names`.
 
     >>> _line({0: "Ann", 2: "940", 900: "late", 999: "x"}, {900: "note"})
     'Ann |  | 940 | … | note: late | x'

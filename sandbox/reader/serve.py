@@ -87,7 +87,7 @@ class _Node:
 
 
 class _Blocks(io.RawIOBase):
-    """A file whose blocks are fetched from the node. It caches recent ones, since parsers seek."""
+    """A read-only file whose blocks are fetched from the node on demand, with an LRU cache."""
 
     def __init__(self, node: _Node, size: int, first: bytes) -> None:
         self._node = node
@@ -124,7 +124,7 @@ class _Blocks(io.RawIOBase):
 
 
 class Reading:
-    """An open document, and how much of it has been returned so far."""
+    """An open document whose text is extracted in batches, and the position of the next batch."""
 
     def __init__(self, file: IO[bytes], request: ReadRequest, node: Any) -> None:
         self._node = node

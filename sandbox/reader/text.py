@@ -164,7 +164,10 @@ def csv_blocks(text: str) -> Iterator[Block]:
         text = text.partition("\n")[2]
 
     def fit(delimiter: str) -> tuple[int, int]:
-        """Return how many of the first rows have the same width, and that width."""
+        """Score a CSV delimiter by how consistently it splits the first 50 rows.
+
+        Return the number of rows that have the most common column count, and that count.
+        """
         start = io.StringIO(text[:_SAMPLE_BYTES], newline=None)
         widths = [len(row) for row in islice(csv.reader(start, delimiter=delimiter), 50)]
         return max(((widths.count(width), width) for width in widths if width > 1), default=(0, 0))

@@ -136,7 +136,7 @@ class RiskTable:
     __slots__ = ("_exact", "_known", "_lines", "_prefixes")
 
     def __init__(self, lines: Mapping[str, tuple[Tier, int]]) -> None:
-        """Create a table from `lines`, which `read` has checked."""
+        """Create a table from `lines`, a validated mapping of keys to (risk tier, weight)."""
         self._lines = dict(lines)
         self._exact = {key: line for key, line in lines.items() if not key.endswith("*")}
         self._prefixes = {key[:-1]: line for key, line in lines.items() if key.endswith("*")}
@@ -144,13 +144,13 @@ class RiskTable:
 
     @classmethod
     def read(cls, values: Mapping[str, object], *, over: "RiskTable | None" = None) -> Self:
-        """Return the risk table for a parsed TOML table, merged over `over`.
+        """Build a risk table from parsed TOML `values`, using the table `over` for defaults.
 
         A value is a tier, or a table ``{ tier = "high", weight = 60 }``. Nested tables and dotted
         keys are equivalent.
 
         Raises:
-            MalformedInput: an invalid key or value.
+            MalformedInput: A key or value is invalid.
         """
         lines = dict(over._lines) if over else {}
         lines.update(_lines(values))
@@ -175,7 +175,7 @@ class RiskTable:
         return found
 
     def assess(self, fields: Sequence[str]) -> Risk:
-        """Return the risk of a call with the properties `fields`. Takes under 1 µs for each."""
+        """Rate the risk of a host call from its properties, such as `http_fetch.method.GET`."""
         names = tuple(dict.fromkeys(map(legible, fields)))
         if len(names) > FIELDS_MAX:
             capability = names[0].partition(".")[0]
@@ -251,9 +251,13 @@ def _value(path: str, value: object) -> tuple[Tier, int]:
 
 @dataclass(frozen=True, slots=True)
 class ApprovalRule:
-    """A capability's approval settings: risk threshold, timeout and required votes.
+    """The settings that decide when an agent's use of a capability needs approval.
 
-    Calls whose `HostCall.scope` is in `allow` are exempt.
+    Attributes:
+        when: The lowest risk tier that needs approval, or "always" or "never".
+        timeout_s: How long to wait for a decision.
+        quorum: The number of operators who must approve.
+        allow: The owner's "always allow" rules. Calls that match one are exempt.
 
     >>> ApprovalRule("high").asks("medium")
     False
@@ -304,14 +308,15 @@ class Subject(Record):
     """The exact action that an approval authorizes.
 
     Attributes:
-        module_cid: The calling component's CID, as computed by the node.
+        module_cid: The content ID of the agent's code, as computed by the node.
         request_hash: The digest of the canonical request.
         body_hash: The digest of the request body, or empty.
         secret_names: The names of injected secrets, never their values.
-        originator, chain: The task's origin and its hops, oldest first.
-        policy_hash: The digest of the agent's configuration at the time.
+        originator: Who started the task.
+        chain: The hops through which the task was delegated, oldest first.
+        policy_hash: The digest of the agent's configuration when approval was requested.
         price: The maximum cost as text, or empty.
-        nonce: Identifies the task and call; see `nonce_of`.
+        nonce: Ties the approval to one host call of one task.
     """
 
     BYTES_MAX: ClassVar = RECORD_BYTES_MAX
@@ -366,13 +371,13 @@ class Question:
     """A request for a user to approve an action.
 
     Attributes:
-        request: The canonical request, whose digest is in the subject.
+        subject: The exact action to approve.
+        request: The canonical encoding of the agent's call. Its digest is in `subject`.
         summary: One human-readable line, such as `GET https://api.example.com/prices`.
-        risk: The tier and score, with the fields that explain them.
-        task_id, number: The task's ID and the host call's index within it. Together with the
-            subject, they are used to recognize a repeated request.
+        risk: The action's risk tier and score.
+        number: The host call's index within the task, used to recognize a repeated request.
         objection: Why the data that the task has read makes approval necessary, or None. It is not
-            part of the subject, because the task may read more while the user is deciding.
+            part of `subject`, because the task may read more while the user is deciding.
         is_public: The task has read no private data, so notifications may quote the request.
     """
 
@@ -405,26 +410,26 @@ class Approved:
 
 @dataclass(frozen=True, slots=True)
 class ApprovalDenied:
-    """An operator denied the request; `note` is the operator's message to the guest."""
+    """An approval request was denied. `note` is an explanation for the agent."""
 
     note: str = ""
 
 
 @dataclass(frozen=True, slots=True)
 class TimedOut:
-    """Too few operators answered in time."""
+    """An approval request expired before it was approved and used."""
 
 
 @dataclass(frozen=True, slots=True)
 class Withdrawn:
-    """The request was withdrawn while it was pending."""
+    """An approval request was canceled before the action was carried out."""
 
     why: str = ""
 
 
 @dataclass(frozen=True, slots=True)
 class TooMany:
-    """The agent is throttled, because it was recently denied or withdrew too many requests."""
+    """The agent may not request approval now: too many recent requests were denied or canceled."""
 
     why: str
 
@@ -474,7 +479,7 @@ _OPEN: Final = frozenset({ApprovalState.PENDING, ApprovalState.APPROVED})
 
 @dataclass(frozen=True, slots=True)
 class Vote(Record):
-    """The vote of one operator, identified by a DID."""
+    """One operator's vote on an approval request. `operator` is the voter's DID."""
 
     operator: str
     approves: bool
@@ -489,16 +494,16 @@ class Vote(Record):
 class Approval(Record):
     """An approval request, with its votes and state.
 
-    Release 0.3 lacks the last three fields, and puts all reasons in `why` as text.
-
     Attributes:
-        shown: The canonical request. Earlier releases truncated long requests, which cannot
-            be approved because no one can review them in full.
+        shown: The canonical request, as displayed to the user. If an earlier release truncated it,
+            it cannot be approved, because no one can review it in full.
         request_bytes: The untruncated length of the request.
         changed_ms: The time of the latest change.
-        why: The reason for a withdrawal.
-        objection, is_public: As in `Question`.
+        why: The reason for a withdrawal. Release 0.3 lacks the next three fields, and stores all
+            of its reasons here as text.
+        objection: Why the data that the task has read makes approval necessary, or None.
         always: What the "always allow" rule covers, if the user created one when answering.
+        is_public: The task has read no private data, so notifications may quote the request.
     """
 
     BYTES_MAX: ClassVar = RECORD_BYTES_MAX
@@ -547,7 +552,7 @@ class Approval(Record):
 
     @property
     def risk(self) -> Risk:
-        """The risk, with tier and score computed from the fields."""
+        """The risk tier and score of the action that needs approval."""
         return Risk.of(self.judged)
 
     @property
@@ -588,12 +593,15 @@ class Approval(Record):
     def voted(
         self, operator: str, *, approves: bool, subject: bytes, now_ms: int, note: str = ""
     ) -> Self:
-        """Return the approval after a vote; the caller checks that the operator may vote.
+        """Return a copy of this approval request with a vote added.
 
-        An operator who has approved may still deny, which is always safe.
+        The caller must check that `operator` may vote. An operator who has approved may still deny.
+        `subject` is the hash of the action that the operator was shown.
 
         Raises:
-            ApprovalRefused: as for `check_vote`, or the operator has approved already.
+            ApprovalRefused: The hash does not match, or the vote approves a request that is
+                truncated or that this operator has already approved.
+            ApprovalClosed: The request is no longer pending.
         """
         self.at(now_ms).check_vote(approves=approves, subject=subject)
         if approves and any(vote.operator == operator for vote in self.votes):
@@ -687,7 +695,8 @@ def question_limit(*, denied_ms: Sequence[int], now_ms: int) -> str | None:
     """Return why an agent must back off before requesting another approval, or None.
 
     Args:
-        denied_ms: The times of its denials for this capability since the last approval.
+        denied_ms: When the agent's requests for this capability were denied, since one was last
+            approved.
         now_ms: The current time, from a clock that never goes backward.
     """
     recent = [at_ms for at_ms in denied_ms if now_ms - at_ms < MEMORY_MS]

@@ -150,12 +150,12 @@ class Cost:
 
 @dataclass(frozen=True, slots=True)
 class Allowance:
-    """The daily limit and spending for work done on behalf of one party.
+    """How much the tasks of one requester may spend per day, and how much they have spent.
 
     Attributes:
-        who: The DID that sent or delegated the task.
-        cap: The limit in its grant, or None if the grant allows no spending.
-        spent: Today's totals per currency, including reservations.
+        who: The DID of the requester, which sent or delegated the task.
+        cap: The requester's daily limit, or None if it may not spend anything.
+        spent: Today's totals per currency, including amounts reserved for calls in progress.
     """
 
     who: str
@@ -165,13 +165,15 @@ class Allowance:
 
 @dataclass(frozen=True, slots=True)
 class Account:
-    """Today's spending and reservations, and the limits other than the agent's own.
+    """Today's spending totals and shared limits, against which an agent's payment is checked.
+
+    Totals include the amounts reserved for calls in progress.
 
     Attributes:
         agent: This agent's totals, per currency.
-        node: The totals of all agents on the node.
-        node_cap: `[spend] daily`, or None if there is no node-wide limit.
-        others: One entry per DID whose grant limits the task. All must allow the cost.
+        node: The totals of all agents on the node, per currency.
+        node_cap: The node's daily limit, or None if it has none.
+        others: The limit and totals of each of the task's requesters. A payment must fit them all.
     """
 
     agent: tuple[Money, ...] = ()
@@ -207,9 +209,10 @@ def room(policy: SpendPolicy | None, account: Account, currency: str) -> Headroo
 def refusal(
     policy: SpendPolicy | None, account: Account, cost: Cost, killed: bool
 ) -> Refusal | None:
-    """Return why `cost` must not be spent, or None. Never raises.
+    """Return an error code and message if an agent may not spend `cost`, or else None.
 
-    The message starts with a reason code such as NO_BUDGET.
+    `killed` is true if the kill switch has halted all spending. The message starts with a reason
+    code such as NO_BUDGET. Never raises.
     """
     if killed:
         return _not_allowed(KILL_SWITCH, "all paid actions are halted")
@@ -305,9 +308,10 @@ class Reservation:
                 assert_never(self.state)
 
     def release(self) -> tuple["Reservation", int]:
-        """Return the released reservation, and the resulting change in the day's total.
+        """Cancel the reservation, because nothing was paid.
 
-        One that is already settled or released is returned as it is, with a change of 0.
+        Return the updated reservation, and the change in the day's spending in micro-units. A
+        reservation that is already settled or released does not change.
         """
         if self.state is not ReservationState.RESERVED:
             return self, 0
@@ -316,7 +320,7 @@ class Reservation:
     def lose(self) -> "Reservation":
         """Return the reservation with its outcome marked unknown, so it still counts as spent.
 
-        One that is already settled or released is returned as it is.
+        A reservation that is already settled or released does not change.
         """
         if self.state is not ReservationState.RESERVED:
             return self

@@ -103,9 +103,10 @@ def values_and_texts(leaves: Sequence[ArgumentLeaf]) -> tuple[tuple[str, ...], t
 def split(
     arguments: Mapping[str, object], names: Collection[str] | None = None
 ) -> tuple[tuple[str, ...], tuple[str, ...]]:
-    """Split a tool's arguments into possible destinations and text arguments.
+    """Split a tool call's arguments into possible destinations and free-text content.
 
-    `names` are the arguments declared in the tool's schema. Any other name also counts as a value.
+    `names` are the argument names in the tool's schema. An undeclared name is itself treated as a
+    possible destination.
 
     >>> split({"to": ["ann@example.org"], "urgent": True, "body": "Hello"})
     (('ann@example.org', 'true'), ('Hello',))
@@ -114,7 +115,7 @@ def split(
 
 
 def is_typed(word: str, typed: str) -> bool:
-    """Return whether `word` appears in the user's text on its own, not inside a longer token.
+    """Return whether `word` appears as a whole word in `typed`, the text that the user wrote.
 
     >>> is_typed("ann@x.org", "Mail it to ann@x.org."), is_typed("ann@x.org", "joann@x.org.uk")
     (True, False)
@@ -139,10 +140,11 @@ def listed(allow: Iterable[str], scope: str) -> frozenset[str]:
 def covers(
     places: Collection[str], *, values: Sequence[str], texts: Sequence[str], typed: str
 ) -> bool:
-    """Return whether the allowed destinations `places` cover a tool call.
+    """Return whether a tool call only sends data to the allowed destinations `places`.
 
-    Unless `places` contains `*`, each of the argument `values` must match one, and each link in the
-    free-text arguments `texts` must appear in `typed`, the user's own text.
+    `*` allows every call. Otherwise, each of the call's argument `values` must match an allowed
+    destination, and each link in its free-text arguments `texts` must appear in `typed`, the text
+    that the user wrote.
     """
     if ANY in places:
         return True

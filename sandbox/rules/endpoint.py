@@ -248,9 +248,7 @@ class EndpointRule:
         return host == self.host
 
     def covers_path(self, path: str) -> bool:
-        """Return whether `path` equals or is under the rule's prefix, comparing decoded
-        segments.
-        """
+        """Return whether the URL path `path` is at or below this rule's path prefix."""
         if self.path == "/":
             return True
         prefix = segments(self.path)
@@ -361,7 +359,10 @@ def _is_a_label(label: str) -> bool:
 
 @lru_cache(maxsize=256)
 def _address(host: str) -> Address | None:
-    """Return `host` as an address if it is written in canonical form; refuse mapped addresses."""
+    """Parse `host` as an IP address in canonical form, or return None.
+
+    IPv4-mapped and scoped IPv6 addresses also yield None.
+    """
     if ":" not in host and not _ends_in_number(host):
         return None
     try:

@@ -35,7 +35,9 @@ _SCOPE: Final = re.compile(r"send [^/\s]+/[^/\s*]+|charge .+ by \S+|append")
 
 @dataclass(frozen=True, slots=True)
 class Label:
-    """A data flow label: the untrusted and private sources that a task or store has taken in.
+    """A data flow label: the sources whose data has reached a task or one of an agent's stores.
+
+    `outside` lists the untrusted sources, and `private` lists the confidential ones.
 
     >>> both = Label.from_outside("https://a.example") | Label.unknown("files:/notes")
     >>> sorted(both.outside), sorted(both.private)
@@ -183,21 +185,20 @@ ASKS: Final[Mapping[Reach, Asks]] = {
 
 @dataclass(frozen=True, slots=True)
 class Egress:
-    """Where a call sends data.
+    """Where a host call sends data, which determines whether the call needs approval.
 
     Attributes:
-        reach: How far the call's effects extend, which determines when it needs approval.
-        place: The destination, in the same syntax as a source.
-        scopes: The `allow` entries that match the call. Approving with "always" adds the first.
-        is_tool: Whether this is a tool call, whose destination is in `values` rather than in
-            `scopes`.
+        reach: Whether the call has side effects, and whether its data leaves the node.
+        place: The destination, such as `https://example.org` or `mcp:mail`.
+        scopes: The allow rules that would match the call. Approving with "always" adds the first.
+        is_tool: Whether this is a tool call, whose recipients are among its arguments.
         is_reading: Whether the call is a GET or uses a read-only tool. Such a call may skip
             approval if the user typed its destination.
         values: Anything that may determine the destination: a URL and headers, or tool arguments.
-        texts: The tool's text arguments.
+        texts: The tool's free-text arguments, such as a message body.
         leaves: The tool's individual argument values, including text, each with its argument name.
         arguments_json: The tool's complete arguments.
-        is_provisional: Whether the tool's schema has not been pinned yet. If so, the node cannot
+        is_provisional: Whether the node has not recorded the tool's schema yet. If so, it cannot
             tell which argument names are undeclared, and `values` omits them.
     """
 
@@ -232,11 +233,13 @@ class Carrier(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Flow:
-    """What a host call reads, and where it sends data.
+    """What a host call reads and where it sends data, for data flow tracking.
+
+    A label lists the untrusted and private sources that some data came from.
 
     Attributes:
-        source: The result's label, before `trusted` and `public` are applied.
-        exit: Where the arguments go.
+        source: The result's label, before the owner's trusted and public sources are removed.
+        exit: Where the call sends its arguments.
         reads: The name of the agent's data store that the call reads, or empty. The task inherits
             that store's label.
         writes: The name of the agent's data store that the call writes, or empty. That store

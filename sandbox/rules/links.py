@@ -66,8 +66,9 @@ class _Finder:
         self._chars_left = NAMES_CHARS_MAX
 
     def finds(self, text: str) -> bool:
-        """Return whether whitespace-normalized `text` contains a link that the user did not
-        type.
+        """Return whether `text` contains a link that the user did not type.
+
+        Runs of whitespace in `text` must already be collapsed to single spaces.
         """
         if _STYLE.search(text) and _CSS_ESCAPE.search(text):
             return True
@@ -77,9 +78,7 @@ class _Finder:
         return any(self._is_address(value) and not self._is_typed(value) for value in _quoted(text))
 
     def _is_excused(self, word: str) -> bool:
-        """Return whether `word` is a user-typed link, allowing for punctuation or Markdown
-        syntax.
-        """
+        """Return whether `word` is a link that the user typed, plus punctuation or Markdown."""
         label, _, target = word.rpartition("](")
         if not self._is_typed_within(target):
             return False

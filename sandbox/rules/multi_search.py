@@ -25,7 +25,7 @@ def matcher(patterns: Sequence[bytes]) -> Matcher:
 
 
 class _Automaton:
-    """A DFA that does one table lookup for each byte of the data.
+    """A pure-Python Aho-Corasick matcher, which does one table lookup per byte of input.
 
     The patterns are secrets, and an agent can time the search. `bytes.find` or a prefilter would be
     faster, but would do extra work for a partly correct guess.

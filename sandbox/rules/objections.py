@@ -20,19 +20,17 @@ _Text = Annotated[str, Utf8Length(0, TEXT_BYTES_MAX)]
 class Objection(Record):
     """Why a call needs approval, given the untrusted or private data that its task has read.
 
-    Long lists and strings are truncated.
-
-    All strings except those in `stores` may be controlled by the agent.
+    Long lists and strings are truncated. The agent may control every string outside `stores`.
 
     Attributes:
         outside: The untrusted sources that the task has read.
         private: The private sources whose data the call could leak.
         is_steered: Whether the call would need approval even without private data, because
             untrusted input may have influenced it.
-        place: The call's destination, in the same syntax as a source.
+        place: The call's destination, such as `https://example.org` or `mcp:mail`.
         values: The distinct tool arguments that may be destinations.
         is_reading: The call is a GET or a read-only tool.
-        stores: The agent's stores that pass their label to every task that reads them.
+        stores: The agent's data stores that hold untrusted or private data from earlier tasks.
         has_link: A text argument contains a link that the user did not type.
     """
 

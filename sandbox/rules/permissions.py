@@ -43,12 +43,12 @@ class Permissions:
     """What a task may do on behalf of one of its requesters, such as a peer or an API client.
 
     Attributes:
-        who: The party, as named at the start of a refusal message.
+        who: The words that identify the requester in an error message.
         caps: The allowed capabilities.
         spend_per_day: The daily limit, or None if no spending is allowed.
-        hint: The command that grants more permissions, without its `--cap`, or empty.
-        gone: Why the party has lost all permissions, or None.
-        name: The owner's name for the party, if it may be disclosed to that party, or empty.
+        hint: The start of a command that grants more, to which `--cap` is appended, or empty.
+        gone: Why the requester has lost all permissions, or None.
+        name: The local nickname for the requester, or empty if the requester must not see it.
     """
 
     who: str
@@ -61,16 +61,18 @@ class Permissions:
 
 @dataclass(frozen=True, slots=True)
 class Use:
-    """What a host call does, for matching against permissions. An unset field matches no scope.
+    """A description of a host call, to be checked against a requester's permissions.
 
     Attributes:
-        capability: The capability that the function needs.
+        capability: The capability that the call needs.
         target: `did:key:…/agent` for a2a, the directory for filesystem, the model for
-            inference, and `server/tool` (or `server`, to list tools) for mcp.
-        url, method: The request, for http_fetch.
-        is_any: Any scope of the capability suffices, as when waiting for or cancelling a
+            inference, and `server/tool` (or `server`, to list tools) for mcp. An empty target
+            does not match a permission that is limited to certain targets.
+        url: The request's URL, for http_fetch.
+        method: The request's method, for http_fetch.
+        is_any: Permission for any target suffices, as when waiting for or canceling a
             subtask that was already allowed.
-        is_payment: The call spends money, so it also needs a daily limit.
+        is_payment: The call spends money, so the requester also needs a daily spending limit.
     """
 
     capability: Capability
@@ -103,10 +105,8 @@ def refusal(
 ) -> tuple[FaultCode, str] | None:
     """Return an error code and message if any requester's `permissions` forbid a call, else None.
 
-    `use` describes the call, and is None if the call needs no capability.
-
-    If `agent` is given, the message also lists the other permissions that the party would need for
-    that agent. Never raises, and takes about 1 µs per party.
+    `use` describes the call, and is None if the call needs no capability. If `agent` is given, the
+    message also lists the agent's other capabilities that the requester lacks. Never raises.
     """
     for party in permissions:
         if party.gone is not None:
@@ -261,6 +261,6 @@ def principal_of(sender: str, chain: Sequence[str], token: bytes) -> str:
 def client_in(chain: Sequence[str]) -> str:
     """Return the entry in a task's delegation chain for the API client that started it, or "".
 
-    The originator does not reveal this: it is the node itself, just as for the owner's tasks.
+    The task's `originator` field cannot identify a client, because it holds the client's node.
     """
     return next((hop for hop in chain if hop.partition("/")[2].startswith(CLIENT)), "")

@@ -17,7 +17,9 @@ _EXTERNAL_RESPONSES: Final = frozenset(
 
 
 class ProgressTracker:
-    """Detects progress in one attempt's calls. Its memory is bounded by the per-task call limit.
+    """Watches a running task's host calls, to tell useful work from an endless loop.
+
+    Its memory use is bounded by the limit on calls per task.
 
     >>> progress = ProgressTracker()
     >>> [progress.is_made("filesystem.read-file", (path,), "text") for path in "aab"]

@@ -27,10 +27,10 @@ class MissingTrust:
     """The permissions that a task's sender is missing on the agent's node.
 
     Attributes:
-        caps: The `--cap` values for everything that the agent uses.
-        caps_of_call: The values for the refused call alone, or empty if they are the same.
+        caps: The `--cap` values that the sender needs in order to use all of the agent's features.
+        caps_of_call: The `--cap` values for the refused call alone, or empty if equal to `caps`.
         lacks_agent: The sender may not send tasks to the agent.
-        lacks_money: The agent spends money, and the sender has no daily limit.
+        lacks_money: The agent spends money, and the sender was not given a daily budget.
     """
 
     caps: tuple[str, ...]
@@ -40,8 +40,9 @@ class MissingTrust:
 
 
 def allow_command(missing: MissingRight | None) -> str:
-    """Return the command that grants an agent the narrowest permission for a refused call, or
-    "".
+    """Return the command that grants an agent the narrowest permission for a refused call.
+
+    Return "" if `missing` is None or invalid.
 
     >>> allow_command(MissingRight("x", "http_fetch", "GET https://a.org", "endpoints"))
     "akshi-node agents allow x 'http_fetch:GET a.org'"
@@ -75,7 +76,7 @@ def _right(capability: str, target: str) -> str:
 
 
 def endpoint_rule(target: str) -> str:
-    """Return the rule for a method and an origin, such as ``GET example.org``."""
+    """Convert a request such as `GET https://example.org` to an endpoint rule that allows it."""
     method, _, origin = target.partition(" ")
     try:
         address = Url.parse(origin).address

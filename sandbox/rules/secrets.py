@@ -120,7 +120,10 @@ class SecretHit:
 
 
 class Search:
-    """Finds the secrets in `watches`, in all their encodings, in one pass. Build it only once."""
+    """Finds the secrets in `watches`, in all their encodings, in one pass over the data.
+
+    Construction is expensive, so reuse the instance.
+    """
 
     def __init__(self, watches: Sequence[Watch]) -> None:
         self.watches = tuple(watches)
@@ -153,8 +156,8 @@ class Search:
     def beginnings(self, data: bytes) -> Iterator[SecretHit]:
         """Yield matches of at least the first third of a secret, to catch truncated secrets.
 
-        Only use this if the reader cannot influence the data. Otherwise it is an oracle that
-        reveals a secret one character at a time.
+        Only use this if whoever sees the result cannot influence `data`. Otherwise they could guess
+        a secret one character at a time.
         """
         if self._ends is None:
             return
@@ -173,7 +176,10 @@ class Search:
                 yield SecretHit(start, start + _common(spelling, text, end - start), watch)
 
     def escaped_hits(self, data: bytes) -> Iterator[SecretHit]:
-        """Yield the occurrences of secrets in `data`, whichever characters are percent-encoded."""
+        """Yield the secrets found after percent-decoding `data`, with their original offsets.
+
+        Data that contains no `%` is not searched.
+        """
         hits = list(self.hits(_unquoted(data))) if b"%" in data else []
         if not hits:
             return
@@ -198,8 +204,8 @@ class Search:
 class Mask:
     """Overwrites secrets in a file with `*`, so that all other bytes keep their offsets.
 
-    Any secret that overlaps a chunk is contained within `margin` bytes around it. `cover` can run
-    in a thread; call `report` afterward to deliver the findings.
+    To catch a secret that crosses a chunk boundary, pass `cover` an extra `margin` bytes on each
+    side of the chunk. `cover` can run in a thread. Call `report` afterward to invoke `on_found`.
     """
 
     def __init__(self, search: Search, on_found: Callable[[Watch], None] | None = None) -> None:
@@ -260,7 +266,7 @@ class Redactor:
         self._is_flowing = False
 
     def mask(self) -> Mask:
-        """Return a `Mask` for the same secrets, for random-access file reads."""
+        """Return a `Mask`, which hides the same secrets without changing the data's length."""
         return Mask(self._search, self._on_found)
 
     def flowing(self) -> Self:
@@ -313,11 +319,10 @@ class Redactor:
         return clean
 
     def _found(self, data: bytes, *, cut: int) -> list[tuple[int, int]]:
-        """Return the sorted byte ranges to redact, and count them.
+        """Return the sorted byte ranges of the secrets in `data`, and update the `hits` counts.
 
-        Overlapping matches count once.
-
-        A match that starts at or after `cut` is left for the next batch.
+        Overlapping matches of one secret count once. A match that starts at or after the offset
+        `cut` is left for the next batch.
         """
         search = self._search
         parts = (*search.beginnings(data), *search.escaped_hits(data)) if self._with_parts else ()
@@ -381,7 +386,10 @@ def _spellings(text: bytes) -> Iterator[bytes]:
 
 
 def _base64_cores(text: bytes) -> Iterator[bytes]:
-    """Yield the characters that base64 produces for `text` at any offset, whatever surrounds it."""
+    """Yield the substrings by which `text` can be recognized inside longer base64 data.
+
+    There is one for each of the three byte alignments, in both base64 alphabets.
+    """
     for shift, lead in ((0, 0), (1, 2), (2, 3)):
         core = base64.b64encode(bytes(shift) + text)[lead : (shift + len(text)) * 4 // 3]
         yield core
@@ -482,7 +490,9 @@ class SecretBinding:
         header: str = HEADER_DEFAULT,
         format: str = FORMAT_DEFAULT,
     ) -> Self:
-        """Parse a binding for `[http://]host[:port][/path]`. Empty `methods` allows any method.
+        """Build the rule that adds the secret `name` to requests for `endpoint`.
+
+        `endpoint` has the form `[http://]host[:port][/path]`. Empty `methods` means any method.
 
         Raises:
             MalformedInput: An argument is invalid.
@@ -501,7 +511,7 @@ class SecretBinding:
 
     @property
     def place(self) -> str:
-        """The endpoint as a URL without methods, for display and for grants."""
+        """The URL prefix to which the secret may be sent, such as `https://example.org/v1`."""
         rule = self.endpoint
         path = "" if rule.path == "/" else rule.path
         return f"{Url(rule.scheme, rule.host, rule.port).origin}{path}"
@@ -537,7 +547,7 @@ class StoredBinding(Record):
         return cls(*place, binding.agent, binding.header, binding.format)
 
     def binding(self, name: str) -> SecretBinding:
-        """Return the binding for the secret `name`.
+        """Convert this stored record to a `SecretBinding` for the secret `name`.
 
         Raises MalformedInput if the fields are invalid.
         """
@@ -573,9 +583,10 @@ class Injection:
 
 
 def check_value(name: str, value: str) -> None:
-    """Raise `MalformedInput` if `value` cannot be a header, or is too short to be searched.
+    """Raise `MalformedInput` unless `value` is usable as the secret `name`.
 
-    The message never contains any part of the value.
+    It must fit in an HTTP header, and be long enough that leak detection does not match it by
+    chance. The error message never contains any part of the value.
     """
     if not VALUE_BYTES_MIN <= len(value) <= VALUE_BYTES_MAX:
         why = f"expected a value of {VALUE_BYTES_MIN} to {VALUE_BYTES_MAX} characters"
@@ -602,7 +613,11 @@ def chosen(
 
 
 def texts_of(value: str, formats: Iterable[str]) -> tuple[bytes, ...]:
-    """Return every string that would reveal `value` if a server echoed it."""
+    """Return the strings that would reveal the secret `value` if a server echoed them.
+
+    `formats` are the header templates in which it is sent. For Basic authentication, the result
+    also has the encoded or decoded credentials and the password, if they are long enough.
+    """
     texts = {value: None}
     for format_ in formats:
         if BASE64 in format_:
@@ -655,7 +670,11 @@ def _check_name(secret: str, name: str) -> None:
 
 
 def credential_in(name: str, value: str) -> str | None:
-    """Return the credential in an environment variable, or None if it has no searchable one."""
+    """Return the credential in an environment variable, or None if it does not seem to hold one.
+
+    That is the password in a URL, or the whole value if the name ends in a word such as TOKEN. It
+    must also be valid as a secret, so very short values yield None.
+    """
     if url := _URL_PASSWORD.match(value):
         value = url[1]
     elif not CREDENTIAL_NAME.search(name):

@@ -125,9 +125,10 @@ def is_folder(text: str) -> bool:
 
 
 def is_below(leaf: ArgumentLeaf, folder: str) -> bool:
-    """Return whether the tool argument `leaf` is a path under `folder`, however it is interpreted.
+    """Return whether the tool argument `leaf` is a path that is certain to be inside `folder`.
 
-    Hidden files are excluded, because they can configure other programs, as git hooks do.
+    Paths that a server might decode or expand are rejected. So are hidden files, because they can
+    configure other programs, as git hooks do.
     """
     if not (is_path(leaf) and leaf.text.startswith(f"{folder}/")):
         return False
@@ -162,10 +163,18 @@ def covers(
     typed: str,
     has_network: bool,
 ) -> bool:
-    """Return whether the `with any ... to` and `in` rules in `allow` cover a tool call.
+    """Return whether the `with any ... to` and `in` rules in `allow` exempt a call from approval.
 
-    `scope` identifies the tool, and `leaves` are the call's flattened arguments. Each destination
-    needs a rule whose `with any` clause lists all the arguments that are left unconstrained.
+    Each argument value must match a rule's destination or directory, unless it is free text or the
+    matching rules list it after `with any`.
+
+    Args:
+        allow: The agent's allow rules.
+        scope: The tool, as in `call-tool mail/send`.
+        leaves: The call's flattened arguments.
+        typed: The text that the user wrote. The call may only repeat links that appear in it.
+        has_network: Whether the tool has network access. If not, the arguments listed after
+            `with any` may contain any link.
     """
     index = _index_of(allow, scope)
     if not (leaves and index):
@@ -238,7 +247,10 @@ def unbound_warnings(allow: Iterable[str]) -> list[str]:
 
 @dataclass(slots=True)
 class _FolderTree:
-    """A node in the directory trie of `_LineIndex`. `mask` is 0 if no rule names this directory."""
+    """A node in a trie of the directories that a tool's allow rules name.
+
+    `mask` is 0 for an intermediate directory that no rule names.
+    """
 
     path: str = ""
     mask: int = 0
@@ -246,10 +258,11 @@ class _FolderTree:
 
 
 class _LineIndex:
-    """An index of one tool's rules, which matches a call in a single pass over its arguments.
+    """An index of one tool's allow rules, which matches a call in one pass over its arguments.
 
-    Each distinct set of free arguments is one way to interpret a call, and is assigned one bit. The
-    mask of a destination or directory has a bit for every set that one of its rules leaves free.
+    A rule's `with any` clause lists arguments that may have any value. Each distinct list is
+    assigned one bit. Each allowed destination or directory has a mask, with a bit set for every
+    list that is a subset of the `with any` clause of one of its rules.
     """
 
     def __init__(self, lines: Sequence[ToolLine]) -> None:

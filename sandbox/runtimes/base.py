@@ -20,7 +20,7 @@ from sandbox.rules.labels import CLEAN, Label
 
 
 class Image(Protocol):
-    """A prepared agent, which can be started any number of times."""
+    """An agent's code in ready-to-run form, from which any number of workers can be started."""
 
     @property
     def cid(self) -> str:
@@ -28,7 +28,7 @@ class Image(Protocol):
 
     @property
     def contents(self) -> str:
-        """A description of the content with full hashes, for the audit log."""
+        """A description of the agent's code, including its full hashes, for the audit log."""
 
     def close(self) -> None:
         """Free the image: no more workers can be started. Running workers continue."""
@@ -36,7 +36,7 @@ class Image(Protocol):
 
 @runtime_checkable
 class PinnableWorker(Protocol):
-    """A worker whose process can be in use between tasks, such as by a forwarded port."""
+    """A worker that may have to stay alive between tasks, such as to serve a forwarded port."""
 
     @property
     def is_pinned(self) -> bool:
@@ -45,7 +45,7 @@ class PinnableWorker(Protocol):
 
 @runtime_checkable
 class ImageWithProcess(Protocol):
-    """An `Image` that keeps a process, from which its workers start faster."""
+    """Prepared agent code that keeps a template process running, so that workers start faster."""
 
     def end_process(self) -> None:
         """Stop the template process while no worker is running. It restarts on demand."""
@@ -131,16 +131,17 @@ class ProcessLabel:
 
 @dataclass(frozen=True, slots=True)
 class Assignment:
-    """The context that a `ProgramWorker` needs for its next task.
+    """The context that a native agent's worker needs to run its next task.
 
     Attributes:
         whose: An isolation key. Only tasks with the same key may reuse the process.
-        rights: Only tasks with equal permissions may run in the process concurrently.
-        earlier_calls: Returns the hashes of calls from earlier attempts, by number. None marks a
-            call with an empty result, which may be made again.
+        rights: The task's permissions. Tasks only run in one process at once if these are equal.
+        earlier_calls: Returns the hashes of the host calls from earlier attempts, by call number.
+            None marks a call with an empty result, which may be made again.
         store_answers: Flushes buffered call results to storage. Raises `PortRefused`.
         free_slot: Lets the agent start its next task.
-        join_process: Called with the label of each process that receives the task.
+        join_process: Called whenever the task enters a process, with the untrusted and private
+            sources that the process has read.
         workspace: The conversation's directory, if the agent has a workspace.
         bodies: Stores the task's large HTTP bodies.
     """
@@ -173,10 +174,11 @@ class Runtime(Protocol):
     """An execution backend that prepares agents and starts their workers."""
 
     async def cid(self, agent: AgentSpec) -> str:
-        """Return the CID that an image of `agent` would have now; this takes milliseconds.
+        """Return the content ID of `agent`'s current files, without preparing them to run.
 
         Raises:
-            InvalidAgent, OSError: as `prepare`.
+            InvalidAgent: This runtime cannot run the agent's code.
+            OSError: A file cannot be read.
         """
 
     async def prepare(self, agent: AgentSpec) -> Image:
@@ -215,10 +217,10 @@ class CodePort(Protocol):
     """
 
     def change(self, agent: AgentSpec, image: Image | None, *, waiting: Collection[bytes]) -> None:
-        """Record that new tasks of `agent` use `image`, or None if its code may not run.
+        """Record that new tasks of `agent` run the code `image`, which is None if it may not run.
 
-        `waiting` lists its tasks without a worker. They only count as started if they have made a
-        host call.
+        Tasks that have already started keep their old code. `waiting` holds the IDs of the agent's
+        tasks that have no worker; these only count as started if they have made a host call.
 
         Raises:
             AuditUnavailable: The change could not be stored, and had no effect.
@@ -228,11 +230,11 @@ class CodePort(Protocol):
         """Return whether the task must run on an older version of its agent's code."""
 
     async def image(self, agent: AgentSpec, task_id: bytes) -> Image | None:
-        """Return the older code that a task is pinned to, as an image for one `Runtime.start`.
+        """Return the older version of `agent`'s code with which a task must continue.
 
-        The caller must not close the image.
-
-        Return None if the task is not pinned. If its code is lost, unpin it and return None.
+        The image is valid for one `Runtime.start`, and the caller must not close it. Return None if
+        the task uses the current code. If the older code is lost, the task switches to the current
+        code.
 
         Raises:
             StartFailed: No process could be started. Try again later.

@@ -13,7 +13,10 @@ from sandbox.kernel import libc
 
 
 class Memfile:
-    """A sealed anonymous file. Close it, or use it in a `with` block."""
+    """An anonymous file for passing `data` to child processes. On Linux, it is a sealed memfd.
+
+    Close it, or use it in a `with` block.
+    """
 
     def __init__(self, data: bytes) -> None:
         self.bytes = len(data)

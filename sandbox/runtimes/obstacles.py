@@ -60,9 +60,9 @@ _COVERED: Final = Obstacle(
 
 
 def of_namespaces(step: str, number: int) -> Obstacle:
-    """Explain the errno `number` at the setup step `unshare`, `uid_map` or `mount`.
+    """Return the likely cause and fix for a failure to set up the jail's namespaces.
 
-    The workspace jail also has the steps `proc` and `devpts`.
+    `step` is what failed: `unshare`, `uid_map`, `mount`, `proc` or `devpts`. `number` is the errno.
     """
     if step == "proc" and number == errno.EPERM:
         return _COVERED_IN_CONTAINER if _is_container() else _COVERED

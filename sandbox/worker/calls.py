@@ -24,9 +24,9 @@ def is_import_note(function: str, arguments: tuple[Argument, ...]) -> bool:
 
 
 class GuestCalls:
-    """Numbers the calls from a WebAssembly agent to the node.
+    """Sends a WebAssembly agent's host calls to the node, and matches results to them by number.
 
-    It holds the results of calls made in the background until the agent collects them.
+    It holds the results of background calls until the agent collects them.
     """
 
     def __init__(self, channel: Channel, task: str) -> None:

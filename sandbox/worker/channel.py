@@ -9,7 +9,7 @@ _READ_BYTES = 64 << 10
 
 
 class Channel:
-    """Frames over a connected stream socket, using only read and write."""
+    """A worker's blocking connection to the node, which exchanges frames over a stream socket."""
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor

@@ -155,7 +155,10 @@ class _Composition:
         self._wasm += _list(_IMPORTS, named)
 
     def instantiate(self, wasm: bytes, arguments: Mapping[str, int]) -> int:
-        """Add and instantiate a component with `arguments`. Return the new instance's index."""
+        """Embed and instantiate the component `wasm`, and return the new instance's index.
+
+        `arguments` maps each of its imports to the index of the instance that provides it.
+        """
         passed = (_name(name) + _INSTANCE + _number(at) for name, at in arguments.items())
         self._wasm += _section(_COMPONENTS, wasm)
         self._wasm += _list(_INSTANCES, [b"\0" + _number(self._components) + _vector(passed)])
@@ -163,7 +166,9 @@ class _Composition:
         return self._next()
 
     def instance_of(self, instance: int, name: str) -> int:
-        """Alias the instance that `instance` exports as `name`, and return its index."""
+        """Add an alias for the interface that `instance` exports as `name`, and return its
+        index.
+        """
         self._wasm += _list(_ALIASES, [_INSTANCE + b"\0" + _number(instance) + _name(name)])
         return self._next()
 

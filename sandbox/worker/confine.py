@@ -40,7 +40,7 @@ class Jail(Enum):
 
 
 class OpenFileLimits(NamedTuple):
-    """Limits for a process that continues to use its open files."""
+    """Limits for a sandboxed process that reads and writes files that were opened for it."""
 
     bytes_max: int  # per file
     descriptors_max: int  # copies of the open descriptors

@@ -140,9 +140,10 @@ class Sessions:
         path: str = passed_files.DATABASE,
         log: int = -1,
     ) -> None:
-        """Set up the sessions for the database at `path`. `log` is its WAL's file descriptor.
+        """Set up per-task connections to the database at `path`. `log` is its WAL's descriptor.
 
-        With `forgets`, the task results that were left in it for crash recovery are deleted.
+        Each commit also stores the task's result in the database, for crash recovery. If `forgets`
+        is true, results left by earlier processes are deleted once the first task has ended.
         """
         self._log = log
         self._limits = limits

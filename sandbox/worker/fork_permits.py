@@ -60,10 +60,12 @@ def _listen(lock: seccomp.Table) -> int:
 
 
 class ForkPermits:
-    """Lets a template process fork only when the node has asked it to. Runs in the zygote.
+    """Lets an agent's pre-initialized (template) process fork only when the node has asked it to.
+
+    This runs in the fork server (zygote), which approves each fork through seccomp notifications.
 
     Attributes:
-        coming: The node's end of each pending fork's channel, by request number.
+        coming: The node's socket for each fork that has not started yet, by request number.
     """
 
     def __init__(
@@ -98,8 +100,7 @@ class ForkPermits:
         """Allow or deny one system call that seccomp intercepted in a template process or a fork.
 
         If the call is a new fork announcing itself, return (request number, PID), otherwise None.
-
-        `known` contains the PIDs of the template and its earlier forks.
+        `known` contains the PIDs that are already tracked, and so cannot be new forks.
         """
         notification = bytearray(_NOTIFICATION.size)
         waiting = select.poll()

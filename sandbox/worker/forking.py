@@ -48,9 +48,12 @@ class Forking:
         )
 
     def fork_on_request(self) -> int:
-        """Serve fork requests. Returns only in a confined child, with its channel descriptor.
+        """Fork once for each request.
 
-        Raises `NodeGone` in the template if the zygote exits.
+        This loops forever in the parent, and returns in each child.
+
+        The child is fully sandboxed by then, and gets the descriptor of its socket to the node.
+        Raises `NodeGone` in the parent if the fork server exits.
         """
         while True:
             data, rights, _, _ = self._requests.recvmsg(_WORD.size, _RIGHTS_BYTES)

@@ -107,7 +107,7 @@ class WasmEngine:
     def run(self, attempt: "_GuestRun", loaded: component.Component, task: str) -> tuple[bool, str]:
         """Instantiate the WebAssembly component `loaded`, and call its `run` export with `task`.
 
-        Return whether it succeeded, and its text.
+        Return (True, the result) or (False, the agent's error message).
         """
         self._attempt = attempt
         instance = self._linker.instantiate(attempt.store, loaded)
@@ -177,10 +177,10 @@ class _GuestRun:
 
 
 class Guest:
-    """A loaded component that runs tasks one at a time.
+    """A loaded WebAssembly component that runs an agent's tasks, one at a time.
 
-    If `modules` is set, it is passed to `run` instead, and the guest fetches its task with
-    `task.get`.
+    The component's `run` export normally receives the task. For a Python agent it receives
+    `modules`, the agent's code, and the agent then fetches its task with a host call.
     """
 
     def __init__(

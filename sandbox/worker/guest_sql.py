@@ -99,10 +99,13 @@ class GuestSql:
         return "{" + json_table(columns, rows) + "}"
 
     def execute(self, statement: Statement) -> str:
-        """Run a change; return the number of changed rows, and the rows of RETURNING.
+        """Run a statement that writes, inside the task's transaction.
+
+        Return JSON with the number of changed rows, the last row ID, and any RETURNING rows.
 
         Raises:
-            ActFailed: as in `query`; nothing has changed, unless `is_lost` is set.
+            ActFailed: The statement is forbidden, invalid or over a limit. If `is_lost` is then
+                set, SQLite has rolled back the whole transaction.
         """
         assert self.in_transaction, "writes are staged"
         statement = replace(statement, sql=with_small_chunks(statement.sql))
@@ -164,7 +167,7 @@ class GuestSql:
 
     def _only_one(self, statement: Statement, *, is_query: bool) -> Callable[..., bool]:
         def trace(cursor: Any, sql: str, _bindings: object) -> bool:
-            """Check a statement; SQLite calls this before the first step of each."""
+            """Reject multiple statements, and writes in a query. Called before each statement."""
             if not self._first or statement.sql[len(sql) :].strip(" \t\r\n;"):
                 self._stopped = ActFailed(FaultCode.INVALID, "expected one statement in each call")
             elif is_query and not cursor.is_readonly:

@@ -26,10 +26,13 @@ _STORED_RESPONSE: Final = '{"stored_body":'  # the node writes this key first
 
 
 class BodyChunker:
-    """Wraps the host call handler `answer` of a guest that has `memory_bytes` of memory.
+    """Transfers a WebAssembly agent's large HTTP bodies to and from the node in chunks.
+
+    It wraps the host call handler `answer`, so the agent still sees a single call. A response is
+    refused if it would not fit in `memory_bytes`, the agent's memory limit.
 
     Attributes:
-        decoding_fuel: The extra fuel that the guest may need to decode the latest result.
+        decoding_fuel: The extra fuel (instruction budget) needed to decode the latest result.
     """
 
     def __init__(
@@ -75,9 +78,10 @@ class BodyChunker:
         return number
 
     def _prepared(self, text: str) -> tuple[str, bool]:
-        """Return the request to send to the node, and whether the guest accepts a stored body.
+        """Prepare an agent's JSON HTTP request for the node, uploading a large body separately.
 
-        The node never sees `accept_stored_body`, so a request has the same hash with any SDK
+        Return the request, and whether the agent set `accept_stored_body` to read a large response
+        in chunks itself. That key is removed, so that the request has the same hash with any SDK
         version, which replay relies on. A malformed request is passed on for the node to refuse.
         """
         may_be_large = len(text) > INLINE_BYTES_MAX // 4  # a character takes up to four bytes
@@ -107,7 +111,10 @@ class BodyChunker:
         return str(json.loads(response)["body"])
 
     def _inlined(self, text: str) -> str:
-        """Return the response `text` with its stored body, if any, in place of the reference."""
+        """Return the JSON HTTP response `text` with its body inline.
+
+        If it only refers to a large body that the node has stored, that body is downloaded.
+        """
         if not text.startswith(_STORED_RESPONSE):
             return text
         response = json.loads(text)
@@ -152,7 +159,10 @@ def _body_of(request: dict[str, Any]) -> bytes:
 
 
 def _body_field(body: bytearray) -> dict[str, str]:
-    """Return the response field for `body`. NUL marks binary data, which JSON inflates sixfold."""
+    """Return `body` as a JSON field: `body` for UTF-8 text, and otherwise `body_base64`.
+
+    Data with NUL bytes counts as binary, because JSON needs six characters to escape each one.
+    """
     try:
         if 0 not in body:
             return {"body": body.decode()}

@@ -53,7 +53,9 @@ def link(instance: component.LinkerInstance, name: str, answer: Answerer) -> obj
 
 
 def call_run(function: component.Func, store: wasmtime.Store, text: str) -> tuple[bool, str]:
-    """Call a guest's `run` export, and return (whether it succeeded, its text).
+    """Call a WebAssembly agent's `run` export with `text`.
+
+    Return (True, the result) or (False, the agent's error message).
 
     Raises:
         WasmtimeError: The guest trapped.

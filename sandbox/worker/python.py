@@ -51,7 +51,10 @@ class PythonRuntime:
         return self._engines[growth_bytes]
 
     def compiler(self, threads: int) -> Callable[[bytes], bytes]:
-        """Return a function that compiles a runtime. Call in the child, before confinement."""
+        """Return a function that compiles the CPython WebAssembly component on `threads` threads.
+
+        Call this in the compiler process, before it enters its sandbox.
+        """
         importlib.import_module("hashlib")  # for `jail_for_compiling`, while files can be read
         os.environ["RAYON_NUM_THREADS"] = str(threads)
         serial = self.engine
@@ -64,12 +67,13 @@ class PythonRuntime:
         return compile_
 
     def use(self, code: int, growth_bytes: int = 0) -> None:
-        """Load the machine code in the file `code`, unless it is loaded already.
+        """Load the Python runtime's machine code from the file descriptor `code`.
 
-        A different `growth_bytes` needs another `WasmEngine`, so the code is loaded again.
+        `growth_bytes` is the address space to reserve for an agent's memory to grow into. Nothing
+        happens if the same file is already loaded with the same value.
 
         Raises:
-            WasmtimeError, ContractBroken: not made by this engine.
+            WasmtimeError, ContractBroken: The file is not valid code for this wasmtime engine.
         """
         info = os.fstat(code)
         if self._file == (info.st_dev, info.st_ino) and self._growth_bytes == growth_bytes:
@@ -110,7 +114,10 @@ class PythonRuntime:
 
 
 class _Zeros(Channel):
-    """A fake channel that returns zeros for Python's hash seed, its only host call at startup."""
+    """Stands in for the node while Python modules are compiled, and answers calls with zeros.
+
+    The interpreter's only host call at that stage requests random bytes for its hash seed.
+    """
 
     def __init__(self) -> None:
         self._number = 0

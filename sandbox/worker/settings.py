@@ -114,5 +114,5 @@ def unsupported_feature(refusal: str, features: Collection[str] = ()) -> str | N
 
 
 def feature_named_in(message: str) -> frozenset[str]:
-    """Return the feature that an `unsupported_feature` message is about, or an empty set."""
+    """Return the names of the WebAssembly features that the error `message` reports as disabled."""
     return frozenset(feature.name for feature in FEATURES if feature.error_message in message)

@@ -93,7 +93,11 @@ class _ForkingCalls(GuestCalls):
         return super().answer(function, arguments)
 
     def become_fork(self, early_call: str) -> None:
-        """Serve fork requests, returning only in a confined child that has received its task."""
+        """Tell the node that this process is ready, then fork a child for each task.
+
+        This only returns in a sandboxed child that has received its task. `early_call` describes
+        the host call that interrupted the agent's imports, or is empty.
+        """
         if self._is_fork:
             return
         _warm_up()

@@ -52,7 +52,7 @@ class _Child(NamedTuple):
 
 
 class ZygoteProcess:
-    """Forks children on request, and reports how they end."""
+    """The fork server: forks worker processes for the node, and reports their exit statuses."""
 
     def __init__(
         self,

@@ -60,7 +60,10 @@ class MicrovmSupport:
 
 @dataclass(frozen=True, slots=True)
 class Microvm:
-    """The settings for running programs in a microVM. `python` runs both ends of the relay."""
+    """The settings for running programs in a microVM.
+
+    `python` is the interpreter for the scripts that relay I/O, both on the host and in the VM.
+    """
 
     plan: MachinePlan
     python: str
@@ -127,7 +130,9 @@ class MicrovmHost:
         return Microvm(MachinePlan(self._qemu, str(self.image), accelerator), self._python)
 
     def known(self) -> MicrovmSupport:
-        """Return the cached probe result, without booting a guest. This reads two small files."""
+        """Return whether microVMs work on this host, from cached test results and without
+        booting.
+        """
         if (missing := self._missing()) is not None:
             return missing
         self._load()
@@ -171,7 +176,10 @@ class MicrovmHost:
         return None
 
     def _load(self) -> None:
-        """Load the cached results for the current kernel, QEMU, image and KVM access."""
+        """Load the cached results of test boots.
+
+        Results are discarded if the kernel, QEMU, the image or access to KVM has changed since.
+        """
         qemu = Path(self._qemu).stat()
         inputs = (os.uname(), qemu.st_size, qemu.st_mtime, manifest_of(self.image), _kvm_refusal())
         key = hashlib.sha256(repr(inputs).encode()).hexdigest()

@@ -26,7 +26,10 @@ class AgentLines(Protocol):
 
 
 class ProgramLog:
-    """A program's rate-limited log. `task_id` is empty while it runs several tasks."""
+    """Writes a native agent's output lines to its log, with a rate limit.
+
+    Lines are attributed to `task_id`, which is empty while the process runs several tasks.
+    """
 
     def __init__(self, lines: AgentLines, agent: str) -> None:
         self.task_id = b""

@@ -98,14 +98,15 @@ class Jailer:
 
 
 class ProgramProcess:
-    """A process that serves one originator's tasks. Construct it, `add` a task, then `run` it.
+    """A jailed process of a native agent. Construct it, `add` a task, then `run` it.
 
     Args:
         image: The program.
         memory_bytes: The memory limit for its whole process tree.
         jailer: The settings for starting it.
-        whose, workspace: As in `Assignment`.
+        whose: An isolation key. Only tasks with the same key may reuse the process.
         on_room: Called when a task finishes.
+        workspace: The conversation's directory, for a coding agent.
 
     Attributes:
         workers: The number of workers that are keeping this process for later tasks.
@@ -261,7 +262,10 @@ class ProgramProcess:
             self.kill()
 
     async def run(self) -> list[ProgramTask]:
-        """Run the program until it exits. Return the queued tasks that it never accepted."""
+        """Run the program until it exits, and return the tasks that need another process.
+
+        Those are the queued tasks that it never picked up. If it was killed, all its tasks end.
+        """
         first = next(iter(self._table.tasks.values()))
         self._is_read_only = self.workspace is not None and is_fetch(first.facts["message"])
         outcome = None

@@ -71,7 +71,10 @@ def probe(command: Sequence[str] = COMMAND) -> NativeJail:
 
 
 def probe_lines(command: Sequence[str], *arguments: str) -> tuple[str, str]:
-    """Run the launcher's probe, and return its two output lines. Blocks, and raises `OSError`."""
+    """Run the jail launcher `command` in probe mode. Blocks, and may raise `OSError`.
+
+    Return the two lines that it prints: the isolation level, and the result of testing namespaces.
+    """
     try:
         done = subprocess.run(
             [*command, "probe", *arguments],
@@ -131,7 +134,10 @@ class Program:
         self._pidfd = libc.pidfd_open(process.pid)
 
     async def wait(self) -> int:
-        """Wait until all its processes have ended; return its exit code, or 128 plus the signal."""
+        """Wait until the program and all its children have exited, and return the exit code.
+
+        As in a shell, a program that was killed by signal N has the code 128 + N.
+        """
         if self._process.returncode is None:
             await trio.lowlevel.wait_readable(self._pidfd)
             self._process.wait()
@@ -320,7 +326,7 @@ def files_of(program: str) -> tuple[str, ...]:
 
 
 def files_outside(program: str, folder: Path) -> list[str]:
-    """Return the real paths from `files_of` that are outside `folder` and system directories."""
+    """Return the real paths that `program` needs outside `folder` and the system directories."""
     covered = [Path(os.path.realpath(path)) for path in (folder, *SYSTEM)]
     outside = []
     for path in sorted({Path(os.path.realpath(path)) for path in files_of(program)}):

@@ -32,7 +32,8 @@ class ProcessTable:
     """Tracks the native programs that are running on a node.
 
     Attributes:
-        waiting: Workers that will release their slot once there is capacity; one per agent.
+        waiting: Workers whose task is waiting, and whose agent may start another task as soon as a
+            process has capacity for it. There is at most one per agent.
     """
 
     def __init__(self, jailer: Jailer, nursery: trio.Nursery) -> None:
@@ -73,7 +74,10 @@ class ProcessTable:
         return busy < BUSY_PROCESSES_MAX
 
     async def end_in(self, workspace: Path, *, before: ProgramProcess | None = None) -> None:
-        """Kill the processes that use `workspace`; only those older than `before`, if given."""
+        """Kill the processes that use `workspace`, and wait for them to exit.
+
+        If `before` is given, only processes that were created before it are killed.
+        """
         earlier = self.running[: self.running.index(before) if before else None]
         for process in earlier:
             if process.workspace == workspace:
@@ -188,7 +192,11 @@ class NativeWorker:
                 self._loop.run_sync_soon(_end_killed, task, process)
 
     async def wait(self) -> Exit:
-        """Return the process's exit status, without waiting if it still serves other tasks."""
+        """Return the exit status of this worker's process.
+
+        This only waits if the process has been killed. One that is still running, such as for other
+        workers' tasks, is reported as killed by SIGKILL.
+        """
         if self._process is None:
             return Exit(signal=signal.SIGKILL)
         process = self._process

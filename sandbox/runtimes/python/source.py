@@ -88,10 +88,13 @@ def _settings(assistant: AgentSpec) -> str:
 def read_source(
     path: Path, *, url: str = "", defaults: ReleaseDefaults = TODAY, settings: str = ""
 ) -> Source:
-    """Read an agent's file or directory, and its bundled libraries. This takes milliseconds.
+    """Read a Python agent's file or directory, and its bundled libraries.
 
-    `url` is the A2A server, for a proxy agent. `settings` is appended to a built-in agent's
-    `settings` module. `defaults` do not affect the CID.
+    Args:
+        path: The agent's file or directory.
+        url: The address of an A2A server, if the agent only forwards tasks to that server.
+        defaults: The release defaults that the SDK should use. They do not affect the content ID.
+        settings: Python source to append to a built-in agent's `settings` module.
 
     Raises:
         InvalidAgent: The source is too large, too deeply nested, not UTF-8, or has no entry point.

@@ -33,11 +33,11 @@ Start = Callable[[AttemptLimits, Purpose], Awaitable[WorkerProcess]]
 class Template:
     """Manages the pre-initialized process from which a Python agent's tasks are forked.
 
-    It owns `modules` until the image and all workers have released it.
-
     Attributes:
-        room: The node-wide limit on forks.
-        imports_s: The import timeout. If it is exceeded, each task runs the imports itself.
+        modules: The agent's compiled code, which is closed when the last user calls `release`.
+        room: The node-wide limit on forked processes.
+        imports_s: The timeout for importing the agent's modules in advance. If it is exceeded,
+            each task runs the imports itself.
     """
 
     zygote: Zygote
@@ -123,7 +123,7 @@ class Template:
 
 
 class ForkedWorker:
-    """A `Worker` that forks a process for each `Run`, and ends it with that task."""
+    """A worker that forks a fresh process for each task, and kills it when the task ends."""
 
     def __init__(self, template: Template) -> None:
         self._template = template
@@ -135,7 +135,11 @@ class ForkedWorker:
 
     @property
     def pid(self) -> int:
-        """The PID of the task's process, else of the process that tasks are forked from, or 0."""
+        """The PID of the current task's process.
+
+        Between tasks, it is the PID of the process that tasks are forked from, or 0 if there is
+        none.
+        """
         process = self._process if self._has_room and self._process else self._template.process
         return process.pid if process else 0
 

@@ -40,9 +40,10 @@ class CodePart:
 
 @dataclass(frozen=True, slots=True)
 class Code:
-    """One version of an agent's code. `cid` is the ID that its owner approved.
+    """One version of an agent's code. `cid` is the content ID that its owner approved.
 
-    The keys of `parts` are either `wasm`, or `runtime`, `sdk` and `own`.
+    A WebAssembly component has one entry in `parts`, named `wasm`. A Python agent has three:
+    `runtime` (the interpreter), `sdk` and `own` (the agent's modules).
     """
 
     cid: str

@@ -194,7 +194,10 @@ class WasmRuntime:
         return code_id + _AS_RELEASED
 
     async def keep_only(self, needed: Callable[[], Collection[str]]) -> None:
-        """Delete stored code that is neither current nor in `needed()`. Raises `OSError`."""
+        """Delete stored versions of agent code that are no longer in use. Raises `OSError`.
+
+        This keeps each agent's latest version, and the versions whose IDs `needed()` returns.
+        """
         assert self._kept is not None, "only kept code has an id"
         async with self._keeping:
             code_ids = needed()
@@ -388,9 +391,10 @@ class CodeCache:
 
     @contextlib.asynccontextmanager
     async def lock_if_missing(self, digest: bytes) -> AsyncIterator[None]:
-        """Hold a cross-process compile lock, unless `digest` is or becomes cached.
+        """Hold a cross-process lock during the block, so that only one process compiles at a time.
 
-        The lock only avoids duplicate work. After LOCK_WAIT_S_MAX, the block runs without it.
+        The block runs without the lock if the code for `digest` is already cached, gets cached
+        during the wait, or the wait exceeds LOCK_WAIT_S_MAX.
         """
         with contextlib.ExitStack() as held:
             try:
@@ -473,9 +477,10 @@ class Compiler:
     async def component(
         self, wasm: CodePart, path: Path, allowed: frozenset[str] = frozenset()
     ) -> WasmImage:
-        """Like `compiled`, but for the bytes in `wasm`. `path` is only used in errors.
+        """Compile the WebAssembly component `wasm`, or load it from the cache.
 
         The `allowed` WebAssembly features are only enabled if compilation fails without them.
+        `path` is only used in error messages.
         """
         features = frozenset[str]()
         while True:
@@ -497,10 +502,14 @@ class Compiler:
         return WasmImage(wasm.digest, await Memfile.written(code), features=features)
 
     async def python(self, code: Code, path: Path) -> tuple[Memfile, Memfile]:
-        """Return the compiled runtime, which the compiler owns, and the modules of a Python agent.
+        """Compile a Python agent, and return the interpreter's machine code and the bytecode.
+
+        The caller must close the second file, but not the first, which all Python agents share.
 
         Raises:
-            InvalidAgent, StartFailed, ZygoteLost, OSError: as `compiled`.
+            InvalidAgent: The code cannot be compiled.
+            StartFailed, ZygoteLost: No process could be started. Try again later.
+            OSError: A file or the cache directory cannot be read.
         """
         runtime = code.parts["runtime"]
         machine_code = await self._python_runtime(runtime)
@@ -509,12 +518,15 @@ class Compiler:
         return machine_code, await Memfile.written(b"\n".join((sdk, own)))
 
     def should_precompile(self) -> bool:
-        """Return whether the Python runtime is uncached, and there is memory to spare. Blocks."""
+        """Return whether to compile the Python runtime ahead of time. Does blocking I/O.
+
+        That is worthwhile if it is not cached yet and the machine has enough memory.
+        """
         has_room = machine_memory.total_bytes() >= COMPILING_MACHINE_BYTES
         return has_room and not self._shared.has(runtime_digest())
 
     async def precompile(self) -> None:
-        """Compile the Python runtime and SDK before an agent needs them. Raises as `compiled`."""
+        """Compile and cache the Python runtime and SDK before any agent needs them."""
         parts = await trio.to_thread.run_sync(_shared_parts)
         await self._python_runtime(parts["runtime"], in_background=True)
         await self._bundle(parts["runtime"], parts["sdk"], self._shared, RUNTIME)

@@ -343,7 +343,7 @@ class Zygote:
     async def _serve(
         self, control: socket.socket, task_status: trio.TaskStatus[None] | None
     ) -> str:
-        """Handle the fork server's reports about its children until it ends. Return why it did."""
+        """Handle the fork server's reports on its children. Once it is gone, return the reason."""
         while True:
             await trio.lowlevel.wait_readable(control)
             try:

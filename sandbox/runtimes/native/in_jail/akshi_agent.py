@@ -152,9 +152,7 @@ def serve(answer: Callable[[Task], Any], *, overlap: bool | None = None) -> None
 
 
 class _TaskRunner:
-    """Polls the node for tasks, and runs each in the main thread, a new thread or the event
-    loop.
-    """
+    """Polls the node for tasks, and runs each one in a thread or in the asyncio event loop."""
 
     def __init__(self, answer: Callable[[Task], Any]) -> None:
         self._answer = answer

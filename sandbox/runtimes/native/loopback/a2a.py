@@ -53,8 +53,8 @@ class A2AClient:
 
     Args:
         link: the HTTP client for the server.
-        share: the budget to which the event loop time of this work is charged.
-        timeout_s: how long a task runs in the server's background before it counts as waiting.
+        share: limits how much of the node's event loop time this agent may use.
+        timeout_s: how long the server may work on a task before the next task may also start.
     """
 
     def __init__(self, link: A2ALink, share: LoopShare, *, timeout_s: float = 0.0) -> None:
@@ -130,8 +130,9 @@ class _ServerTask:
         self._was_cancelled = False
 
     async def result(self) -> Json:
-        """Run the exchange, including any questions, and return the server's final message or
-        task.
+        """Send the task to the A2A server, and return its final Message or Task.
+
+        Questions from the server are relayed to the task's sender along the way.
         """
         message = self._task.facts["message"]
         replies = 0
@@ -175,8 +176,9 @@ class _ServerTask:
             scope.cancel()
 
     async def cancel(self) -> bool:
-        """Send CancelTask at most once, and return whether the server's task stopped as a
-        result.
+        """Ask the A2A server to cancel the task, and return whether the task stopped.
+
+        Return False without asking if the task has not begun, or the request was already sent.
         """
         async with self._cancelling:
             if self._begun.is_set() and not self._was_cancelled:

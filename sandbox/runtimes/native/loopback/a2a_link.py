@@ -65,9 +65,7 @@ class A2ALink:
             self._spare.pop().close()
 
     async def call(self, method: str, params: Json, name: str) -> Json:
-        """Call an A2A method and return its result, first waiting for the server to start
-        listening.
-        """
+        """Wait until the server is listening, then call an A2A method and return its result."""
         server = await self._server()
         return _result(server, method, await self._post(server, method, params, name))
 

@@ -41,10 +41,11 @@ _QUICK: Final = (*_SHOWN, "task.history", _MARK)
 
 
 class OpenCall:
-    """A host call in progress.
+    """A host call in progress, whose output may be streamed before its result is known.
 
-    Streamed model text or a download `body` arrives before its result. `bodies` belongs to the task
-    that makes the call.
+    Attributes:
+        body: the stream of a download, or None for other calls.
+        bodies: the calling task's storage for large HTTP bodies.
     """
 
     def __init__(self, bodies: BodyStore | None = None) -> None:
@@ -110,7 +111,7 @@ class HostCalls(ABC):
     ) -> OpenCall:
         """Start a host call without waiting for its result.
 
-        Raises ActFailed if no task can make it.
+        Raises ActFailed if the call cannot be attributed to a running task.
         """
 
 

@@ -37,7 +37,7 @@ class BodyPipe:
             raise ActFailed(FaultCode.UNKNOWN, "the agent stopped reading the download") from gone
 
     def end(self) -> None:
-        """Signal to the reader that the call has ended, successfully or not."""
+        """Signal to the reader that the download has ended, successfully or not."""
         self._writer.close()
 
     async def next(self) -> bytes | None:

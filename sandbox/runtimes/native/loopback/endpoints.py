@@ -162,7 +162,7 @@ class Endpoints:
     def _require(self, capability: Capability) -> None:
         """Raise ActFailed unless the agent has `capability`.
 
-        Host calls are checked elsewhere. This is for requests that are answered without one.
+        Use this for requests that make no host call, and so bypass the usual permission check.
         """
         if capability not in self._agent.capabilities:
             why = str(MissingRight(self._agent.name, capability))

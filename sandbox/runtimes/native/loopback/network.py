@@ -67,7 +67,10 @@ class ProgramNetwork:
         return self._connections.borrowed_tokens
 
     def make_room(self, tasks: int) -> None:
-        """Raise the connection and request limits to their defaults plus one per task."""
+        """Size the limits on concurrent connections and requests for `tasks` running tasks.
+
+        Each limit is its default plus one per task, except that the connection limit never shrinks.
+        """
         self._connections.total_tokens = max(
             self._connections.total_tokens, CONNECTIONS_MAX + tasks
         )

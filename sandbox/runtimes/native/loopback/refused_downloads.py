@@ -17,7 +17,10 @@ _PACKAGE_MANAGERS: Final = (
 
 
 class RefusedDownloads:
-    """One task's refused downloads. `reasons` maps each host to the first reason."""
+    """The package downloads that the node refused during one task.
+
+    `reasons` maps each host name to the error message of its first refused download.
+    """
 
     def __init__(self) -> None:
         self.reasons: dict[str, str] = {}

@@ -75,9 +75,9 @@ class WebResponse:
         events: writes a streamed body in place of `body`. Raising BrokenResourceError aborts
             the connection.
         late_headers: returns additional headers when the stream starts.
-        sign: the keepalive for an idle stream; empty unless it consists of server-sent events.
-        holds_status: whether to delay keepalives before the first chunk until the client is about
-            to time out. Once a keepalive is sent, the HTTP status can no longer change.
+        sign: the bytes to send as a keepalive while the stream is idle, or empty to send none.
+        holds_status: whether to delay the first keepalive until the client is about to time out,
+            so that an early error can still change the HTTP status.
         is_bulk: whether this is a download, which may use the event loop's idle time.
     """
 
@@ -106,11 +106,14 @@ class Destination:
 
 @dataclass(frozen=True, slots=True)
 class LongBodies:
-    """Allows large request bodies, up to `bytes_max`, on the URL `paths`.
+    """The policy for HTTP request bodies that exceed the normal size limit.
 
-    The lock `turn` admits one such request at a time. With `streams_others`, large bodies on other
-    paths are passed on as streams instead of being refused. Downloads and streamed uploads are
-    charged to `bulk_share`.
+    Attributes:
+        paths: the URL paths on which a large body is read into memory.
+        bytes_max: the size limit on those paths.
+        turn: a lock that keeps only one such body in memory at a time.
+        streams_others: whether large bodies on other paths are streamed instead of refused.
+        bulk_share: limits the event loop time spent on downloads and streamed uploads.
     """
 
     paths: tuple[str, ...] = ()
@@ -220,10 +223,10 @@ class _RequestStream:
             await self._write(h11.InformationalResponse(status_code=100, headers=[]))
 
     async def _read(self, head: h11.Request, turn: AsyncExitStack) -> WebRequest:
-        """Read the body that follows `head`, and return the complete HTTP request.
+        """Read the body that follows `head`, and return the HTTP request.
 
-        Only one large body is allowed at a time. Its lock is held until the exit stack `turn`
-        closes.
+        For a streamed upload, only the start is read. Buffering a large body takes a lock, which is
+        held until the exit stack `turn` closes.
         """
         if self._http.they_are_waiting_for_100_continue:
             await self._write(h11.InformationalResponse(status_code=100, headers=[]))
@@ -260,8 +263,9 @@ class _RequestStream:
         return bytes(event.data) if isinstance(event, h11.Data) else b""
 
     async def _drop_rest(self, bytes_max: int) -> None:
-        """Discard the rest of the body, as many clients only read the response after sending it
-        all.
+        """Read and discard the rest of the request body, up to about `bytes_max` bytes.
+
+        Many clients do not read the response until they have sent the whole request.
         """
         while bytes_max > 0 and isinstance(event := await self._event(), h11.Data):
             bytes_max -= len(event.data)

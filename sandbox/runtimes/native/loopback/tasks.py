@@ -51,21 +51,22 @@ def name_in(request: WebRequest) -> tuple[str, bool]:
 
 
 class ProgramTask:
-    """A task assigned to an agent process. `facts` comes from the task's `Run` frame.
+    """A task assigned to a native agent's process.
 
     Attributes:
+        facts: the task as parsed JSON, including its ID, sender and message.
         frames: yields the task's host calls, then its outcome.
         waits: call this when the task is waiting without a pending host call.
         is_taken: the agent has received the task.
         is_killed: the node has ended the task, though the agent may still be working on it.
-        is_marked: whether a marker has been stored that forbids a retry of this task to make new
-            calls. A retry could otherwise repeat calls that were recorded under another task.
-        is_resting: the agent does no work on the task until the node sends a reply.
+        is_marked: the task has been recorded as unsafe to retry, because some of its calls may
+            have been attributed to another task.
+        is_resting: the task is idle until its sender answers a question.
         blocks: the whole process is blocked while this task waits.
         carried: calls that arrived without a task ID and were recorded under this task, although
             another task may have made them.
-        last_prompt, refused_downloads: only tracked in a workspace, where a process runs one task
-            at a time.
+        last_prompt: the outcome of the latest model request (coding agents only).
+        refused_downloads: the package downloads that the node refused (coding agents only).
     """
 
     def __init__(self, facts: Message, assignment: Assignment, waits: Callable[[], None]) -> None:

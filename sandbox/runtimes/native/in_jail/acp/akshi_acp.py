@@ -118,10 +118,11 @@ class _Session:
                 self._record(task.text)
 
     def _record_leftovers(self, task: Task) -> None:
-        """Commit what an interrupted turn left behind, because the owner may have fetched it.
+        """Commit the files that an interrupted turn left behind, as the user may have fetched them.
 
-        A task that resumes with no fetch in between skips this. Otherwise its half-finished work
-        would have to be merged with every commit that the agent makes afterwards.
+        This is skipped if `task` is the interrupted task and nothing has been fetched since it
+        began. Otherwise its half-finished work would have to be merged with each of the agent's
+        later commits.
         """
         with suppress(OSError):
             if self._unfetched.read_bytes() == task.id.encode():
@@ -308,9 +309,7 @@ class _AgentProcess:
             reader.start()
 
     def is_usable(self) -> bool:
-        """Reject requests that the agent sent between tasks, and return whether it is still
-        running.
-        """
+        """Return whether the agent is still running, after rejecting any requests it has queued."""
         while not self._inbox.empty():
             self._handle(self._inbox.get(), None)
         if self._process.poll() is not None:
@@ -516,8 +515,9 @@ class _Turn:
         self.text += text
 
     def _title_of(self, call: Json) -> str:
-        """Return a tool call's title including its command, or its previous title if it has
-        none.
+        """Return a tool call's display title, including the command that it runs.
+
+        If this update has no title, return the one from an earlier update of the same call.
         """
         name = _text(call, "toolCallId")
         title = _text(call, "title")

@@ -54,9 +54,9 @@ def answer_request(project: Path, request: object, bundle: bytes) -> tuple[str, 
 def record_turn(project: Path, message: str | None, bytes_max: int = TURN_BYTES_MAX) -> None:
     """Commit the working tree to `refs/akshi/turns`, leaving the agent's branch and index alone.
 
-    The subject comes from the user's `message`. Without a message, this stores the commit that a
-    fetch would produce now, so that later turns descend from it. The largest changes are left out
-    until the rest fit in `bytes_max`. Raises GitFailed.
+    The commit's subject is the first line of the user's `message`. If `message` is None, the commit
+    is identical to the one that `task checkout` would get now, so that later turns descend from it.
+    The largest changes are left out until the rest fit in `bytes_max`. Raises GitFailed.
     """
     with snapshot_of(project) as snapshot:
         parents = _parents(snapshot)
@@ -129,8 +129,8 @@ def _fetch(snapshot: Snapshot, have: list[object]) -> tuple[str, Json, bytes]:
 def _push(snapshot: Snapshot, commit: str, on: object, bundle: bytes) -> tuple[str, Json]:
     """Check out the pushed `commit` in the agent's clone. Return a message and metadata.
 
-    `on` is the commit at which the sender believes the agent's work to be. If the work has moved
-    on, nothing is pushed.
+    `on` is the latest commit of the agent's work that the sender knows of. If the agent has made
+    changes since then, the clone is left alone.
     """
     git = snapshot.git
     project = snapshot.git.folder

@@ -171,7 +171,11 @@ class Git:
 
 
 def pack_in(bundle: bytes, tip: str) -> bytes:
-    """Return the pack of a bundle whose only ref is `BUNDLE_REF`, at `tip`. Raises GitFailed."""
+    """Return the packfile inside a git bundle.
+
+    Raises GitFailed if the bundle is malformed or too large, or unless its only ref is `BUNDLE_REF`
+    and points to the commit `tip`.
+    """
     if len(bundle) > BUNDLE_BYTES_MAX:
         raise GitFailed(f"the bundle exceeds {BUNDLE_BYTES_MAX >> 20} MiB")
     header, _, pack = bundle.partition(b"\n\n")
@@ -194,9 +198,7 @@ def is_fetch(message: Mapping[str, object]) -> bool:
 
 
 def is_id(value: object) -> bool:
-    """Return whether `value` is a full object id, which git cannot mistake for an option or a
-    ref.
-    """
+    """Return whether `value` is a full git object ID, and so is safe to pass as an argument."""
     is_long = isinstance(value, str) and len(value) in _SIGNATURES
     return is_long and not str(value).strip("0123456789abcdef")
 

@@ -41,10 +41,11 @@ _INTERNAL_ERROR = -32_603
 
 
 def settings_texts(argv: tuple[str, ...], source: Path, home: Path, project: Path) -> Iterator[str]:
-    """Yield the arguments, variables and settings lines that may already name an MCP server.
+    """Yield the parts of a coding agent's configuration that may already name an MCP server.
 
-    `source` holds the owner's files for `home`. Other files in `home` are not read, because the
-    agent's logs and stored sessions also mention its servers.
+    These are its arguments, environment values, and the lines of its settings files. In `home`,
+    only files that the owner supplied in `source` are read, because the agent's logs and stored
+    sessions also mention its servers.
     """
     yield from argv
     yield from os.environ.values()
@@ -61,7 +62,7 @@ def settings_texts(argv: tuple[str, ...], source: Path, home: Path, project: Pat
 
 
 def servers_to_connect(settings: Iterable[str]) -> dict[str, str]:
-    """Return the proxy URL of each of the agent's servers, except those that `settings` name."""
+    """Return {name: proxy URL} for the agent's MCP servers that `settings` do not mention yet."""
     url_hashes = json.loads(os.environ.get("AKSHI_MCP_SERVERS", "{}"))
     if not url_hashes:
         return {}
@@ -76,7 +77,7 @@ def servers_to_connect(settings: Iterable[str]) -> dict[str, str]:
 
 
 def url_hash(url: str) -> str:
-    """Identify a remote server without revealing its URL, which may contain a token."""
+    """Hash an MCP server's URL, to identify the server without revealing a token in the URL."""
     return hashlib.sha256(url.rstrip("/").encode(errors="replace")).hexdigest()
 
 
@@ -96,10 +97,11 @@ def session_entries(servers: Mapping[str, str], *, has_http: bool) -> list[dict[
 def with_long_timeouts(
     argv: tuple[str, ...], servers: Mapping[str, str]
 ) -> tuple[tuple[str, ...], dict[str, str]]:
-    """Return the agent's command and environment, changed so that calls can wait for approval.
+    """Return a coding agent's command and environment, with long timeouts for its MCP `servers`.
 
-    Codex and Qwen Code have a timeout per server, which ACP cannot set and progress notifications
-    do not extend. Both prefer their own definition of a server to the session's of the same name.
+    This lets a tool call wait for the user's approval. Only Codex and Qwen Code need it: they have
+    a timeout per server, which ACP cannot set and progress notifications do not extend. In both, a
+    server defined this way overrides the one of the same name in the ACP session.
     """
     environment = dict(os.environ)
     package = _package_of(argv) if servers else ""

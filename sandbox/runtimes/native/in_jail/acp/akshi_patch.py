@@ -30,14 +30,15 @@ _INDENTED = (
 
 
 class NoPatch(Exception):
-    """The patch cannot be made."""
+    """The agent's changes could not be exported as a patch: git failed, or they are too large."""
 
 
 def make_patch(project: Path) -> tuple[bytes, str]:
-    """Return the patch (empty if nothing changed) and remarks for the user. Raises NoPatch.
+    """Export the agent's changes in the git clone `project` as a patch for `git am`.
 
-    The patch has the commits since the base, plus one for uncommitted changes. They are squashed
-    into one commit if they are too large or do not form a linear history on top of the base.
+    Return the patch (empty if nothing changed) and notes for the user. The patch has the commits
+    since the clone was made or last pushed to, plus one for uncommitted changes. They are squashed
+    if they are too large or their history is not linear. Raises NoPatch.
     """
     try:
         with snapshot_of(project) as snapshot:

@@ -15,10 +15,12 @@ POLL_S = 3.0  # most failures end the turn or clear up sooner than this
 
 
 class RefusalWatch:
-    """Tracks a task's last model request, because some agents silently retry for an hour.
+    """Tells the user why a coding agent's model requests or downloads are failing.
+
+    Some agents would otherwise retry silently for an hour.
 
     Attributes:
-        why: the reason for the failure, or empty after a success.
+        why: why the task's last model request failed, or empty if it succeeded.
         is_invalid: whether the prompt itself was rejected, for example as too long.
     """
 

@@ -45,13 +45,13 @@ def snapshot_of(project: Path, *, keeps_objects: bool = False) -> Iterator[Snaps
 
 
 class Snapshot:
-    """A clone's working tree, captured as a git tree.
+    """The working tree of a coding agent's clone, captured as a git tree object.
 
     Attributes:
         base: the commit that was cloned or last pushed.
-        head: the agent's current commit, or `base` on an unborn branch. If the agent has committed
-            one of the owner's copied files, it is the last commit before that.
-        tree: the id of the tree, which excludes ignored files.
+        head: the agent's current commit, or `base` on an unborn branch. If the agent committed a
+            private file from its `copy_files` setting, this is the last commit before that one.
+        tree: the ID of the tree object, which excludes ignored files.
     """
 
     def __init__(self, git: Git) -> None:
@@ -86,9 +86,7 @@ class Snapshot:
                 return
 
     def remarks(self) -> list[str]:
-        """Return one sentence for each category of work that the snapshot omits, such as
-        stashes.
-        """
+        """Return notes for the user on work that the snapshot omits, such as stashes."""
         git = self.git
         current = (self._copied and git.commit_of("HEAD")) or self.head
         others = ("for-each-ref", "--format=%(refname:short)", "--no-merged", current)
@@ -119,9 +117,10 @@ class Snapshot:
         ]
 
     def commit(self, tree: str, parents: list[str], subject: str, date: str = "") -> str:
-        """Commit `tree`, or return its only parent if that has the same files.
+        """Commit `tree` on top of `parents`, and return the commit ID.
 
-        `date` defaults to the last parent's, so that the same files give the same commit id.
+        If there is one parent and it has the same files, return that parent instead. `date`
+        defaults to the last parent's date, so that the same files always give the same commit ID.
         """
         log = ("log", "-1", "--no-show-signature", "--date=raw", "--format=%T @%cd")
         parent_tree, parent_date = self.git.word(*log, parents[-1], "--").split(" ", 1)
@@ -148,7 +147,10 @@ class Snapshot:
         return self.git.word("write-tree"), large
 
     def _copied_files(self) -> list[str]:
-        """Return the files from `copy_files`, except any that the owner has since committed."""
+        """Return the private files that the `copy_files` setting put into the clone.
+
+        Files that the owner has since committed are excluded.
+        """
         try:
             names = os.fsdecode((self.git.folder / COPIED).read_bytes()).splitlines()
         except FileNotFoundError:
@@ -158,7 +160,10 @@ class Snapshot:
         return [name for name in names if name not in committed]
 
     def _withhold_copied_files(self) -> None:
-        """Keep the copied files out of the tree and the history, even after `git add --force`."""
+        """Remove the private files listed in the `copy_files` setting from this snapshot.
+
+        If the agent has committed any of them, `head` moves back to before that commit.
+        """
         self._update("--force-remove", "--stdin", paths=self._copied)
         git = self.git.with_variables(GIT_LITERAL_PATHSPECS="1")
         oldest_first = ("rev-list", "--full-history", "--topo-order", "--reverse")
@@ -230,9 +235,7 @@ class Snapshot:
         self._left_out.setdefault(what, []).extend(names)
 
     def _work_trees(self) -> set[str]:
-        """Return the clone's additional worktrees, as relative paths if they are inside the
-        clone.
-        """
+        """Return the paths of the clone's linked worktrees, relative if inside the clone."""
         lines = self.git.word("worktree", "list", "--porcelain").split("\n")
         paths = [line.partition(" ")[2] for line in lines if line.startswith("worktree ")]
         top = f"{self.git.folder.resolve()}/"
