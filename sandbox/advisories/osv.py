@@ -45,7 +45,9 @@ class Advisory:
             modified = _time(record["modified"])
             published = _time(record.get("published") or record["modified"])
         except (KeyError, TypeError, ValueError, OverflowError) as wrong:
-            raise MalformedInput(f"{name} has no valid 'modified' or 'published'") from wrong
+            raise MalformedInput(
+                f"advisory {name} has no valid 'modified' or 'published' timestamp"
+            ) from wrong
         names = frozenset({name, *filter(_is_id, _list(record.get("aliases")))})
         summary = " ".join(str(record.get("summary") or record.get("details") or "").split())
         return cls(name, names, summary[:200], published, modified, record)

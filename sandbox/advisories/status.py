@@ -61,7 +61,7 @@ def read_catalog(own: Path | None = None) -> Catalog:
     """
     shipped = _read(SHIPPED)
     if not shipped.advisories:
-        raise MalformedInput(f"{SHIPPED}: the catalog is empty")
+        raise MalformedInput(f"{SHIPPED}: the bundled advisory catalog is empty")
     return shipped if own is None else shipped.joined(_read(own, absent=shipped))
 
 

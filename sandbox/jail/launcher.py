@@ -252,7 +252,8 @@ def _try_namespaces(of: seccomp.Table, policy: JailPolicy) -> str:
 def _require_scopes() -> None:
     if landlock.abi() < landlock.SCOPES_ABI:
         raise CannotJail(
-            "no namespaces here, and landlock is too old to scope signals (ABI 6 is required)"
+            "cannot isolate the program: no namespaces here, and landlock is too old to "
+            "scope signals (ABI 6 is required)"
         )
 
 

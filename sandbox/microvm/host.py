@@ -157,7 +157,9 @@ class HostEnd:
         try:
             self.relay.listeners.append(socket.create_server((LOOPBACK, self._plan.a2a_port)))
         except OSError as refused:
-            raise MachineLost(f"a2a_port cannot be used: {refused.strerror}") from refused
+            raise MachineLost(
+                f"could not listen on the agent's a2a_port: {refused.strerror}"
+            ) from refused
 
     def _ask(self, port: int, query: bytes) -> None:
         """Forward a DNS query with a new ID, since two clients may have chosen the same one."""

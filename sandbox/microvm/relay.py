@@ -102,7 +102,7 @@ class StreamRelay:
         Raises `MachineLost` if the other end has stopped reading and the queue is full.
         """
         if len(self._unsent) > UNSENT_BYTES_MAX:
-            raise MachineLost("the other end stopped reading the channel")
+            raise MachineLost("the other end of the microVM channel stopped reading")
         self._unsent += HEAD.pack(kind, number, len(payload)) + payload
 
     def turn(self, timeout_s: float) -> None:
@@ -138,7 +138,7 @@ class StreamRelay:
         while len(self._received) >= HEAD.size:
             kind, number, length = HEAD.unpack_from(self._received)
             if not Opcode.OPEN <= kind <= Opcode.EXIT or length > WINDOW_BYTES:
-                raise MachineLost("the other end sent a malformed frame")
+                raise MachineLost("the other end of the microVM channel sent a malformed frame")
             end = HEAD.size + length
             if len(self._received) < end:
                 return
@@ -173,10 +173,14 @@ class StreamRelay:
             return  # the stream was closed while the frame was in flight
         elif kind is Opcode.CREDIT:
             if (credit := stream.credit + int.from_bytes(payload)) > WINDOW_BYTES:
-                raise MachineLost("the other end acknowledged data that was never sent")
+                raise MachineLost(
+                    "the other end of the microVM channel acknowledged data that was never sent"
+                )
             stream.credit = credit
         elif stream.has_ended or len(stream.undelivered) + len(payload) > WINDOW_BYTES:
-            raise MachineLost("the other end sent more than the stream's window allows")
+            raise MachineLost(
+                "the other end of the microVM channel sent more than the stream's window allows"
+            )
         else:
             stream.undelivered += payload
             stream.has_ended = kind is Opcode.END
@@ -185,10 +189,13 @@ class StreamRelay:
     def _connect(self, number: int, payload: bytes) -> None:
         is_free = number > 2 and number % 2 != self._next % 2 and number not in self.streams
         if not is_free or len(payload) != ADDRESS.size:
-            raise MachineLost("the other end sent a malformed frame")
+            raise MachineLost("the other end of the microVM channel sent a malformed frame")
         address, port = ADDRESS.unpack(payload)
         if address[0] != 127 or port not in self._ports:
-            raise MachineLost("the other end tried to connect to an address that is not the node")
+            raise MachineLost(
+                "the other end of the microVM channel tried to connect to an address that "
+                "is not the node"
+            )
         if len(self.streams) < STREAMS_MAX:
             with contextlib.suppress(OSError), socket.socket() as connection:
                 connection.setblocking(False)

@@ -155,7 +155,9 @@ class RiskTable:
         lines = dict(over._lines) if over else {}
         lines.update(_lines(values))
         if len(lines) > LINES_MAX:
-            raise MalformedInput(f"more than {LINES_MAX} lines", what="risk of", text="risk")
+            raise MalformedInput(
+                f"the risk table has more than {LINES_MAX} lines", what="risk of", text="risk"
+            )
         return cls(lines)
 
     def items(self) -> list[tuple[str, Tier, int]]:
@@ -221,7 +223,11 @@ def _lines(values: Mapping[str, object], above: str = "") -> dict[str, tuple[Tie
 def _check_key(path: str) -> None:
     segments = path.split(".")
     if len(path) > FIELD_CHARS_MAX or not all(map(_SEGMENT.fullmatch, segments)):
-        raise MalformedInput("expected words joined by dots", what="risk of", text=path)
+        raise MalformedInput(
+            "expected words joined by dots, such as http_fetch.method.GET",
+            what="risk of",
+            text=path,
+        )
     if any("*" in segment for segment in segments[:-1]) or (
         "*" in segments[-1] and segments[-1] != "*"
     ):
@@ -350,7 +356,9 @@ class Subject(Record):
             raise MalformedApproval(f"the request hash and nonce must be {HASH_BYTES} bytes long")
         for value in (self.body_hash, self.policy_hash):
             if len(value) not in {0, HASH_BYTES}:
-                raise MalformedApproval(f"a hash must be {HASH_BYTES} bytes long")
+                raise MalformedApproval(
+                    f"the body hash and policy hash must be {HASH_BYTES} bytes long, or empty"
+                )
 
     @property
     def is_deployment(self) -> bool:

@@ -110,7 +110,11 @@ class Money:
 def check_rail(name: str) -> str:
     """Return `name` if it is a valid payment rail name, or raise MalformedInput."""
     if len(name) > RAIL_CHARS_MAX or not _RAIL.fullmatch(name):
-        raise MalformedInput(f"{name[:40]!r} is not a valid rail name", key="rails")
+        raise MalformedInput(
+            f"{name[:40]!r} is not a valid rail name; name a payment method with lowercase "
+            "letters, digits, _ and -",
+            key="rails",
+        )
     return name
 
 
@@ -134,7 +138,9 @@ class SpendPolicy:
         if self.per_action is not None and self.per_action.currency != self.daily.currency:
             raise MalformedInput(f"expected an amount in {self.daily.currency}", key="per_action")
         if len(self.rails) > RAILS_MAX:
-            raise MalformedInput(f"more than {RAILS_MAX} rails", key="rails")
+            raise MalformedInput(
+                f"more than {RAILS_MAX} rails (payment methods) are listed", key="rails"
+            )
         for rail in self.rails:
             check_rail(rail)
 

@@ -231,7 +231,8 @@ def check_destinations(values: Sequence[str]) -> None:
     distinct = dict.fromkeys(values)
     if len(distinct) > VALUES_MAX:
         raise MalformedInput(
-            f"the call has more than {VALUES_MAX} arguments that may be destinations"
+            f"the call has more than {VALUES_MAX} arguments that may be destinations, which "
+            "is too many for an allow rule"
         )
     for value in distinct:
         if len(value) > VALUE_CHARS_MAX:
@@ -239,4 +240,7 @@ def check_destinations(values: Sequence[str]) -> None:
                 "a tool argument is too long to be a destination (such as a recipient) in a rule"
             )
         if ANY in value or not value.isprintable():
-            raise MalformedInput("a tool argument contains a wildcard or an unprintable character")
+            raise MalformedInput(
+                "a tool argument contains a wildcard or an unprintable character, so it "
+                "cannot be saved in an allow rule"
+            )

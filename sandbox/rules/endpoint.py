@@ -276,7 +276,9 @@ def _split(text: str) -> tuple[str, str, int | None, str, str]:
     if scheme.lower() not in PORTS:
         raise MalformedInput("expected http or https", what="url", text=text)
     if fragment is not None:
-        raise MalformedInput("a fragment is never sent; leave it out", what="url", text=text)
+        raise MalformedInput(
+            "a fragment is never sent; leave out the # and what follows it", what="url", text=text
+        )
     if "@" in authority:
         raise MalformedInput("a URL cannot have a user name", what="url", text=text)
     parts = _AUTHORITY.fullmatch(authority)

@@ -74,7 +74,10 @@ class ProgramFolder:
         named = (root / name for name, _ in self._files() if _CREDENTIALS.search(f"/{name}"))
         real = {path.resolve() for path in named if os.path.isfile(path)}  # noqa: PTH113 - never raises
         if len(real) > CREDENTIALS_MAX:
-            why = f"more than {CREDENTIALS_MAX:,} files such as .env; move them out of the folder"
+            why = (
+                f"more than {CREDENTIALS_MAX:,} credential files such as .env; move them out of "
+                "the folder"
+            )
             raise InvalidAgent(str(self.path), why=why)
         return tuple(sorted(str(path) for path in real if path.is_relative_to(root)))
 

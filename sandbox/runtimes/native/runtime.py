@@ -105,7 +105,8 @@ class NativeRuntime:
             known = self._cids[key] = (stamp, folder.cid(agent.command))
             if folder.stamp() != stamp:
                 raise InvalidAgent(
-                    str(folder.path), why="the agent's files are being changed; try again"
+                    str(folder.path),
+                    why="the agent's files changed while the node was reading them; try again",
                 )
         return known
 
