@@ -87,7 +87,7 @@ class DashboardService:
         raise AssertionError("unreachable: the service runs until it is cancelled")
 
     def change(self, config: DashboardConfig, *, starts: bool) -> None:
-        """Apply a new configuration. If it differs, only paired browsers stay logged in."""
+        """Apply a new configuration. A change logs out all browsers except the paired ones."""
         if (config, starts) != (self._config, self._starts):
             self._config = config
             self._starts = starts

@@ -35,7 +35,7 @@ class DeployCeiling(Record):
             let an agent keep the directories and servers that the owner gave it.
         daily: the combined daily budget of all agents deployed under this permission.
         limits: resource limits, such as ``wall_clock_s=300``.
-        may_read_errors: whether the holder may read the errors of matching agents that it deployed.
+        may_read_errors: whether the deploying node may read the errors of those agents.
     """
 
     key: Annotated[bytes, 1]

@@ -118,7 +118,11 @@ def add(
 
 
 def _founder(identity: GroupIdentity, name: str | None, *, other: str) -> GroupDevice | None:
-    """Return this device's entry on the first roster, or None if the group already exists."""
+    """Describe this device as the first member of a new device group.
+
+    Return None if this device is already in a group. `other` is the name of the device being added,
+    which must differ from this device's `name`.
+    """
     if identity.group:
         if name:
             output.note("--own-name has no effect, since this device is already in a group")

@@ -20,7 +20,7 @@ SOURCE: Final = "devices"  # the source label in the address book
 
 @dataclass(eq=False, repr=False)
 class GroupContacts:
-    """Connects the group's contact records to the node's address book."""
+    """Shares this node's addresses with the owner's other devices, and keeps track of theirs."""
 
     state: GroupState
     node: NodeContext
@@ -28,7 +28,11 @@ class GroupContacts:
     _shares_machine: bool = False  # with another member
 
     def publish(self) -> None:
-        """Sign a new contact record if this node's addresses, brokers or epoch have changed."""
+        """Sign a record that tells the owner's other devices how to reach this node.
+
+        A new record is only signed if this node's addresses or brokers have changed, or the owner
+        has signed a new list of devices.
+        """
         node = self.node
         group = self.state.group
         if group is None:
@@ -48,7 +52,10 @@ class GroupContacts:
             group.add(SignedStatement.sign(replace(contact, sequence=sequence), group.id, node.key))
 
     def suggest(self) -> None:
-        """Put the members' addresses in the address book, and take out those of former members."""
+        """Add the addresses of the owner's other devices to the node's address book.
+
+        Addresses of devices that are no longer in the group are removed.
+        """
         members = self.state.members()
         self._shares_machine = self._shares_machine or any(map(self._is_on_this_machine, members))
         own = self.node.reached_at()

@@ -28,11 +28,11 @@ FORMER_MAX: Final = 512  # former members whose conversations stay available
 
 @dataclass(eq=False, repr=False)
 class GroupEntries:
-    """Writes and deletes the trust entries of group members.
+    """Keeps this node's trust entries in sync with the owner's device group.
 
     Attributes:
-        budget: returns the largest daily budget of a local agent.
-        reserved_names: returns the names to which the configuration gives authority.
+        budget: returns the largest daily budget of any local agent.
+        reserved_names: returns the names of the configured approvers, which no new device may take.
         announce: notifies the owner of a device that another device has added.
     """
 
@@ -48,10 +48,11 @@ class GroupEntries:
         self._evicted: set[bytes] = set()
 
     def apply(self, *, is_joining: bool = False) -> None:
-        """Update the trust store and save the state. Raises StorageUnavailable; safe to repeat.
+        """Make the trust store match the device group's membership, and save the group.
 
-        Entries are deleted before the records are saved, and added afterward. A crash therefore
-        never leaves an entry that the stored records cannot account for.
+        Trust entries are deleted before the group is saved, and added afterward, so a crash never
+        leaves a device trusted that the saved group does not include. Raises StorageUnavailable,
+        after which it is safe to retry.
         """
         members = self.state.members()
         withheld = set() if is_joining else self._withheld()
@@ -100,7 +101,7 @@ class GroupEntries:
                 )
 
     def former_devices(self) -> dict[bytes, str]:
-        """Return the names of the full devices that are no longer trusted, by key."""
+        """Return {key: name} for the owner's full-access devices that are no longer trusted."""
         return {
             key: known.name
             for key, known in self.state.known.items()
@@ -108,9 +109,10 @@ class GroupEntries:
         }
 
     def _withheld(self) -> set[bytes]:
-        """Return the devices added by members that the owner has restricted on this node.
+        """Return the keys of devices that must not be trusted because of who added them.
 
-        Without this, a device could get around `trust remove` by admitting a new key.
+        They were added by a device whose trust the owner has reduced or removed on this node. That
+        device could otherwise get around `trust remove` by adding a new key.
         """
         if self.state.group is None:
             return set()
@@ -144,7 +146,10 @@ class GroupEntries:
             self.trust.remove(str(Did(key)))
 
     def _follow_budget(self) -> None:
-        """Pass a changed agent budget on to the full devices whose budget the owner has not set."""
+        """Set the daily budget of each full-access device to the largest local agent budget.
+
+        Budgets that the owner has set manually are left unchanged.
+        """
         budget = self.budget()
         if budget is None or budget == self.state.budget:
             return

@@ -31,7 +31,7 @@ BATCH_BYTES_MAX: Final = 48_000
 
 @dataclass(frozen=True, slots=True)
 class GroupMessage(Record):
-    """A batch of a group's records, a request for them, or both."""
+    """A message that carries a device group's signed records, requests them, or does both."""
 
     BYTES_MAX: ClassVar = BODY_BYTES_MAX
     FORMAT: ClassVar = "device record"
@@ -61,12 +61,13 @@ class _Join:
 
 @dataclass(eq=False, repr=False)
 class GroupExchange:
-    """Sends and receives group messages. Implements `LinkObserver`.
+    """Syncs the device group's signed records with the owner's other devices, and handles joins.
 
     Attributes:
         send: queues a message for a peer; returns False if the link is full.
-        offer_for: returns a half-signed admission if the owner is adding this peer.
-        on_records: called after new records were added, with whether the membership changed.
+        offer_for: returns an admission record for a peer to countersign, or None if the owner is
+            not adding that peer.
+        on_records: called after new records arrive. Its argument is True if the membership changed.
     """
 
     state: GroupState
@@ -90,7 +91,7 @@ class GroupExchange:
         self._links.pop(peer, None)
 
     def link_room(self, peer: bytes) -> None:
-        """Send `peer` whatever it is still owed, until its link is full."""
+        """Send `peer` any pending device group messages, until its send queue is full."""
         link = self._links.get(peer)
         if link is None:
             return
@@ -128,9 +129,10 @@ class GroupExchange:
             self.link_room(peer)
 
     async def join(self, sponsor: bytes, group_id: bytes | None) -> DeviceGroup | None:
-        """Ask `sponsor` for admission, and return its group, or None if it refuses.
+        """Ask the node `sponsor` to admit this node to its device group.
 
-        With `group_id`, any other group counts as a refusal. The caller sets the timeout.
+        Return the group, or None if `sponsor` refuses. If `group_id` is given, also return None if
+        `sponsor` is in a different group. The caller sets the timeout.
         """
         if self._join is not None:
             raise Denied("this node is already joining a group", hint="wait, then try again")

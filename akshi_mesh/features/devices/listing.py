@@ -31,7 +31,7 @@ AGENTS_S: Final = 3.0  # how long to wait for the devices to report their agents
 
 @dataclass(frozen=True, slots=True)
 class GroupListing:
-    """Combines the group's records with what the node knows about each device."""
+    """Lists the owner's devices, with each one's role, connection state and agents."""
 
     state: GroupState
     node: NodeContext
@@ -58,7 +58,7 @@ class GroupListing:
         return found
 
     async def with_agents(self) -> list[GroupDeviceInfo]:
-        """Return `devices`, with the agents that this node may use on each."""
+        """List the owner's devices, asking each one which of its agents this node may use."""
         found = self.devices()
 
         async def ask(key: bytes) -> None:
@@ -158,7 +158,10 @@ class GroupListing:
         )
 
     def _missing_broker(self, brokers: tuple[str, ...]) -> str:
-        """Suggest one of a device's brokers, unless this node already shares one with it."""
+        """Return a hint on how to reach a device through one of its `brokers`.
+
+        Return "" if the device has no usable broker, or this node already uses one of them.
+        """
         if not brokers or any(str(url) in brokers for url in self.node.config.mesh.brokers):
             return ""
         try:

@@ -19,13 +19,13 @@ class GroupDeviceInfo:
     """One of the owner's devices.
 
     Attributes:
-        role: `full` or `host-only`.
+        role: `full`, or `host-only` if the device may not use the other devices.
         state: `blocked` is a member that this node does not trust, `pending` is paired but has not
-            joined, and `dropped` was left out when another device was removed.
+            joined the group, and `dropped` lost its membership when another device was removed.
         added_by: the device that added it; empty if the owner confirmed it with the recovery code.
         since_ms: when this node first trusted it as a member.
         seen_ms: when it was last connected to this node.
-        is_confirmed: it has applied every removal that this node knows of.
+        is_confirmed: whether it has applied every device removal that this node knows of.
         note: what the owner needs to know or do, or empty.
     """
 
@@ -52,9 +52,13 @@ class GroupIdentity:
 
 @dataclass(frozen=True, slots=True)
 class RemovalPlan:
-    """What a removal would do. `roster` is the record to sign with the group's recovery key.
+    """A preview of removing devices from the owner's device group.
 
-    `dropped` are the devices that a removed or departed device added, and that are not kept.
+    Attributes:
+        roster: the new member list, which must be signed with the group's recovery key.
+        removed: the devices that the owner asked to remove.
+        dropped: the devices that also lose their membership, because the device that added them is
+            being removed or has left.
     """
 
     group: str

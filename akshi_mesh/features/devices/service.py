@@ -45,7 +45,7 @@ CONFIRM_S: Final = 5.0  # how long a command waits for the connected members
 
 
 class DevicesService:
-    """Implements the `devices` operations, and the group's part of `join`."""
+    """Creates, joins, changes and leaves the group of devices that belong to the node's owner."""
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
@@ -70,7 +70,10 @@ class DevicesService:
         )
 
     async def run(self) -> NoReturn:
-        """Keep the trust entries, the addresses and the other members up to date."""
+        """Keep trust entries and addresses in sync with the device group, until cancelled.
+
+        Changes to the group are also sent to the owner's other devices.
+        """
         while True:
             self.try_to(self._settle)
             await trio.sleep(PAUSE_S)
@@ -78,19 +81,19 @@ class DevicesService:
                 await self.changed.wait()
 
     def try_to(self, write: Callable[[], None]) -> None:
-        """Call `write`, and only log a storage error, because `run` retries."""
+        """Call `write`, logging storage errors instead of raising them. `run` retries later."""
         try:
             write()
         except (StorageUnavailable, AuditUnavailable) as error:
             log.error("store.trouble", why=str(error), hint="akshi-node doctor")
 
     def role_of(self, key: bytes) -> str:
-        """Return the role of another member, or an empty string."""
+        """Return the role of the peer `key` in the device group, or "" if it is not a member."""
         known = self._state.known.get(key)
         return str(known.role) if known and not known.ended_ms else ""
 
     def trust_changed(self, _before: TrustStore, after: TrustStore) -> None:
-        """Withdraw the offers to paired devices that are no longer trusted."""
+        """Cancel the pending addition to the device group of any peer that is no longer trusted."""
         for pending in list(self._state.pending.values()):
             if not pending.is_invitation and after.get(pending.id) is None:
                 del self._state.pending[pending.id]
@@ -162,13 +165,19 @@ class DevicesService:
         self._settle()
 
     def _peer_of(self, pending: PendingDevice) -> bytes | None:
-        """Return the key that may join: empty if it is not known yet, or None if none can."""
+        """Return the public key of a device that the owner is adding to the group.
+
+        Return b"" if its invitation has not been used yet, or None if it can no longer join.
+        """
         if pending.is_invitation:
             return self._node.hooks.invited_peer(pending.id)
         return pending.id if self._node.trust.has_entry(pending.id) else None
 
     def _is_outdated(self, pending: PendingDevice) -> bool:
-        """Return whether an offer is void. A removed device may hold a copy of an invitation."""
+        """Return whether the offer for a device to join the group is no longer valid.
+
+        Removing any device invalidates open invitations, because that device may have copies.
+        """
         if self._state.group is None or not self._state.members():
             return True
         return pending.is_invitation and pending.epoch != self._state.group.epoch

@@ -20,14 +20,14 @@ FILE_BYTES_MAX: Final = 4 << 20  # the limits on records allow about 1 MB
 
 @dataclass(frozen=True, slots=True)
 class KnownDevice(Record):
-    """A device for which the group has written a trust entry.
+    """A current or former member of the owner's device group, as recorded by this node.
 
     Attributes:
-        name: its local name.
-        since_ms: when the entry was written. Unlike a record's time, a thief cannot choose it.
+        name: the device's name on this node.
+        since_ms: when this node trusted it. Other devices cannot forge this timestamp.
         ended_ms: when it stopped being a member, or 0.
-        is_announced: another device added it after this one had joined.
-        is_dropped: a roster left it out, although it had not left.
+        is_announced: whether the owner was notified that another device added it.
+        is_dropped: whether it lost its membership in a removal, as opposed to leaving on its own.
     """
 
     key: PublicKey
@@ -72,11 +72,11 @@ class _File(Record):
 
 
 class GroupState:
-    """The group's records and this node's notes about them. Call `save` after a change.
+    """This node's stored copy of the owner's device group. Call `save` after a change.
 
     Attributes:
-        addresses: this node's addresses that the owner gave with `--address`.
-        budget: the daily budget that the group last gave to full devices.
+        addresses: extra addresses for this node, which the owner gave with `--address`.
+        budget: the daily budget that this node last assigned to full-access devices.
     """
 
     def __init__(self, path: Path, *, me: bytes) -> None:
@@ -94,7 +94,10 @@ class GroupState:
         return members if self._me in members else {}
 
     def admitted_keys(self) -> set[bytes]:
-        """Return the members, and the devices that have left since the last roster."""
+        """Return the keys of the device group's members, including recently departed ones.
+
+        A device that has left is included until the owner signs a new member list.
+        """
         return {device.key for device in self.group.admitted} if self.group else set()
 
     @property

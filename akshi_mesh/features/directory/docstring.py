@@ -56,7 +56,10 @@ def _after_comments(code: str) -> str:
 
 
 def _files_in(command: tuple[str, ...]) -> list[str]:
-    """Return the relative paths that a command may run, as `app.py`, `-m app` or `app:app`."""
+    """Return the relative paths of the Python files that `command` might run.
+
+    The recognized argument forms are `app.py`, `-m app` and `app:app`.
+    """
     found = []
     for before, word in zip(("", *command), command, strict=False):
         if word.endswith(".py"):

@@ -25,7 +25,10 @@ _STATE: Final = re.compile(r"[a-z-]{1,20}")
 
 @dataclass(frozen=True, slots=True)
 class DirectoryAnswer:
-    """The agents that a peer lets this node use, by name; `has_more` if it left some out."""
+    """A peer's list of the agents that this node may use, by name.
+
+    `has_more` is True if the list was truncated.
+    """
 
     agents: dict[str, Profile]
     has_more: bool = False
@@ -35,7 +38,7 @@ class DirectoryAnswer:
 def pack_answer(
     agents: dict[str, Profile], health: Mapping[str, AgentHealth] | None = None
 ) -> bytes:
-    """Encode a response listing `agents`. Long profiles are truncated to share the space."""
+    """Encode a response that lists `agents`, truncating descriptions and skills to fit."""
     names = sorted(agents)[:AGENTS_MAX]
     room = ENTRIES_BYTES_MAX - sum(len(name) + _ENTRY_BYTES for name in names)
     told: dict[str, Any] = {}

@@ -17,12 +17,13 @@ class AgentHealth:
     """The state of an agent, as reported by the node that hosts it.
 
     Attributes:
-        state: `starting`, `ready`, `backing-off` or `stopped`; `draining` is ready, but accepts no
-            pool tasks. Instead of `ready`: `no-model`, `no-secret`, `no-folder` or `no-server` if
-            that dependency is missing, and `failing` if the latest tasks failed.
-        version: empty if the agent has none.
-        running, waiting: its unfinished tasks, from all senders.
-        parked: how many of the `running` tasks are waiting without a process.
+        state: normally `starting`, `ready`, `backing-off` or `stopped`. `draining` means ready, but
+            not accepting pool tasks. `no-model`, `no-secret`, `no-folder` and `no-server` mean that
+            a dependency is missing, and `failing` means that the latest tasks failed.
+        version: the agent's version, or empty.
+        running: the number of tasks in progress, from all senders.
+        waiting: the number of queued tasks.
+        parked: how many of the `running` tasks are suspended and have no process.
     """
 
     state: str
@@ -98,10 +99,11 @@ class MachineList:
     """One page of machines, starting with those that have unhealthy agents, then offline ones.
 
     Attributes:
-        total, wrong, unasked: how many machines on all pages exist, have a problem, or have not
-            been queried yet.
+        total: the number of matching machines, across all pages.
+        wrong: how many of them are offline or have an unhealthy agent.
+        unasked: how many of them have not been queried yet.
         tags: the most common tags, with their machine counts.
-        fresh_s: the age at which a machine is queried again.
+        fresh_s: how long a machine's response is cached before the machine is queried again.
     """
 
     machines: tuple[Machine, ...]

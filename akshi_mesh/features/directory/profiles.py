@@ -154,7 +154,10 @@ class AgentProfiles:
         reading.done.set()
 
     def _may_ask_server(self, spec: AgentSpec) -> bool:
-        """Return False if the agent is stopped, or its HTTP requests need approval."""
+        """Return whether the node may fetch an agent card from the server behind an agent.
+
+        It may not if the agent is stopped, or the agent's HTTP requests need approval.
+        """
         when = spec.approval.get(Capability.HTTP_FETCH, RULE_DEFAULT).when
         return when in {"high", "never"} and not self._is_stopped(spec.name)
 

@@ -80,7 +80,10 @@ class MachineSurvey:
     async def poll(
         self, member_list: Sequence[Member], *, tag: str, text: str, offset: int, limit: int
     ) -> MachineList:
-        """Return a page of the nodes with `tag` and with `text` in their name. Waits <= WAIT_S."""
+        """Return a page of the nodes that have `tag` and whose name contains `text`.
+
+        Nodes without a recent response are queried again. This waits at most WAIT_S for them.
+        """
         keys = {member.key for member in member_list}
         self._answers = {key: answer for key, answer in self._answers.items() if key in keys}
         text = text.casefold()

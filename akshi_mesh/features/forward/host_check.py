@@ -17,7 +17,7 @@ _REQUEST_START: Final = re.compile(rb"[\w!#$%&'*+.^`|~-]{1,255} /|[\w!#$%&'*+.^`
 
 
 class HostCheck:
-    """Screens the bytes that one client sends.
+    """Checks the Host header of the first HTTP request on a connection to a forwarded port.
 
     Attributes:
         refusal: the reason why the connection was rejected, or an empty string.

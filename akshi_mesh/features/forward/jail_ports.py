@@ -35,7 +35,10 @@ NOT_RUNNING: Final = (
 
 @dataclass(frozen=True, slots=True)
 class JailPort:
-    """A TCP port in the jail of a conversation, which is identified by its context id."""
+    """A TCP port inside the jail in which `agent` runs one conversation.
+
+    `conversation` is that conversation's context ID.
+    """
 
     agent: str
     conversation: str
@@ -43,7 +46,7 @@ class JailPort:
 
     @classmethod
     def parse(cls, request: Mapping[str, Any]) -> Self:
-        """Read the arguments of a stream. Raises StreamRefused."""
+        """Parse a peer's port forwarding request. Raises StreamRefused if it is malformed."""
         match request:
             case {"agent": str(agent), "conversation": str(conversation), "port": port}:
                 if type(port) is int and port in PORTS:
@@ -51,7 +54,10 @@ class JailPort:
         raise StreamRefused("expected an agent, a conversation and a port from 1 to 65535")
 
     def context(self, peer: bytes) -> DeviceContext:
-        """Return the device that started the conversation, and its name, as `peer` means them."""
+        """Return the conversation's name and the device that started it.
+
+        If the context ID does not specify a device, the requesting `peer` is assumed.
+        """
         return DeviceContext.parse(self.conversation) or DeviceContext(peer, self.conversation)
 
 
@@ -68,7 +74,7 @@ class JailPorts:
         self._in_use: Counter[tuple[bytes, JailPort]] = Counter()
 
     def check(self, stream: LinkStream) -> None:
-        """Raise StreamRefused unless the peer may use the port that its stream names."""
+        """Raise StreamRefused unless the peer that opened `stream` may use the requested port."""
         self._authorize(stream.peer, JailPort.parse(stream.request))
 
     async def serve_connection(self, stream: LinkStream) -> None:
@@ -76,7 +82,10 @@ class JailPorts:
             await splice(stream, connection.socket)
 
     async def serve_hold(self, stream: LinkStream) -> None:
-        """Confirm that the port is open, and keep its jail running until the stream ends."""
+        """Tell the peer that the requested port is open, and keep the agent's jail running.
+
+        This lasts until `stream` is closed or the jail exits.
+        """
         async with self.connect(stream.peer, JailPort.parse(stream.request)) as connection:
             connection.socket.close()
             await stream.send_all(HELD)
@@ -85,7 +94,9 @@ class JailPorts:
 
     @asynccontextmanager
     async def connect(self, peer: bytes, target: JailPort) -> AsyncIterator[JailConnection]:
-        """Connect on behalf of `peer`, and keep the jail running in the block.
+        """Connect to the port `target` in an agent's jail, on behalf of `peer`.
+
+        The jail is kept running for the duration of the `async with` block.
 
         Raises:
             StreamRefused: the peer is not permitted, or nothing listens on the port.
@@ -147,7 +158,10 @@ class JailPorts:
 
 
 def note_forward(node: NodeContext, target: JailPort, direction: str, peer: bytes) -> None:
-    """Record that a port is forwarded "to" or "from" `peer`, or raise StreamRefused."""
+    """Write an audit record for a port that is forwarded to or from `peer`.
+
+    `direction` is "to" or "from". Raises StreamRefused if the record cannot be written.
+    """
     try:
         node.audit.note(
             AuditEvent.AGENT,

@@ -23,7 +23,10 @@ REPEAT_S: Final = 30.0  # a browser retries constantly, so a repeated failure is
 
 
 def listen_on_loopback(port: int) -> list[trio.socket.SocketType]:
-    """Listen on both addresses of `localhost`, so that nobody can intercept it. Raises OSError."""
+    """Listen on `port` at 127.0.0.1 and, if available, ::1. Raises OSError.
+
+    Binding both addresses keeps other processes from intercepting connections to `localhost`.
+    """
     addresses = {socket.AF_INET: "127.0.0.1"}
     if not is_missing("::1"):
         addresses[socket.AF_INET6] = "::1"
@@ -42,10 +45,12 @@ def listen_on_loopback(port: int) -> list[trio.socket.SocketType]:
 
 
 class ForwardedPort:
-    """One running forward. It survives a lost link and a restart of the jail.
+    """Forwards connections from a local port to a port in an agent's jail.
+
+    Forwarding resumes after a network outage or a restart of the jail.
 
     Attributes:
-        events: the updates for the caller.
+        events: a channel of status updates for the caller.
         scope: cancel it to close the port and its connections.
     """
 

@@ -47,7 +47,7 @@ class PeerPort:
 
 @dataclass(frozen=True, slots=True)
 class OwnPort:
-    """A port in a jail on this node, with the same methods as `PeerPort`."""
+    """Forwards connections to a port in the jail of an agent on this node."""
 
     jails: JailPorts
     me: bytes

@@ -23,7 +23,10 @@ FIRST_READ_S: Final = 30.0  # closes the port if the caller disconnects before t
 
 
 class ForwardService:
-    """Runs each forwarded port for as long as its caller reads the events."""
+    """Forwards local ports to servers in agents' jails.
+
+    Each port stays open until the API client that requested it disconnects.
+    """
 
     def __init__(self, node: NodeContext, jails: JailPorts) -> None:
         self._node = node

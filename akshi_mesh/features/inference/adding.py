@@ -39,7 +39,10 @@ _HINTS: Final = {401: "check the API key", 404: "check the model name and the UR
 
 @dataclass(frozen=True, slots=True)
 class RouteEditor:
-    """Edits the routes in the file at `path`, and reloads the node if it `is_running`."""
+    """Adds and removes models in the configuration file at `path`.
+
+    If `is_running` is True, the node reloads the file after each change.
+    """
 
     path: Path
     trials: Trials
@@ -49,7 +52,9 @@ class RouteEditor:
     async def add(
         self, route: Mapping[str, Any], key: str | None, *, default: bool, replace: bool, test: bool
     ) -> AddedRoute:
-        """Add a route atomically. If the route sets `api_key`, `key` is not stored.
+        """Atomically add the model that `route` configures, and store its API key, `key`.
+
+        The key is not stored if `route` reads it from an environment variable (`api_key`).
 
         Raises:
             UsageError: the route or the key is invalid, or the name is taken.

@@ -75,7 +75,7 @@ class Billing:
 
     @property
     def reserved_percent(self) -> int:
-        """The percentage of the route's prices to reserve for a request."""
+        """The budget to reserve for a request, as a percentage of its cost at configured prices."""
         return max(self.percent, GEO_PERCENT) if self.has_default_region else self.percent
 
     def cost(self, spec: RouteSpec, route: Route, counts: TokenCounts) -> Money | None:

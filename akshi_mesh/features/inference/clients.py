@@ -89,9 +89,10 @@ class PeerAccount:
     """A peer that calls one of this node's models.
 
     Attributes:
-        name: the client name under which its prompts are audited and rate-limited.
-        rate: its rate limit, or None for that of API clients.
-        permissions: returns the current limits of the peer, then of those whose budget it shares.
+        name: the client name under which the peer's prompts are audited and rate-limited.
+        rate: the peer's rate limit, or None to use the limit for API clients.
+        permissions: returns the peer's current permissions, followed by the permissions of any
+            nodes that share their budget with the peer.
     """
 
     name: str
@@ -200,7 +201,10 @@ class ModelClients:
         return ModelReply(None, answer.code, answer.why, *facts)
 
     async def prompt_for_peer(self, peer: PeerAccount, request: dict[str, Any]) -> Answer:
-        """Call a model for a peer, and return the gate's result. Raises MalformedInput."""
+        """Call a model on behalf of `peer`, subject to its permissions and budget.
+
+        Return the model's response, or a `Fault`. Raises MalformedInput.
+        """
         call = await _host_call(request)
         task = self._task(peer.name, peer.did, None)
         self._permissions.peers[task.id] = peer
@@ -213,10 +217,10 @@ class ModelClients:
             del self._permissions.peers[task.id]
 
     def budget_of_peer(self, agent: str) -> SpendPolicy | None:
-        """Return the policy of a peer's account, if it has a budget and a prompt in progress.
+        """Return the spending policy for `agent`, a pseudo-agent that runs a peer's prompts.
 
-        The account itself is unlimited. The gate enforces the budget in the peer's permissions,
-        which also counts the peer's tasks.
+        Return None unless that peer has a budget and a prompt in progress. The policy only sets the
+        currency and has no limit, because the peer's budget is enforced through its permissions.
         """
         for peer in self._permissions.peers.values():
             if agent == f"{CLIENT}{peer.name}" and (currency := peer.currency):

@@ -321,10 +321,10 @@ AGENT_SECTIONS: Final = {"route_profile": RouteProfile}
 def with_kept_defaults(
     config: Config, kept: Callable[[str, str, Defaults | None], Defaults | None]
 ) -> Config:
-    """Return `config` with each model route set to use the defaults of the right release.
+    """Return `config` with each model's `defaults` set to the release whose defaults it uses.
 
-    Routes that predate an upgrade can keep an older release's defaults. `kept` looks up that
-    release for a route.
+    A model that was configured before an upgrade can keep the older release's default settings.
+    `kept` looks up that release for a model.
     """
     router = config.section(RouterConfig)
     routes = tuple(

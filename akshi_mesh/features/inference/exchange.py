@@ -116,7 +116,7 @@ class PromptContext:
 
 
 class _OverReservation(Exception):
-    """A request was not sent because it could have more tokens than were reserved."""
+    """A model request was not sent, because it could cost more than the budget reserved for it."""
 
 
 class Exchange:

@@ -53,7 +53,7 @@ PETNAME_CHARS_MAX: Final = 32  # keeps an account's name within the length of an
 
 @dataclass(slots=True)
 class _PeerLoad:
-    """The requests in progress of the peers that share a quota."""
+    """Tracks the model requests in progress for one peer, or for peers that share a quota."""
 
     requests: int = 0
     large: trio.Semaphore = field(default_factory=partial(trio.Semaphore, LARGE_REQUESTS_MAX))
@@ -61,7 +61,7 @@ class _PeerLoad:
 
 
 class Lender:
-    """Implements the stream services `model` and `model-info`, while `run` is running."""
+    """Lets permitted peers list and call this node's models, while `run` is running."""
 
     def __init__(self, node: "NodeContext", router: Router, clients: ModelClients) -> None:
         self._node = node
@@ -82,7 +82,10 @@ class Lender:
     # --- permissions ------------------------------------------------------------------------------
 
     def _shared_route(self, peer: bytes, model: object) -> RouteSpec | None:
-        """Return the route `model` if `peer` may use it. A borrowed route is never shared."""
+        """Return the settings of `model` if `peer` may use it, and otherwise None.
+
+        A model that another node serves to this one is never shared onward.
+        """
         state = self._router.states.get(model) if isinstance(model, str) else None
         if state is None or state.spec.node:
             return None
@@ -222,7 +225,11 @@ class Lender:
         program: ProgramRequest | None,
         emit: Callable[[Json], None],
     ) -> Json:
-        """Send `prompt` through the gate, emit its text, and return the final message."""
+        """Call a model with a peer's `prompt`, subject to that peer's permissions and budget.
+
+        Text is passed to `emit` as it arrives. Return the final message for the peer, which
+        contains the complete response or an error.
+        """
 
         def emit_text(text: str) -> None:
             emit({"text": program.text(text, _encode).decode() if program else text})

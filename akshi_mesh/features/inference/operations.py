@@ -100,13 +100,14 @@ class RouteTest:
 
 @dataclass(frozen=True, slots=True)
 class ProposedRoute:
-    """A suggested route that has not been saved yet.
+    """Suggested settings for a new model, which have not been saved yet.
 
     Attributes:
-        route: the runtime.toml table, without prices if they are unknown.
-        needs_key, takes_key: whether the provider requires, or accepts, an API key.
-        has_price: whether prompts cost money, so that the user should review the prices.
-        is_taken: whether another route has the same name.
+        route: the model's table for runtime.toml, without prices if they are unknown.
+        needs_key: whether the provider requires an API key.
+        takes_key: whether the provider accepts an API key.
+        has_price: whether the user should review the prices, because the provider charges.
+        is_taken: whether a configured model already has the same name.
     """
 
     route: dict[str, Any]
@@ -118,7 +119,7 @@ class ProposedRoute:
 
 @dataclass(frozen=True, slots=True)
 class AddedRoute:
-    """A route that was saved in `file`.
+    """The result of adding a model. Its settings, `route`, were saved in `file`.
 
     Attributes:
         budget: a daily budget to suggest for agents; empty if the model is free.

@@ -110,10 +110,11 @@ def wants_marks(spec: RouteSpec, prompt: Prompt) -> bool:
 
 
 def may_take_prompt(spec: RouteSpec, refusal: ErrorBody) -> bool:
-    """Return whether to retry a rejected, directly forwarded request as one that the node builds.
+    """Return whether to rebuild and retry a client's request that the model provider rejected.
 
-    A local server returns 500 if the model's chat template rejects a message. A provider may charge
-    for a request with that status, so it is only retried on free routes.
+    This applies to requests that were forwarded unchanged, if the error suggests a format problem.
+    A local server reports chat template errors with status 500. Other providers may charge for a
+    request with that status, so it is only retried for free models.
     """
     facts = refusal.facts
     is_of_template = facts.status == _TEMPLATE_FAILED and spec.price is None

@@ -137,7 +137,7 @@ def _resolve_provider(given: str, given_url: str | None) -> tuple[ProviderName, 
 def _settings(
     provider: ProviderName, model: str, url: Url, *, is_service: bool, is_passed_on: bool
 ) -> tuple[dict[str, Any], bool]:
-    """Return the route settings implied by the provider and model, and whether it is paid."""
+    """Return the suggested settings for a new model, and whether using the model costs money."""
     known = PROVIDERS[provider]
     is_elsewhere = is_service or is_passed_on or _CLOSED.search(model)
     is_own = (is_loopback(url) or not known.prices) and not is_elsewhere
@@ -154,7 +154,7 @@ def _settings(
 
 
 def price_notes(route: RouteConfig, today: date | None = None) -> list[str]:
-    """Return warnings about list prices that exceed the route's, and about upcoming changes."""
+    """Return warnings if a model's published prices exceed the configured ones, or will change."""
     own = route.price
     today = today or datetime.now(UTC).date()
     if own is None or route.node or own.million_in.currency != "USD":

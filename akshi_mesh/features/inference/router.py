@@ -185,10 +185,10 @@ class RouteState:
 
 
 class Router:
-    """Routes prompts to models (the node's `ModelPort`).
+    """Routes prompts to the node's configured models. Implements `ModelPort`.
 
-    If any route has a dialect, the caller must also run `side.run`. Connections are reused while
-    `connections.run` is running.
+    The caller must run `side.run` if any model needs the helper process, which handles
+    provider-specific API formats. HTTP connections are reused while `connections.run` is running.
     """
 
     def __init__(
@@ -215,7 +215,10 @@ class Router:
         self.preload_dialects()
 
     def preload_dialects(self) -> None:
-        """Have the helper process load the routes' dialects, or stop it if no route has one."""
+        """Have the helper process preload the provider API formats that the models need.
+
+        If no configured model needs the helper process, it is stopped.
+        """
         dialects = {state.spec.dialect for state in self.states.values() if not state.spec.node}
         self.side.need(dialects - {PLAIN})
 
@@ -252,7 +255,7 @@ class Router:
         return [self.states[name].spec for name in dict.fromkeys(names) if name]
 
     def is_away(self, agent: str, name: str) -> bool:
-        """Return whether the agent's last prompt to a model recently failed as unavailable."""
+        """Return whether the model `name` was recently unavailable when `agent` called it."""
         until_s = self._unavailable_until.get((agent, name), -math.inf)
         return until_s > trio.current_time() and self._breakers[agent, name].has_failed
 
@@ -489,7 +492,10 @@ Clean = Callable[[str], Awaitable[str]]  # removes secrets
 
 
 async def _ask_peer(borrowed: BorrowedPrompt, state: RouteState, clean: Clean) -> PartialAnswer:
-    """Return a peer's response. A failure is redacted, and recorded for the owner."""
+    """Send a prompt to a peer's model, and return the response.
+
+    On failure, redact secrets from the error, record it for the owner, and re-raise it.
+    """
     try:
         return await borrowed.run()
     except ActFailed as failure:

@@ -42,7 +42,7 @@ TABLES = ()
 
 @dataclass(frozen=True, slots=True)
 class InferenceService:
-    """Implements the owner's model operations and, on a running node, those of API clients."""
+    """Implements the operations that manage models, and those with which API clients call them."""
 
     trials: Trials
     node: "NodeContext | StoppedNode"

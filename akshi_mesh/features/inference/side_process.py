@@ -113,7 +113,10 @@ class SideProcess:
 
     @contextmanager
     def line(self, dialect: str, question: bytes) -> Iterator[Line]:
-        """Send `question` to the helper process and yield its channel. Cancel it on exit."""
+        """Send the encoded prompt `question` to the helper process, and yield a channel for it.
+
+        When the block exits, the helper process is told to stop working on the prompt.
+        """
         number = next(self._numbers) % (1 << 32)
         line = self._lines[number] = Line(number, self._out)
         self.need({*self._dialects, dialect})

@@ -75,7 +75,10 @@ def check_flags(*, anywhere: bool, direct: bool, yes: bool = False) -> None:
 
 
 def use_relay(session: Session, named: str | None, *, yes: bool) -> None:
-    """With the owner's consent, use the relay `named`, the configured one, or a public one."""
+    """Ask for the owner's consent, then connect the node to an iroh relay server.
+
+    `named` is the relay's URL. It defaults to the configured relay, or else a public one.
+    """
     agreed = _agreed(session)
     if named is not None:
         url = BrokerUrl.parse(named) if named.startswith(("iroh://", "iroh+http://")) else None

@@ -81,7 +81,10 @@ class Invitation(Record):
 
 
 def version_for(rights: Iterable[Right], group: bytes = b"") -> int:
-    """Return the lowest invitation format for these fields. Before 0.5, only 1 is read."""
+    """Return the lowest invitation format version that can express `rights` and `group`.
+
+    Releases before 0.5 can only read version 1.
+    """
     if group:
         return 3
     return 2 if any(right.act == "inference" for right in rights) else 1

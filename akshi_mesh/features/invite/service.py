@@ -493,7 +493,10 @@ class InviteService:
         return await dial()
 
     def used_by(self, invitation: bytes) -> bytes | None:
-        """Return the key that used an invitation: empty while it is open, None once it is void."""
+        """Return the public key of the node that used `invitation`.
+
+        Return b"" if the invitation is still open, or None if it is unknown or has expired unused.
+        """
         for row in self._rows("WHERE id = ? AND until_ms IS NOT NULL", invitation):
             return row.peer or (None if self._is_over(row) else b"")
         return None
@@ -604,7 +607,11 @@ def build(node: "NodeContext") -> InviteService:
 
 
 def _address_to_keep(invitation: Invitation, answered_at: str) -> str | None:
-    """Return the address that responded or, after a relayed join, the first non-loopback one."""
+    """Choose which address to store for the node that created `invitation`.
+
+    This is `answered_at` if the connection was direct. After a relayed connection, it is the
+    invitation's first non-loopback address, or None.
+    """
     if not answered_at.startswith(THROUGH):
         return answered_at
     return next((str(address) for address in invitation.addresses if not address.is_local), None)
@@ -653,7 +660,11 @@ def _would_combine(known: Trusted, invitation: _Stored) -> bool:
 
 
 def _would_gain(entry: Trusted, other: Trusted) -> bool:
-    """Return whether an agent or model that only `entry` allows would gain from `other`'s scope."""
+    """Return whether merging two trust entries would widen access through `entry`'s permissions.
+
+    That happens if `entry` allows an agent or model that `other` does not, and `other` would add
+    capabilities or budget for it.
+    """
     acts = {right.act for right in entry.rights if not other.covers(right.act, right.glob)}
     if "a2a" in acts and not entry.scope.covers(other.scope):
         return True

@@ -50,11 +50,13 @@ HTTP_UNAVAILABLE: Final = 503
 
 
 class BorrowedPrompt:
-    """One prompt to a peer's model. `prompt` includes its images, unlike the one in `context`.
+    """Sends one prompt to a model that a peer serves, and reads the response.
+
+    `prompt` must include its images, whereas `context.prompt` only has placeholders for them.
 
     Attributes:
-        route: the route, with the lender's token limit if that was lower.
-        cost: the cost that the lender booked for its answer, or None if the model is free.
+        route: the model's settings for this prompt. The peer may lower the output token limit.
+        cost: what the peer charged for the response, or None if the model is free.
     """
 
     def __init__(self, context: PromptContext, prompt: Prompt, open_stream: OpenStream) -> None:
@@ -144,7 +146,7 @@ class BorrowedPrompt:
                 await context.listener.advance(self._received.parts)
 
     def _answer(self, answer: Json) -> PartialAnswer:
-        """Validate the lender's answer, and record its cost, token limit and token count."""
+        """Validate the response from a peer's model, and record its cost and token usage."""
         if self._passed is None:
             self._received = _decode(answer, vectors_wanted=len(self._prompt.embed))
         elif not self._received.is_complete:
@@ -196,7 +198,10 @@ class BorrowedPrompt:
 
 
 class _LenderResponse:
-    """Iterates over the text in a lender's messages, until the final message is in `result`."""
+    """Iterates over the text that a peer's model streams back.
+
+    When the iteration ends, `result` holds the peer's final message: a response or an error.
+    """
 
     def __init__(self, reader: WireReader) -> None:
         self.result: Json = {}

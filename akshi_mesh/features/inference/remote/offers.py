@@ -30,7 +30,7 @@ _ADOPTED: Final = (
 
 
 def describe(spec: RouteSpec, traits: ModelTraits) -> Json:
-    """Return the `route` and `data` of a `model-info` result."""
+    """Describe a shared model to a peer: its API format, prices, token limits and image support."""
     route: Json = {
         "provider": spec.provider,
         "like": (spec.like or spec.model).rpartition("/")[2] or None,  # it may be a private path
@@ -58,12 +58,18 @@ def _prices(price: Price) -> dict[str, str]:
 
 
 def expected_prices(price: Price | None) -> list[str]:
-    """Return the `prices` argument for a borrowed route with this price."""
+    """Return the input and output prices that this node expects to pay for a peer's model.
+
+    They are sent with each prompt, so that the peer can refuse if its prices have gone up.
+    """
     return [str(price.million_in), str(price.million_out)] if price else []
 
 
 def covers_price(expected: object, price: Price) -> bool:
-    """Return whether a borrower's `prices` argument is at least `price`."""
+    """Return whether a peer is prepared to pay at least `price` for one of this node's models.
+
+    `expected` is the unvalidated [input price, output price] list from the peer's request.
+    """
     if not isinstance(expected, list):
         return False
     try:
@@ -77,7 +83,7 @@ def covers_price(expected: object, price: Price) -> bool:
 
 
 async def fetch_info(open_stream: OpenStream, node: str, model: str | None) -> Json:
-    """Return a peer's `model-info` result. Raises RequestFailed."""
+    """Ask the peer `node` which models it shares, and about `model`. Raises RequestFailed."""
     try:
         async with await open_stream(node, wire.INFO_SERVICE, {"model": model}) as stream:
             reader = WireReader(stream, INFO_BYTES_MAX)
@@ -101,10 +107,13 @@ async def propose_borrowed(
     settings: Mapping[str, Any],
     names: Collection[str],
 ) -> ProposedRoute:
-    """Suggest a route to a peer's `model`, or to its only one. `names` are already in use.
+    """Suggest settings for using `model`, which the peer `node` serves.
+
+    `model` may be None if the peer shares only one. `names` are the model names already in use on
+    this node.
 
     Raises:
-        UsageError: the peer does not share this model, or `settings` do not suit it.
+        UsageError: the peer does not share this model, or `settings` are invalid for it.
         CommandFailed: the peer is offline, or shares no model.
     """
     if settings.keys() & _PRICES:

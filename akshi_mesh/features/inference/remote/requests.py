@@ -20,7 +20,11 @@ _PROTOCOLS: Final[Mapping[str, ModelProtocol]] = {
 def write_request(
     prompt: Prompt, passed: PassedRequest | None, route: Route, *, effort: str | None
 ) -> Json:
-    """Return the request for `passed` or else `prompt`. `effort` is the route's default."""
+    """Build the request to send to a peer's model.
+
+    The client's original API request, `passed`, is forwarded if there is one. Otherwise the request
+    is built from `prompt`. `effort` is the default reasoning effort.
+    """
     if passed is not None:
         # The lender converts the request to older forms if its provider needs that.
         body = body_for(passed, route, effort=effort, is_openai=True) | dict(route.restrictions)
@@ -78,9 +82,10 @@ def _message(message: Message) -> Json:
 def read_request(
     request: Json, *, model: str, id: str, created_s: int
 ) -> tuple[Json, ProgramRequest | None]:
-    """Return the prompt for `model`, and the response formatter if it is a pass-through request.
+    """Parse a peer's request to call `model`, and return (prompt, response formatter).
 
-    The gate validates the prompt. `id` and `created_s` label the response.
+    The formatter is None unless the request is in an OpenAI or Anthropic API format. It uses `id`
+    and `created_s` as the response's ID and creation time. The prompt is not fully validated here.
 
     Raises:
         MalformedInput: the request is invalid.

@@ -28,12 +28,12 @@ OpenStream = Callable[[str, str, Mapping[str, Any]], Awaitable[LinkStream]]
 
 
 async def refuse_while_stopped(_node: str, _service: str, _arguments: object) -> LinkStream:
-    """The `OpenStream` of a stopped node."""
+    """Always raise StreamRefused, because a stopped node cannot open a stream to a peer."""
     raise StreamRefused("only a running node can reach a peer; start it: akshi-node run --detach")
 
 
 def pack_message(text: str) -> bytes:
-    """Return the JSON `text` as a message."""
+    """Encode the JSON `text` as UTF-8 with a length prefix."""
     data = text.encode()
     return len(data).to_bytes(LENGTH_BYTES) + data
 
