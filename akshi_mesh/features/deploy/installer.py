@@ -234,7 +234,7 @@ class OrderInstaller:
         except Refused as refusal:
             raise _Declined(str(refusal)) from refusal
         if seen.name != row.order.agent:
-            raise _Declined("the package contains a different agent")
+            raise _Declined("the package contains a different agent than the one being deployed")
         context = await self._review_context(row)
         sender = self.node.name_of(row.peer)
         if seen.is_installed and seen.deployer == context.sender:

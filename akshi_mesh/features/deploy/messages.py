@@ -104,7 +104,7 @@ class DeployReport(Record):
     def check(self) -> None:
         _check_name(self.agent)
         if not self.why.isprintable() or not VERSION_PATTERN.fullmatch(self.version or "0"):
-            raise Malformed(FORMAT, "invalid reason or version in the report")
+            raise Malformed(FORMAT, "invalid reason or version in the deployment status report")
 
 
 @dataclass(frozen=True, slots=True)
@@ -134,7 +134,7 @@ class AgentError(Record):
 
     def check(self) -> None:
         if not NAME_PATTERN.fullmatch(self.kind):
-            raise Malformed(FORMAT, "invalid error kind")
+            raise Malformed(FORMAT, "invalid error kind in the report of an agent's errors")
 
 
 @dataclass(frozen=True, slots=True)

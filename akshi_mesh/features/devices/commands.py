@@ -132,7 +132,7 @@ def _founder(identity: GroupIdentity, name: str | None, *, other: str) -> GroupD
         name = hostname if is_petname(hostname) else "first"
     if name == other:
         hint = "give the name of the new device, or rename this one with --own-name"
-        raise UsageError(f"this device is itself named {name}", hint=hint)
+        raise UsageError(f"cannot add {name}: this device is itself named {name}", hint=hint)
     me = Did.parse(identity.did).public_key
     return GroupDevice(me, name, DeviceRole.FULL, me, wall_ms())
 

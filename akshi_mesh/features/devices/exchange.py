@@ -196,7 +196,9 @@ class GroupExchange:
             record = message.offer.countersign(group.id, self.key)
             admission = record.open(group.id)  # fails unless the admitted key is this node's
             if not isinstance(admission, DeviceAdmission):
-                raise Malformed("device record", "the offer is not an admission")
+                raise Malformed(
+                    "device record", "the offer to join a device group is not an admission record"
+                )
             join.unsent = GroupMessage(group.id, (record,))
             self.link_room(join.sponsor)
 

@@ -145,7 +145,9 @@ class DevicesService:
         group = DeviceGroup(Did.parse(group_did).public_key, [SignedStatement.decode(roster)])
         self.check_join(group.id)
         if list(group.members()) != [self._node.me]:
-            raise BadRequest("the first roster must list only this node")
+            raise BadRequest(
+                "the first roster (member list) of a new device group must list only this node"
+            )
         self._adopt(group)
 
     def add(
@@ -229,7 +231,10 @@ class DevicesService:
         self._adopt(group)
         own = group.members().get(self._node.me)
         if own is None:
-            raise Denied(f"{name} has missed a removal", hint="add this device from another one")
+            raise Denied(
+                f"{name} has missed a removal from the device group, so it cannot add this device",
+                hint="add this device from another one",
+            )
         return f"joined your devices as {own.name} ({own.role})"
 
     async def accept(self, who: str) -> str:
@@ -240,7 +245,9 @@ class DevicesService:
             return await self.join(self._node.trust.find(who), group_id)
         key = self.listing.find(who)
         if key == self._node.me:
-            raise BadRequest(f"{who} is this device", hint="akshi-node devices list")
+            raise BadRequest(
+                f"{who} is this device, which cannot accept itself", hint="akshi-node devices list"
+            )
         self.entries.write(members[key])
         self._settle()
         return f"{self.listing.name_of(key)} is trusted as a {members[key].role} device"
@@ -287,7 +294,11 @@ class DevicesService:
         record = SignedStatement.decode(roster)
         is_roster = isinstance(record.open(group.id), DeviceRoster)
         if not is_roster or not (group.add(record) or record in group.records()):
-            raise BadRequest("the record is not a current roster", hint="run the removal again")
+            raise BadRequest(
+                "could not remove the devices: the signed record is not a current roster "
+                "(member list)",
+                hint="run the removal again",
+            )
         try:
             self._settle()
         finally:  # the others can apply the removal even if this node's disk is full
@@ -307,7 +318,7 @@ class DevicesService:
         others = self._state.members().keys() - {node.me}
         linked = others & node.router.is_linked
         if others and not linked and not force:
-            why = "no other device is online, so none would learn that this one has left"
+            why = "no other device is online, so none would learn that this one has left the group"
             raise Denied(why, hint="start one of them, or add --force")
         departures = tuple(
             SignedStatement.sign(departure_of(device), group.id, node.key)

@@ -98,7 +98,10 @@ def _check(host: FleetHost, plan: FleetPlan) -> None:
     check_tags(plan.tags)
     own = host.members.own
     if own is not None and not host.is_registrar:
-        why = f"this node is a member of the fleet {own.appointment.name}"
+        why = (
+            f"this node is a member of the fleet {own.appointment.name}, so it cannot create a "
+            "fleet"
+        )
         raise Denied(why, hint="akshi-node fleet leave")
     if own is not None:
         is_other = plan.key_file or plan.name not in (None, own.appointment.name)
@@ -113,7 +116,10 @@ def _check(host: FleetHost, plan: FleetPlan) -> None:
             raise BadRequest(f"another member is named {plan.node_name}")
     for_servers = plan.route_ports or plan.data or plan.certificates != Certificates()
     if plan.broker_kind != "own" and for_servers:
-        raise BadRequest("certificates, routes and --data only apply to the fleet's own broker")
+        raise BadRequest(
+            "certificates, routes and --data only apply to the fleet's own broker, not to "
+            "--stock or --no-broker"
+        )
     if plan.broker_kind == "none" and plan.brokers:
         raise BadRequest("pass either --broker or --no-broker, not both")
 

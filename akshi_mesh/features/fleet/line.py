@@ -82,7 +82,8 @@ class Proposal(Record):
     def check(self) -> None:
         if (bool(self.askers), bool(self.deployers)) != (bool(self.rights), bool(self.agents)):
             raise ValueError(
-                "the proposal has permissions without tags, or tags without permissions"
+                "the fleet invitation proposes permissions without tags, or tags without "
+                "permissions"
             )
         if not (self.rights or self.agents):
             raise ValueError("the invitation proposes no permissions")

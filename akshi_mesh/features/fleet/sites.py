@@ -54,7 +54,10 @@ def add_site(host: FleetHost, registrar: Registrar, plan: SitePlan) -> SiteInfo:
     """
     hub_urls = registrar.enrolment.contact.brokers
     if not registrar.enrolment.servers:
-        why = "a site needs the fleet's own broker, which has its accounts"
+        why = (
+            "a site needs the fleet's own broker, but this fleet was set up with --stock or "
+            "--no-broker"
+        )
         raise BadRequest(why, hint="akshi-node fleet init --broker URL")
     if not is_tag(plan.name):
         raise BadRequest(

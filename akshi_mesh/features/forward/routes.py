@@ -32,7 +32,7 @@ class PeerPort:
             with trio.move_on_after(CONFIRM_S):
                 confirmation = await stream.receive_some(1)
             if confirmation != jail_ports.HELD:
-                raise StreamRefused("the node did not confirm the request")
+                raise StreamRefused("the node did not confirm the request to forward the port")
             on_ready()
             await stream.receive_some()
         raise StreamReset(NOT_RUNNING)

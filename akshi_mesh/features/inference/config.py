@@ -49,7 +49,7 @@ def _extra_body(table: dict[str, Any]) -> str:
     """Return `table` as JSON. Raises ValueError."""
     options = table.get("options")
     for key in sorted(_OWN_FIELDS & {*table, *(options if isinstance(options, dict) else ())}):
-        raise ValueError(f"the node sets {key!r} itself")
+        raise ValueError(f"the node sets {key!r} itself, so it cannot be overridden")
     try:
         return json.dumps(table, allow_nan=False)
     except TypeError as failure:

@@ -62,7 +62,10 @@ class Invitation(Record):
                 hint="install a newer release on this machine",
             )
         if self.version < version_for(self.rights, self.group):
-            raise _invalid_invitation(f"format {self.version} cannot hold its permissions")
+            raise _invalid_invitation(
+                f"format {self.version} cannot hold its permissions, which need a newer "
+                "invitation format"
+            )
 
     def __str__(self) -> str:
         return write_line(PREFIX, self)

@@ -436,7 +436,8 @@ class InviteService:
         if invitation.group:
             if not as_device:
                 raise Denied(
-                    "this invitation gives its sender's devices full access to this node",
+                    "this invitation gives its sender's devices full access to this node, "
+                    "so it needs your explicit consent",
                     hint="if they are all yours: akshi-node join --accept",
                 )
             self._hooks.check_group(invitation.group)

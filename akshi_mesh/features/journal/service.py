@@ -226,7 +226,10 @@ class JournalService:
 
     def _check_not_local(self, journal: str) -> None:
         if self._scopes.get(journal) == "local":
-            why = f'runtime.toml keeps the journal {journal!r} on this node: scope = "local"'
+            why = (
+                f"cannot share: runtime.toml keeps the journal {journal!r} on this node: scope = "
+                '"local"'
+            )
             raise Denied(why, hint="akshi-node reload")
 
     def accept(self, journal: str, who: str | None) -> SharedJournal:
@@ -260,7 +263,8 @@ class JournalService:
             )
         if why := self.why_private(journal):
             raise Denied(
-                f"the journal {journal!r} {why}, and {names[0]} would read it",
+                f"cannot accept the offer: the journal {journal!r} {why}, and {names[0]} "
+                "would read it",
                 hint=f"akshi-node journal share {journal} --with {names[0]}",
             )
         return self.share(journal, str(Did(peers[0])))

@@ -150,7 +150,7 @@ class BorrowedPrompt:
         if self._passed is None:
             self._received = _decode(answer, vectors_wanted=len(self._prompt.embed))
         elif not self._received.is_complete:
-            raise MalformedInput("its events are incomplete")
+            raise MalformedInput("the streamed response events are incomplete")
         limit = answer.get("max_tokens")
         if type(limit) is int and 0 < limit < self.route.max_tokens:
             self.route = replace(self.route, max_tokens=limit)

@@ -202,7 +202,10 @@ async def test_a_package_of_another_name_than_its_order_is_refused(tmp_path):
     (tmp_path / "packages").mkdir()
     bob.orders.path((ann, "clerk"), ORDER.digest).write_bytes(b"package")
     row = await carried_out(bob, ann, ORDER, installer_of(bob, SimpleNamespace(name="own")))
-    assert (row.state, row.why) == (OrderState.REFUSED, "the package contains a different agent")
+    assert (row.state, row.why) == (
+        OrderState.REFUSED,
+        "the package contains a different agent than the one being deployed",
+    )
 
 
 async def test_the_owner_is_asked_only_so_often_and_only_what_can_be_shown(tmp_path, mock_clock):
