@@ -173,7 +173,7 @@ class McpServerSpec:
         )
 
     def names(self, tool: str) -> bool:
-        """Return whether `tools` contains exactly this name, not just a matching pattern."""
+        """Return whether the `tools` allowlist names `tool` exactly, rather than by a wildcard."""
         return tool in self.tools
 
     def secret_place(self, variable: str) -> str:
@@ -461,14 +461,17 @@ class AgentSpec:
         return self.renews_clock and self.release_defaults.renews_limits
 
     def needs(self, need: Need) -> bool:
-        """Return whether the agent cannot run while a dependency of the kind `need` is missing."""
+        """Return whether the agent requires its dependencies of the kind `need`, such as "model".
+
+        An agent does not run while a required dependency is missing.
+        """
         if self.optional is None:
             return self.release_defaults.needs_all
         return need not in self.optional
 
     @property
     def allowed_features(self) -> frozenset[str]:
-        """The optional WebAssembly features that are enabled if the component needs them."""
+        """The optional WebAssembly features that the agent's component may use."""
         allows_all = self.release_defaults.allows_wasm_features
         return frozenset(get_args(WasmFeature) if allows_all else self.wasm_features)
 
@@ -620,9 +623,9 @@ def fingerprint(spec: AgentSpec) -> bytes:
 
 
 def with_stable_paths(text: str) -> str:
-    """Rewrite the paths of built-in agents to where wheels before 0.5 installed them.
+    """Rewrite the paths of built-in agents in `text` to their install location before release 0.5.
 
-    Stored paths and fingerprints then still match after an upgrade.
+    This keeps stored paths and configuration hashes valid after an upgrade.
     """
     return text.replace("/akshi_mesh/_packages/sandbox/", "/sandbox/")
 

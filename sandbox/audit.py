@@ -295,7 +295,10 @@ class AuditCoalescer:
         return len(self._open)
 
     def admit(self, record: AuditRecord) -> list[AuditRecord]:
-        """Return the records to write now; none if `record` repeats a recent one."""
+        """Add an audit record, and return the records that are ready to be written.
+
+        The list is empty if `record` was merged with a recent identical one.
+        """
         kind: _Kind = (
             *(record.event, record.function, record.code, record.detail, record.originator),
             record.facts,
@@ -375,7 +378,10 @@ class AuditWriter:
 
 
 def _folds(record: AuditRecord) -> bool:
-    """Return whether repeats of `record` may be merged: refusals and `task.*` calls."""
+    """Return whether repeats of the audit record `record` may be merged into one.
+
+    This applies to refusals and to `task.*` host calls.
+    """
     if record.event is AuditEvent.REFUSED:
         return True
     return record.event is not AuditEvent.VIOLATION and record.function.startswith("task.")

@@ -120,8 +120,8 @@ class MissingRight:
 class Fault:
     """The error result of a refused or failed host call.
 
-    `provider` is for HTTP clients, and `missing` is for the owner. Neither is stored or sent to a
-    worker.
+    `provider` has the details of a model provider's error, for HTTP clients. `missing` names the
+    permission that the agent lacks, for the owner. Neither is stored or sent to a worker.
     """
 
     code: FaultCode
@@ -184,9 +184,10 @@ class MalformedApproval(SandboxError, ValueError):
 
 
 class ApprovalRefused(SandboxError):
-    """A vote does not count, or an approval cannot be used; the approval is unchanged.
+    """A vote on an approval request was rejected, or a granted approval could not be used.
 
-    Raised by the methods of `Approval`. Tell the operator who voted, or deny the call.
+    Raised by the methods of `Approval`, which remains unchanged. Tell the operator who voted, or
+    deny the call.
     """
 
 
@@ -224,8 +225,8 @@ class PortRefused(SandboxError):
 class ActFailed(PortRefused):
     """An action that this node performed for an agent failed.
 
-    The gate treats it like any `PortRefused`. Catch this subclass to handle your own action's
-    failure while letting other ports' refusals propagate.
+    The agent receives it like any other `PortRefused`. The subclass lets a service catch its own
+    failures while refusals from other services propagate.
     """
 
 

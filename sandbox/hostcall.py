@@ -155,10 +155,12 @@ class AttemptLimits:
 
 @dataclass(frozen=True, slots=True)
 class Ready:
-    """A worker's message that it has loaded the agent. `jailed` is true if it is fully sandboxed.
+    """A worker's message that it has loaded the agent.
 
-    If a Python agent made a host call while it was being imported, `early_call` describes that
-    import.
+    Attributes:
+        jailed: Whether the worker is fully sandboxed.
+        early_call: If a Python agent made a host call at import time, a description of the import
+            that made the call. Otherwise empty.
     """
 
     jailed: bool
@@ -432,7 +434,7 @@ class Parser:
         self._buffer = bytearray()
 
     def feed(self, data: bytes) -> None:
-        """Add received bytes. Read all of `frames` before the next call."""
+        """Buffer received bytes. Consume everything that `frames` yields before feeding more."""
         self._buffer += data
 
     def frames(self) -> Iterator[Frame]:

@@ -110,7 +110,10 @@ class AttemptCancelled:
 
 @dataclass(frozen=True, slots=True)
 class AttemptInterrupted:
-    """The node stopped before the task finished. It will be retried after the next start."""
+    """The outcome of a task that a node shutdown or an agent restart interrupted.
+
+    The task is retried when the agent next runs.
+    """
 
     why: str
 
@@ -174,12 +177,16 @@ class ParkingPort(Protocol):
     def park(
         self, task_id: bytes, *, keys: Iterable[bytes], until_ms: int | None, why: str
     ) -> None:
-        """Suspend the task until an event identified by one of `keys` occurs, or `until_ms`."""
+        """Suspend the task until an event identified by one of `keys` occurs.
+
+        If `until_ms` is given, the task also resumes at that Unix time.
+        """
 
     def rest(self, task_id: bytes, *, is_for_person: bool) -> None:
-        """Mark the task as only waiting, so that crashes are not blamed on it until it resumes.
+        """Mark the task as waiting, so that it is not blamed if the node crashes during the wait.
 
-        `akshi-node stop` pauses it like a running task, unless it is waiting for a user.
+        `is_for_person` means that the task is waiting for a user. If it is false, `akshi-node stop`
+        pauses the task as if it were running.
         """
 
     def note_turn(self, agent: str, task_id: bytes) -> None:
@@ -282,7 +289,10 @@ class ApprovalPort(Protocol):
 
 
 class SecretsPort(Protocol):
-    """Credentials: bound to endpoints, injected at the last moment, never shown to guests."""
+    """Access to the node's secrets, which agents can use but never see.
+
+    Each secret is bound to endpoints, and is added to a request just before the request is sent.
+    """
 
     def names_for(self, agent: str, url: Url, method: str) -> tuple[str, ...]:
         """Return the names of the secrets that would be injected into this request."""
@@ -291,14 +301,15 @@ class SecretsPort(Protocol):
         """Return the headers to inject into a request that has passed all checks."""
 
     async def leaks(self, agent: str, *texts: bytes, are_sent: bool = True) -> str | None:
-        """Return the name of a secret found in `texts`, or None. Only yields for long input.
+        """Scan `texts` for the node's secrets, and return the name of one that occurs, or None.
 
-        Guessable secrets are not reported, because a refusal would confirm the guess. They are only
-        audited, and only if the data is being sent to a server (`are_sent`).
+        Guessable secrets are not returned, because refusing the call would confirm the guess. They
+        are only audited, and only if `are_sent` says that the data is going to a server. Short
+        input is scanned without yielding to the event loop.
         """
 
     def are_known_to(self, url: Url) -> bool:
-        """Return whether any request to the server at `url` carries a secret.
+        """Return whether the node adds a secret to any kind of request to the server at `url`.
 
         Such a server could store the secret, and return it for another path, method or agent.
         """
@@ -339,7 +350,10 @@ class WorkspacePort(Protocol):
     """Manages the per-conversation directories of agents that have a `workspace`."""
 
     def find(self, task: TaskRun) -> tuple[Path, int]:
-        """Return the directory of the task's conversation, and a number that orders its tasks."""
+        """Return the task's workspace directory and its sequence number.
+
+        Within a conversation, tasks with lower numbers run first.
+        """
 
     def open(self, task: TaskRun, spec: AgentSpec) -> AbstractAsyncContextManager[OpenWorkspace]:
         """Create the task's workspace if needed, and protect it from removal during the block."""

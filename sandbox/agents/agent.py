@@ -132,7 +132,10 @@ class AgentStatus:
 
 
 class AgentAudit:
-    """Writes an agent's log and audit records. Calls `stop` if a required record is not stored."""
+    """Writes an agent's lifecycle events to the log and the audit log.
+
+    Calls `stop` to stop the agent after a sandbox violation.
+    """
 
     def __init__(self, agent_context: AgentContext, stop: Callable[[str], None]) -> None:
         self._agent_context = agent_context
@@ -188,7 +191,10 @@ class AgentAudit:
 
 
 class Agent:
-    """Runs one agent: construct, then ``nursery.start_soon(runner.run)``."""
+    """Runs one agent: queues its tasks and manages its worker processes.
+
+    Nothing starts until `run` is called.
+    """
 
     def __init__(
         self,
@@ -231,9 +237,9 @@ class Agent:
         self._failed_starts = 0
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Keep a fresh worker ready while the agent may run, until cancelled.
+        """Keep a worker process ready for the agent's next task, until cancelled.
 
-        Reports as started when the agent's files have been compared with the approved ones.
+        Calls `task_status.started()` after comparing the agent's files with the approved version.
         """
         try:
             await self._check_files()
@@ -251,7 +257,7 @@ class Agent:
             self._pool.close()
 
     async def _check_files(self) -> None:
-        """Pause the agent before preparing it if its files differ from the approved ones."""
+        """Pause the agent if its files differ from the version that the owner approved."""
         if self._is_paused:
             return
         try:
@@ -379,7 +385,7 @@ class Agent:
         return [task_id for task_id in self._admitted if task_id not in started]
 
     def cancel(self, task_id: bytes) -> bool:
-        """Cancel a task; return False if the agent does not have it."""
+        """Cancel a task. Return False if it is neither queued nor running in this agent."""
         if task_id not in self._admitted:
             return False
         self._admitted[task_id] = True
@@ -411,8 +417,9 @@ class Agent:
         self.stop(why)
 
     def hold(self, why: str, *, hint: str = "") -> None:
-        """Pause the agent. Unlike with `stop`, its running and queued tasks resume after
-        `start`.
+        """Pause the agent until `start` is called.
+
+        Its running and queued tasks wait, whereas `stop` fails them.
         """
         self._held_why = why
         self._held_hint = hint
@@ -443,7 +450,10 @@ class Agent:
             self._codes.change(self.spec, image, waiting=self.waiting)
 
     def start(self) -> None:
-        """Start the agent again, whatever stopped it; earlier failures no longer count."""
+        """Restart a stopped or paused agent, and reset its failure count.
+
+        An agent that was disabled with `bar` stays stopped.
+        """
         self._held_why = self._held_hint = ""
         self.try_again()
 
@@ -693,10 +703,10 @@ class Agent:
         return str(directory)
 
     async def _pause_after_kill(self, task_id: bytes, why: str) -> None:
-        """Give the machine time to free memory after a worker was killed.
+        """Give the machine time to free memory after a worker process was killed.
 
-        This does not count as an agent failure, because one memory shortage can kill all its
-        workers.
+        The kill does not count as an agent failure, because one memory shortage can kill all of the
+        agent's workers.
         """
         self._records.worker_lost(why)
         self._pool.restarts += 1

@@ -119,9 +119,9 @@ class AnswerMemory:
         return found
 
     def earlier_calls(self) -> dict[int, bytes | None]:
-        """Return the request hashes of the host calls that earlier attempts stored, by number.
+        """Return the request hashes of the host calls that earlier attempts stored, by call number.
 
-        The value is None for a call that is not to be replayed.
+        The hash is None if the call's stored result must not be reused.
         """
         calls: dict[int, bytes | None] = {}
         number = 0
@@ -156,16 +156,16 @@ class AnswerMemory:
             self._store.conclude(self._task_id, 0, ACTED)
 
     def conclude(self, request: Request, answer: bytes) -> None:
-        """Store a host call's result, replacing the marker which said that the call had begun."""
+        """Store a host call's result in place of its "in progress" marker."""
         # The interruption caused this fault, so the next attempt should retry the call.
         if self.is_closed and request.function.is_repeatable and answer[:1] == b"f":
             answer = AGAIN
         self._store.conclude(self._task_id, request.number, self._needed(answer))
 
     def store_some(self) -> bool:
-        """Write the oldest batch of buffered results.
+        """Write the oldest STORED_AT_ONCE buffered host call results to the database.
 
-        Return False if less than a batch is buffered.
+        Return False, and write nothing, if fewer are buffered.
         """
         some = self._unstored[:STORED_AT_ONCE]
         if len(some) < STORED_AT_ONCE:

@@ -189,7 +189,7 @@ class Attempt:
         self.abandon()
 
     def abandon(self) -> None:
-        """Cancel the open calls, because their results are no longer needed."""
+        """Cancel the task's pending host calls, because their results are no longer needed."""
         self.context.abandon()
 
     def drop_staged_sql(self) -> None:
@@ -280,9 +280,9 @@ class Attempt:
         return answer
 
     def waiting(self) -> WaitTerms | None:
-        """Return what the task's pending host calls are waiting for, merged into one value.
+        """Return a combined description of what the task's pending host calls are waiting for.
 
-        Return None unless every pending call is in a wait that a later attempt could safely resume.
+        Return None if no call is pending, or if any pending call cannot be safely suspended.
         """
         calls = self.context.calls
         waits = [call.waiting for call in calls.values() if call.waiting is not None]
@@ -299,7 +299,10 @@ class Attempt:
         )
 
     def stored_from(self, number: int) -> list[AnswerFrame]:
-        """Return a batch of the host call results of earlier attempts, from call `number` on."""
+        """Return a batch of host call results that earlier attempts at this task stored.
+
+        The batch starts at call `number`.
+        """
         if not self._answers.may_have(number):
             return []
         # If storage fails, the call itself reports the error.
@@ -321,15 +324,15 @@ class Attempt:
         self._is_resting = self._ports.parking is not None
 
     def rest_if_long(self) -> None:
-        """Save the task's progress with `rest` if it is in a long wait. Ignores storage errors."""
+        """Checkpoint the task if it is expected to wait for a long time. Ignores storage errors."""
         if (waiting := self.waiting()) is not None and waiting.is_long:
             with contextlib.suppress(PortRefused):
                 self.rest(waiting)
 
     def park(self, waiting: WaitTerms) -> bool:
-        """Park the task: store what it is waiting for, so that it can leave memory until woken.
+        """Store what the task is waiting for, so that it can be unloaded from memory until then.
 
-        Return False if parking is unavailable. Raises PortRefused.
+        Return False if the node does not support this. Raises PortRefused.
         """
         parking = self._ports.parking
         calls = list(self.context.calls.values())
@@ -719,7 +722,7 @@ class WorkerSession(Generic[CallerT]):
         self.nursery.cancel_scope.cancel()
 
     def end(self, why: Ending) -> None:
-        """Kill the worker now. Only the first reason is reported."""
+        """Kill the worker process, and record `why` unless a reason is already recorded."""
         if self.ending is None:
             self.ending = why
         self.worker.kill()
@@ -793,14 +796,17 @@ class WorkerSession(Generic[CallerT]):
     async def _wait_acts_ended(self) -> None:
         """Wait for the external calls that were in flight when the worker process died.
 
-        This lets the task's next attempt reuse their results. `end` interrupts them.
+        This lets the task's next attempt reuse their results. Calling `end` interrupts the calls.
         """
         for started in self._started.values():
             if started.is_outside:
                 await started.has_ended.wait()
 
     async def _serve_calls(self, frame: Frame) -> Frame:
-        """Serve the worker's host calls from `frame` on. Return the first non-call message."""
+        """Serve the worker's host calls, starting with `frame`.
+
+        Return the first message from the worker that is not a host call.
+        """
         while isinstance(frame, Call):
             if frame.is_started:
                 self._start(frame)

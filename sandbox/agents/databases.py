@@ -87,7 +87,7 @@ OVERHEAD_BYTES = 48 << 20  # process memory outside SQLite's heap: messages and 
 
 
 def agents_with_database(directory: Path) -> list[str]:
-    """Return the agents that have, or should have, a database in `directory`."""
+    """Return the agents that have a database in `directory`, including any whose file was lost."""
     return sorted({path.stem for kind in ("*.db", "*.kept") for path in directory.glob(kind)})
 
 
@@ -107,7 +107,7 @@ def remember(path: Path) -> None:
 
 
 def is_lost(path: Path) -> bool:
-    """Return whether the database at `path` is missing or empty although it had content."""
+    """Return whether the database at `path` once had content but is now missing or empty."""
     if _size(path):
         return False
     return _kept(path).exists() or _size(path.with_name(f"{path.name}-wal")) > 0
@@ -125,9 +125,9 @@ def _size(path: Path) -> int:
 
 
 def keep_older(path: Path) -> None:
-    """Back up a database in an older format, once, before this release migrates it.
+    """Back up the database at `path` if it needs a migration and has no backup yet.
 
-    Only the format number in the header is read here. The jailed process checks it again.
+    Only the format number in the file header is read here. The database process checks it again.
     """
     try:
         with path.open("rb") as file:
@@ -426,7 +426,10 @@ class Databases:
             session.is_committed = True
 
     def unlock(self, task_id: bytes) -> None:
-        """Release the task's write lock. Call this once node.db has committed its outcome."""
+        """Release the task's write lock on its agent's database.
+
+        Call this once the task's outcome is committed to node.db.
+        """
         session = self._sessions.get(task_id)
         if session is not None and session.has_write_lock and session.is_committed:
             session.has_write_lock = False
@@ -494,7 +497,10 @@ class Databases:
         return {name: found.error for name, found in self._databases.items() if found.error}
 
     async def ended(self, agent: str) -> dict[bytes, bytes]:
-        """Return the results of committed tasks whose outcome may be missing from node.db, by id.
+        """Return the task results that are stored in the agent's database, by task id.
+
+        Each result is committed together with the task's changes, so that it can be recovered if
+        the node crashes before recording it in node.db.
 
         Raises:
             ActFailed: The database cannot be read.
@@ -541,7 +547,10 @@ class Databases:
         return self._limits._replace(file_bytes=spec.database_mb << 20, wipes=bool(spec.builtin))
 
     def _follow_limits(self, database: _Database) -> None:
-        """Kill a database process whose resource limits are outdated, unless that loses work."""
+        """Kill a database process whose resource limits are outdated, so that it gets the new ones.
+
+        A process that is busy or has uncommitted changes keeps running.
+        """
         if database.process is None or database.limits == self._limits_of(database.agent):
             return
         if not (database.turn.locked() or database.write_lock.borrowed_tokens):
@@ -609,7 +618,10 @@ class Databases:
             database.end_turn()
 
     async def _request(self, database: _Database, verb: Verb, *arguments: object) -> object:
-        """Send a request, and start a process if there is none. Raises ActFailed, ProcessLost."""
+        """Send a request to the database's process, starting the process if necessary.
+
+        Raises ActFailed, ProcessLost.
+        """
         while True:
             process = database.process
             if process is None or process.is_lost:

@@ -88,8 +88,7 @@ class LabelTracker:
     def lasting_stores(self) -> tuple[str, ...]:
         """The agent's persistent stores from which this task read untrusted or private data.
 
-        One example is the journal. Any other task that reads these stores is tainted in the same
-        way.
+        The journal is one such store. Any other task that reads these stores is also tainted.
         """
         return tuple(sorted(self._lasting))
 
@@ -142,10 +141,11 @@ class LabelTracker:
         self.save()
 
     def typed_for(self, exit: Egress, number: int) -> str:
-        """Return the text that the user wrote to the task, for checking host call `number`.
+        """Return the user-written text that may exempt host call `number` from approval.
 
-        A read-only call needs no approval if all it sends is one value from that text. Each value
-        exempts only one call, because repetitions could encode data, so repeats get "".
+        A read-only call needs no approval if it only sends one value that appears in this text.
+        Each value exempts a single call, because repetitions could encode data. Return "" if
+        another call has used the value, or if the task has used up its exemptions.
         """
         word = exit.only_word
         if not destinations.is_typed(word, self._typed):
@@ -155,14 +155,17 @@ class LabelTracker:
         return self._typed if self._exempted_calls.get(word) == number else ""
 
     def note_question(self, call: HostCall, exit: Egress) -> None:
-        """Record in the label's history that `call` needed approval due to what the task read."""
+        """Record in the task's data flow history that `call` needed approval.
+
+        The cause is untrusted or private data that the task had read.
+        """
         step = LabelStep(_what(call), place=exit.place[:WHAT_CHARS_MAX])
         if step not in self._provenance and len(self._provenance) < STEPS_MAX:
             self._provenance = (*self._provenance, step)
             self._port.keep(self._task.id, self.state)
 
     def before(self, flow: Flow) -> None:
-        """Before a host call runs, taint what it may write with the sources that the task read."""
+        """Propagate the task's data flow label to the store that a host call is about to write."""
         # The call may create the store. Initialize its label first, or it would look like unlabeled
         # legacy data.
         if flow.reads:

@@ -65,10 +65,12 @@ class Mount:
     def read_piece(
         self, path: GuestPath, offset: int, length: int, mask: Mask | None = None
     ) -> str:
-        """Return up to `length` bytes from `offset` on as JSON, with the file's size and time.
+        """Read up to `length` bytes of a file, starting at `offset`.
+
+        Return JSON with the bytes in base64, and the file's size and modification time.
 
         Raises:
-            ActFailed: no such file, not a regular one, or not reachable from the root.
+            ActFailed: The file is missing, is not a regular file, or is outside the mount.
         """
         piece = self.piece(path, offset, length, mask)
         data = base64.b64encode(piece.data).decode()

@@ -116,7 +116,7 @@ class OpenHostCall:
         return answer
 
     async def wait_flushed(self) -> None:
-        """Wait until this call's durable commits are fsynced.
+        """Wait until the database writes that this host call requires to be durable are fsynced.
 
         Raises:
             ActFailed: The call was cancelled or is no longer allowed.

@@ -35,7 +35,13 @@ WORKER_TASKS_MAX = 20_000
 
 @dataclass(slots=True)
 class Lease:
-    """A worker on loan to one task. `served` counts the tasks that it ran before."""
+    """A worker process that one task has borrowed from the pool.
+
+    Attributes:
+        whose: Identifies the task's requester, whose later tasks may reuse the worker.
+        image: The agent code that the worker runs.
+        served: The number of tasks that the worker ran before.
+    """
 
     worker: Worker
     whose: str
@@ -53,14 +59,14 @@ class _Warm:
 
 
 class WorkerPool:
-    """The workers in which an `Agent` runs tasks.
+    """Starts, reuses and replaces the worker processes that run one agent's tasks.
 
     Args:
-        spec: the configuration of the agent.
-        runtime: starts the workers.
-        stop: stops the agent, with the reason.
-        violated: called if a worker violates its jail before its first task.
-        lost: called with the reason if a worker is lost.
+        spec: The agent's configuration.
+        runtime: Starts the workers.
+        stop: Called with a reason to stop the agent.
+        violated: Called if a worker violates its sandbox while starting.
+        lost: Called with the reason if a worker fails.
     """
 
     def __init__(
@@ -113,7 +119,10 @@ class WorkerPool:
         return sorted({worker.pid for worker in (*self._fresh, *warm, *self._leased)})
 
     def take_image(self, image: Image) -> None:
-        """Start workers from the prepared code `image`. Existing workers get no more tasks."""
+        """Use the compiled agent code `image` for new workers.
+
+        Existing workers get no more tasks.
+        """
         before = self._image
         self._image = image
         self.dismiss_all()
@@ -128,16 +137,18 @@ class WorkerPool:
         self._spec = spec
 
     def forget_failures(self) -> None:
-        """Reset the count of failures, because the owner has started the agent."""
+        """Reset the worker failure count and the restart backoff."""
         self._failures.clear()
         self._not_before_s = float("-inf")
         self.error = ""
 
     async def keep_one_ready(self) -> None:
-        """Keep a fresh worker ready until cancelled.
+        """Keep an unused worker process on standby, until cancelled.
+
+        None is kept while the agent's processes are stopped for inactivity.
 
         Raises:
-            AgentUnavailable: the agent has stopped.
+            AgentUnavailable: The agent has stopped.
         """
         while True:
             self._want_fresh.clear()
@@ -207,7 +218,11 @@ class WorkerPool:
         return Lease(worker, whose, self._image, served)
 
     def give_back(self, lease: Lease, *, is_reusable: bool) -> None:
-        """Return a worker to the pool, or kill it if it is unusable, outdated or due to retire."""
+        """Return a worker process to the pool.
+
+        Kill it instead if it is not reusable, runs outdated code, or has run WORKER_TASKS_MAX
+        tasks.
+        """
         self._note_use()
         self._leased.remove(lease.worker)
         served = 0 if self._spec.command else lease.served + 1  # a native server keeps its state

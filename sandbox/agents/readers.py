@@ -182,7 +182,7 @@ class Readers:
         raise AssertionError("unreachable: the nursery ends only by raising")
 
     async def read(self, user: object, source: DocumentSource, start: int) -> bytes:
-        """Extract a document's text from section `start` on, and return it as JSON.
+        """Extract a document's text, starting at section `start`, and return it as JSON.
 
         `user` identifies the requester. Different users never share a process. Raises PortRefused.
         """

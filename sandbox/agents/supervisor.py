@@ -61,9 +61,9 @@ class Supervisor:
         return self._host_context.ports.acts
 
     def hold_all(self, why: str) -> None:
-        """Keep all agents paused until the owner starts them, with status `why`.
+        """Keep all agents paused until the owner starts them. Call this before `run`.
 
-        Call before `run`.
+        `why` is the reason that each agent's status shows.
         """
         self._held_why = why
 
@@ -130,10 +130,12 @@ class Supervisor:
         self._close_audit(gone)
 
     async def run_task(self, task: TaskRun, *, is_begun: bool = False) -> Outcome:
-        """Run a task as `Agent.run_task` does. If this call is cancelled, there is no outcome.
+        """Run a task in its agent once a worker is free, and return its outcome.
+
+        `is_begun` means that the caller has already stored the task as running.
 
         Raises:
-            AgentBusy: the agent's queue is full.
+            AgentBusy: The agent's queue is full.
         """
         if self._stopped_why is not None:
             return AttemptInterrupted(self._stopped_why)
@@ -146,7 +148,10 @@ class Supervisor:
             self._ran.notify()
 
     def cancel(self, task_id: bytes) -> bool:
-        """Cancel a task; it is killed if it does not end in time. Return False if it is unknown."""
+        """Cancel a task, and kill its worker if it is still running after a grace period.
+
+        Return False if no agent has the task.
+        """
         return any(runner.cancel(task_id) for runner in self._runners.values())
 
     def stop_now(self, why: str = "the node is stopping") -> None:
@@ -176,9 +181,10 @@ class Supervisor:
         return 0 if runner is None else runner.task_slots
 
     def storing(self, agent: str, task_id: bytes) -> contextlib.AbstractContextManager[None]:
-        """Return a context manager that keeps the task's lock on the agent's data until it exits.
+        """Return a context manager that delays releasing the task's lock on the agent's data.
 
-        It should wrap both `run_task` and the commit of the task's outcome.
+        Wrap it around both `run_task` and the commit of the task's outcome, so that the next task
+        only gets the lock after that commit.
         """
         runner = self._runners.get(agent)
         return contextlib.nullcontext() if runner is None else runner.storing(task_id)
@@ -188,7 +194,10 @@ class Supervisor:
         return any(runner.blocks_others(task_id) for runner in self._runners.values())
 
     def is_ready(self, agent: str) -> bool:
-        """Return whether the agent can run tasks: it has a worker, or only lacks one while idle."""
+        """Return whether the agent is ready to run tasks.
+
+        An agent whose worker processes were stopped for inactivity counts as ready.
+        """
         runner = self._runners.get(agent)
         return runner is not None and runner.condition is Condition.READY
 
@@ -205,11 +214,7 @@ class Supervisor:
         return [self._runners[name].status for name in sorted(self._runners)]
 
     def agent(self, name: str) -> Agent:
-        """Return an agent, for its owner to start, hold, restart or reload.
-
-        Raises:
-            UnknownAgent: there is no agent of this name.
-        """
+        """Return the agent called `name`. Raises UnknownAgent if there is none."""
         runner = self._runners.get(name)
         if runner is None:
             raise UnknownAgent(name)

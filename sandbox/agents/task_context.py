@@ -117,7 +117,10 @@ class Deadlines:
 
     @contextmanager
     def running(self) -> Iterator[None]:
-        """Run the thread within the block; deadlines use the clock of the current loop."""
+        """Run the thread that enforces deadlines for the duration of the `with` block.
+
+        Deadlines are measured on trio's clock.
+        """
         # Threads cannot read trio's clock, so pass its offset from the monotonic clock.
         ahead_s = trio.current_time() - time.monotonic()
         token = trio.lowlevel.current_trio_token()
@@ -273,7 +276,7 @@ class HostContext:
         alarm.ring()
 
     def agent_context(self, spec: AgentSpec) -> "AgentContext":
-        """Return the shared state for all calls of one agent."""
+        """Create the state that all host calls of the agent `spec` share."""
         return AgentContext(self, spec)
 
 
@@ -380,7 +383,10 @@ class TaskContext:
 
     @property
     def tracker(self) -> LabelTracker | None:
-        """The tracker of the untrusted and private data that the task read, or None if unused."""
+        """Tracks the untrusted and private data that the task reads.
+
+        None if data flow tracking is off for the agent.
+        """
         if self._tracker is None and (self.agent_context.spec.labels or self.agent.labels):
             # Labels were turned on mid-task, so nothing is known about what the task already read.
             self._tracker = self._new_tracker()
@@ -472,7 +478,7 @@ class TaskContext:
     def _is_asked(self, number: int) -> bool:
         """Return whether host call `number` requested approval before the configuration changed.
 
-        This only applies to a call whose wait has been stored, so that it can be resumed.
+        Always False unless the call has been checkpointed while waiting.
         """
         call = self.calls.get(number)
         approvals = self.ports.approvals
@@ -556,9 +562,9 @@ class TaskContext:
         return spend.account(self.task.agent, grants)
 
     def _count(self, capability: Capability, number: int) -> bool:
-        """Count host call `number` against the capability's rate limit, and return whether it fits.
+        """Count host call `number` against the capability's rate limit.
 
-        Checking the same call again does not count it twice.
+        Return False if it exceeds the limit. Checking the same call again does not count it twice.
         """
         call = self.calls.get(number)
         if call is not None and call.has_rate is not None:
@@ -620,7 +626,7 @@ class TaskContext:
             raise
 
     def end_in(self, grace_s: float) -> None:
-        """Kill the guest after `grace_s`, even if it waits for something."""
+        """Schedule the guest to be killed within `grace_s` seconds, even if its timer is paused."""
         self._end_by_s = min(self._end_by_s, trio.current_time() + grace_s)
         self._node.deadlines.moved(self.deadline_s)
 
@@ -675,7 +681,7 @@ class TaskContext:
             call.is_marked = True
 
     def note_turn(self) -> None:
-        """Record that the task holds the lock on the agent's database and journal, if it does.
+        """If the task holds the lock on the agent's database and journal, record that in storage.
 
         The record is written in the open transaction.
         """
@@ -683,7 +689,7 @@ class TaskContext:
             self.ports.parking.note_turn(self.task.agent, self.task.id)
 
     def abandon(self) -> None:
-        """Cancel the open calls, because their results are no longer needed."""
+        """Cancel the task's pending host calls, because their results are no longer needed."""
         self.is_abandoned = True
         self.answers.is_closed = not self.is_cancelled
         if self.calls:
@@ -724,7 +730,10 @@ class TaskContext:
         raise ActFailed(FaultCode.CANCELLED, self.why_abandoned)
 
     def log(self, level: str, text: str) -> None:
-        """Write a line into the node's log, or only count it if the agent exceeded its limit."""
+        """Write a line from the agent to the node's log.
+
+        Lines over the agent's rate limit are counted and dropped.
+        """
         agent_context = self.agent_context
         agent = self.task.agent
         if agent_context.log_chars.wait_s(trio.current_time()) > 0:

@@ -18,7 +18,12 @@ CALLS_MAX: Final = 10_000
 
 @dataclass(frozen=True, slots=True)
 class AnsweredCall(Record):
-    """A recorded host call. `code` is `ok` or a fault code, and `text` is the result or reason."""
+    """A host call and its result, as recorded for replay.
+
+    Attributes:
+        code: "ok", or the error code if the call failed.
+        text: The call's result, or its error message.
+    """
 
     function: str
     request_hash: bytes

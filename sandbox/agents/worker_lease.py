@@ -98,9 +98,9 @@ class Slots:
         return task_id in self._urgent or task_id in self._others
 
     def ask(self, task_id: bytes, *, is_urgent: bool = False) -> trio.Event:
-        """Request a slot, and return an event that is set once granted.
+        """Request a slot for a task, and return an event that is set once the slot is granted.
 
-        `give_back` withdraws it.
+        Call `give_back` to release the slot or withdraw the request.
         """
         for tasks in (self._holders, self._urgent, self._others):
             if task_id in tasks:
@@ -219,7 +219,7 @@ class WorkerLease:
         return bool(self._spec.command) and self._slots.holds(self._id)
 
     def leave(self) -> None:
-        """Return the process to the pool once the session is over."""
+        """Return the worker process to the pool at the end of the task's attempt."""
         if self._slots.holds(self._id):
             self.computed_s += trio.current_time() - self._since_s
         self._node.kept.discard(self._id)
@@ -244,7 +244,10 @@ class WorkerLease:
         self._turn.on_wanted = self._changed.notify
 
     def waits(self) -> None:
-        """Start releasing the waiting task's worker and concurrency slot, where that is allowed."""
+        """Handle the start of a wait: begin releasing the task's worker and concurrency slot.
+
+        The task keeps either one if its configuration or state requires that.
+        """
         if self._spec.command:
             self._attempt.rest_if_long()
             if self._program is not None and not self._spec.keeps_slots:

@@ -69,7 +69,7 @@ class ConversationTurns:
         self._holders[directory] = task_id
 
     def leave(self, task_id: bytes) -> None:
-        """Release the task's directory, or remove the task from the queue.
+        """Release the task's workspace lock, or remove the task from the queue for that lock.
 
         Safe to call repeatedly.
         """
@@ -174,12 +174,10 @@ def _note_resumed(context: TaskContext, resumes: int) -> None:
 async def _while_allowed(
     session: WorkerSession[Attempt], limits: AttemptLimits
 ) -> Outcome | WorkerBroken:
-    """Run the task, and kill it if one of its permissions is revoked.
+    """Run a coding agent's task, and kill the agent if the task loses its permission to run.
 
-    Refusing its calls would not be enough, because coding agents ignore refusals.
-
-    A graceful shutdown waits for the task, unless it is blocked on a user or on the shutdown
-    itself.
+    Refusing its calls would not be enough, because coding agents ignore refusals. A graceful
+    shutdown waits for the task, unless the task is blocked on a user or on that shutdown.
     """
     context = session.attempt.context
     refused = None

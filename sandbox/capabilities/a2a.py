@@ -444,7 +444,7 @@ class CancelTask(CallWithoutTarget):
 
 
 def covers(agent: AgentSpec) -> Sequence[str]:
-    """Return the agents to which the agent may send tasks."""
+    """List the agents that `agent` may send tasks to, for display."""
     return agent.peers_allowed or ("none: [agents.peers] allowed is empty",)
 
 

@@ -46,7 +46,7 @@ class AssistantPort(Protocol):
         """Store a task's tool calls and results for the later tasks of its conversation."""
 
     def tool_history(self, task: "TaskRun") -> Mapping[str, str]:
-        """Return what recent tasks of the conversation stored, by the ID of their message."""
+        """Return the tool calls and results of the conversation's recent tasks, by message ID."""
 
     def recall(self, task: "TaskRun") -> list[str]:
         """Return the facts that the agent stored for the task's sender, oldest first."""

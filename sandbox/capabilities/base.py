@@ -164,9 +164,15 @@ class NodeState:
 
 @dataclass(frozen=True, slots=True)
 class CallPreview:
-    """Details of a call that only the node knows, such as cost and route; see `NodeState`.
+    """Details of a host call that the node works out before authorizing it.
 
-    `within`, if set, returns a cheaper variant of the call for a smaller budget.
+    Attributes:
+        cost: The call's maximum cost, or None if it is free.
+        target: The target that the node chose, such as a model route.
+        fields: Extra keys to look up in the risk table.
+        problem: Why the node cannot perform the call, or None.
+        facts: Extra fields for the call's audit record.
+        within: If set, returns a cheaper variant of the call for a smaller budget.
     """
 
     cost: Cost | None = None
@@ -260,7 +266,10 @@ class CallContext(Protocol):
     def random_bytes(self, count: int, /) -> bytes: ...
 
     def log(self, level: str, text: str) -> None:
-        """Write a line into the node's log, or only count it if the agent exceeded its limit."""
+        """Write a line from the agent to the node's log.
+
+        Lines over the agent's rate limit are counted and dropped.
+        """
         ...
 
     def left_s(self) -> float:
@@ -281,7 +290,7 @@ class CallContext(Protocol):
         ...
 
     def may_use(self, use: Use) -> bool:
-        """Return whether the permissions of every party that limits this task allow `use`."""
+        """Return whether every party on whose behalf the task runs has permission for `use`."""
         ...
 
     def grants(self) -> "Grants":
@@ -293,7 +302,10 @@ class CallContext(Protocol):
         ...
 
     def still_allowed(self) -> str | None:
-        """Return why agents have been stopped, or None if the call may continue."""
+        """Return why this host call must stop, or None if it may continue.
+
+        It must stop if all agents were stopped, or if a configuration change now forbids it.
+        """
         ...
 
     def still_wanted(self) -> str | None:
@@ -309,13 +321,20 @@ class CallContext(Protocol):
         ...
 
     def charge(self, loop_ms: float) -> None:
-        """Add `loop_ms` to the agent's event loop time usage, for work that is not timed."""
+        """Charge `loop_ms` milliseconds against the agent's share of event loop time.
+
+        Use this for work that is not measured automatically.
+        """
         ...
 
     async def waited(
         self, answer: Coroutine[Any, Any, ResultT], *, leaves: bool = False
     ) -> ResultT:
-        """Await `answer` unless the task is cancelled. Set `leaves` if data may leave the node."""
+        """Await `answer`, raising ActFailed if the task is cancelled or interrupted first.
+
+        Set `leaves` if `answer` sends an external request. An interruption is then reported as an
+        unknown outcome.
+        """
         ...
 
     async def wait_with_clock_paused(self, answer: Coroutine[Any, Any, ResultT]) -> ResultT:
@@ -434,10 +453,11 @@ class HostCall:
 
     @classmethod
     def listed_in(cls, first: Any) -> str:  # noqa: ARG003 - for functions with an allowlist
-        """Return the allowlist entry that this call would need, or "". Raises `MalformedInput`.
+        """Return the allowlist entry that a call with `first` as its first argument needs, or "".
 
-        This explains a refusal to an agent without the capability. Such an agent's arguments are
-        never parsed, so implementations may only inspect a short string in the `first` argument.
+        The entry appears in the error for an agent that lacks the capability. Such an agent's
+        arguments are not parsed, so implementations may only inspect a short string. Raises
+        `MalformedInput`.
         """
         return ""
 
@@ -453,7 +473,7 @@ class HostCall:
 
     @property
     def images_bytes(self) -> int:
-        """Return the size of the images in the arguments, in base64."""
+        """The total size of the call's base64-encoded images."""
         return 0
 
     @property
@@ -514,14 +534,17 @@ class HostCall:
         return None
 
     def is_waived_by_labels(self, agent: AgentSpec) -> bool:  # noqa: ARG002 - the default
-        """Return whether a matching [agents.labels] allow rule would waive this call's approval.
+        """Return whether an allow rule in [agents.labels] can exempt this call from approval.
 
-        This only concerns an approval that the `asks` method requires.
+        This is only consulted if `asks` has reported that the call needs approval.
         """
         return False
 
     def use(self, target: str, state: NodeState) -> Use:
-        """Return the action that every node which requested the task must have permission for."""
+        """Describe this call as a capability and a target, for permission checks.
+
+        Every node that requested the task must have the matching permission.
+        """
         assert self.capability is not None, "only calls with a capability need a permission"
         return Use(self.capability, target or state.target, is_payment=state.cost is not None)
 
@@ -530,7 +553,7 @@ class HostCall:
         return CallPreview()
 
     async def prepare(self, context: CallContext) -> None:
-        """Fetch what is missing to check the call's data flow, such as an MCP tool's schema.
+        """Fetch the metadata needed to check the call's data flow, such as an MCP tool's schema.
 
         This must not send any of the agent's data. Raises ActFailed.
         """
@@ -598,14 +621,14 @@ class Declaration:
 
 
 def text_up_to(name: str, text: str, limit: int) -> str:
-    """Return `text`, or refuse it if it has more than `limit` characters."""
+    """Return `text`, or raise `MalformedInput` if it has more than `limit` characters."""
     if len(text) > limit:
         raise MalformedInput(f"{name} exceeds {limit} characters")
     return text
 
 
 def from_one_to(name: str, number: int, limit: int) -> int:
-    """Return `number`, or refuse it if it is not between 1 and `limit`."""
+    """Return `number`, or raise `MalformedInput` if it is not between 1 and `limit`."""
     if not 1 <= number <= limit:
         raise MalformedInput(f"expected {name} from 1 to {limit}")
     return number

@@ -41,7 +41,10 @@ class BlobPort(Protocol):
         """Raise `PortRefused` unless `holder` can share every blob referenced in `json`."""
 
     def share(self, holder: bytes, json: str, *, task_id: bytes) -> None:
-        """Give `task_id` access to the blobs of `holder` that are referenced in `json`."""
+        """Give the task `task_id` access to the blobs that `json` references.
+
+        `holder` is the task or uploader that is sharing them.
+        """
 
 
 def goes_to(call: Call, origin: bytes) -> bool:

@@ -23,7 +23,11 @@ class BodyStore(Protocol):
     """The large HTTP bodies of one task. Every method may raise `PortRefused`."""
 
     def writer(self, *, is_redacted: bool = False) -> BodyWriter:
-        """Start a new body. Unless it `is_redacted`, it is refused if it contains a secret."""
+        """Start storing a new HTTP body.
+
+        A body that contains a secret is refused. Set `is_redacted` to skip that check for data
+        whose secrets have already been removed.
+        """
 
     async def append(self, data: bytes, *, offset: int, is_last: bool) -> StoredBody | None:
         """Add a chunk to the body that the guest is writing. Offset 0 starts a new one."""

@@ -33,7 +33,10 @@ NO_REPLY: Final = "null"
 
 
 class ConversationPort(Protocol):
-    """Each task's conversation with its sender. `number` is always a host call's index."""
+    """Carries questions, replies and streamed text between a task and its sender.
+
+    In every method, `number` is the index of a host call within its task.
+    """
 
     def ask(self, task_id: bytes, number: int, parts_json: str) -> None:
         """Send a question to the task's sender, as part of the open database transaction."""
@@ -48,7 +51,10 @@ class ConversationPort(Protocol):
         """Return False if the question that host call `number` asked has been withdrawn."""
 
     def withdraw(self, task_id: bytes, number: int | None) -> None:
-        """Withdraw the task's open question. If `number` is given, only if that call asked it."""
+        """Withdraw the task's unanswered question to its sender.
+
+        If `number` is given, do so only if the host call with that index asked the question.
+        """
 
     def reply_key(self, task_id: bytes) -> bytes:
         """Return the key that a task waits on in order to be woken when its sender replies."""
@@ -63,10 +69,13 @@ class ConversationPort(Protocol):
         """
 
     def history(self, task_id: bytes, limit: int) -> str:
-        """Return a JSON array of the last A2A Messages before the task."""
+        """Return up to `limit` A2A Messages that directly precede the task, as a JSON array."""
 
     def earlier_task_with(self, task_id: bytes, text: str) -> bytes | None:
-        """Return the latest earlier task of the same conversation with `text` in a message."""
+        """Return the ID of the conversation's most recent earlier task that mentions `text`.
+
+        Return None if no earlier message contains `text`.
+        """
 
     def keep_history(self, task_id: bytes) -> None:
         """Treat the task as part of an ongoing conversation, even without a context ID."""

@@ -24,7 +24,10 @@ from sandbox.rules.sql import Statement, read_statement
 
 
 class DatabasePort(Protocol):
-    """Databases, one for each agent; other tasks see changes only after their task has ended."""
+    """Access to each agent's SQL database.
+
+    A task's changes are invisible to other tasks until it succeeds.
+    """
 
     async def query(self, agent: str, task_id: bytes, statement: Statement) -> str:
         """Run a SQL query, and return its rows as JSON.
@@ -33,9 +36,11 @@ class DatabasePort(Protocol):
         """
 
     async def execute(self, agent: str, task_id: bytes, statement: Statement) -> str:
-        """Run a SQL write that stays uncommitted until the task ends. Return the row count as JSON.
+        """Run a SQL write that stays uncommitted until the task ends.
 
-        Cancellation works as in `query`.
+        Return the row count as JSON.
+
+        Cancellation aborts the statement and discards the task's uncommitted changes.
         """
 
     def roll_back(self, task_id: bytes) -> None:
@@ -96,7 +101,7 @@ def _databases(context: CallContext) -> DatabasePort:
 
 
 def covers(agent: AgentSpec) -> Sequence[str]:  # noqa: ARG001 - each agent has its own
-    """Return the database that the agent may use."""
+    """Describe what the `database` capability gives an agent access to, for display."""
     return ("a database of its own",)
 
 

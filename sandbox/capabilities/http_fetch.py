@@ -291,7 +291,10 @@ def _is_ascii_based(name: str) -> bool:
 
 
 def visible_headers(headers: Iterable[tuple[str, str]]) -> dict[str, str]:
-    """Return the headers for the guest: lower case, with equal names joined by commas."""
+    """Return the response headers that an agent may see, without cookies or hop-by-hop headers.
+
+    Names are lowercased, and the values of a repeated header are joined with commas.
+    """
     visible: dict[str, str] = {}
     for name, value in headers:
         key = name.lower()

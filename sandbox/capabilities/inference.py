@@ -289,7 +289,7 @@ class Prompt:
 
     @property
     def fields(self) -> tuple[str, ...]:
-        """The keys in the `[risk]` configuration table that rate the risk of this prompt."""
+        """The keys used to look up this prompt's risk level in the `[risk]` configuration table."""
         optional = (
             ("model", self.model is not None),
             ("max_tokens", self.max_tokens is not None),
@@ -434,7 +434,10 @@ def _items(table: Table, key: str, limit: int) -> list[object]:
 
 
 def read_image(item: object) -> PromptImage:
-    """Return the image in `{"raw", "mediaType"}`, or raise MalformedInput."""
+    """Parse a prompt image from a JSON object with `raw` (base64) and `mediaType` keys.
+
+    Raises MalformedInput.
+    """
     if not isinstance(item, dict) or item.keys() != {"raw", "mediaType"}:
         raise _wrong("an image must have raw and mediaType, and nothing else")
     if item["mediaType"] not in _IMAGE_TYPES:
@@ -675,10 +678,11 @@ class Price:
         assert self.million_in.currency == self.million_out.currency, "checked by the reader"
 
     def with_writes(self, percent: int) -> "Price":
-        """Return these prices with the price of prompt cache writes set to `percent` of input.
+        """Return a copy in which prompt cache writes cost `percent` percent of the input price.
 
-        A configured write price takes precedence for the five-minute cache. For a longer cache
-        lifetime, the higher of the two applies. If `percent` is 0, nothing changes.
+        If a write price is configured, it applies to the five-minute cache. For a longer cache
+        lifetime, the higher of the configured and computed prices applies. If `percent` is 0,
+        nothing changes.
         """
         if not percent:
             return self
@@ -775,10 +779,11 @@ class Route:
         return self.max_tokens < (self.wanted_tokens or 0)
 
     def within(self, room: Headroom) -> "Route":
-        """Return this route with its output token limit lowered to fit the remaining budget `room`.
+        """Return a variant of this model route that is adjusted to the remaining budget, `room`.
 
-        The limit is not lowered below TOKENS_MIN. Return the cheaper variant `plain` instead if the
-        extra cost of passthrough or prompt caching would block or shorten the response.
+        The output token limit is lowered if necessary, but not below TOKENS_MIN, so the result may
+        still exceed the budget. Prompt caching and request passthrough are dropped if their extra
+        cost would block or shorten the response.
         """
         if self.wide is not None and self.wide._fits(Headroom(min(room.at_once, room.today // 4))):
             return replace(self.wide, why=self.why)
@@ -809,7 +814,7 @@ class Route:
 
     @property
     def fields(self) -> tuple[str, ...]:
-        """The keys in the `[risk]` configuration table that rate the risk of using this model."""
+        """The keys used to look up this model's risk level in the `[risk]` configuration table."""
         where = "inference.local" if self.is_local else "inference.remote"
         return (where,) if self.ceiling is None else (where, "inference.paid")
 
@@ -890,7 +895,11 @@ def answer_of_vectors(
 
 
 def _written(calls: Sequence[AskedCall]) -> list[dict[str, Any]]:
-    """Serialize tool calls, fixing IDs and names so that `read_prompt` will accept them back."""
+    """Convert a model's tool calls to JSON objects for the agent.
+
+    Invalid or duplicate IDs and invalid names are fixed, so that the agent can include the calls in
+    its next prompt.
+    """
     written: dict[str, dict[str, Any]] = {}
     for call in calls:
         id = call.id if _is_call_id(call.id) and call.id not in written else f"call-{len(written)}"
@@ -908,9 +917,10 @@ on_text: ContextVar[Callable[[str], None] | None] = ContextVar("on_text", defaul
 
 
 class ResponseInterrupted(ActFailed):
-    """A peer's response broke off. `estimate` is booked instead of the whole reservation.
+    """The response from a peer's model was cut off.
 
-    An estimate is safe here, because the peer books the real cost against its own limit.
+    The call is charged `estimate` instead of the full amount reserved for it. An estimate is safe,
+    because the peer counts the real cost against its own limit.
     """
 
     def __init__(self, why: str, estimate: Money | None) -> None:
@@ -963,10 +973,11 @@ class AskModel(CallWithoutTarget):
 
     @classmethod
     def of_program(cls, read: HostCall, original: Original) -> HostCall:
-        """Attach an API client's `original` request to `read`, the host call translated from it.
+        """Attach an API client's `original` request to the host call that it was parsed into.
 
-        If translation failed, the call is still accepted when the original can be forwarded to the
-        model provider in its own format.
+        `read` is the result of parsing: an `AskModel`, or an `Unreadable` if parsing failed. An
+        `Unreadable` is replaced with a valid call if `original` can be forwarded to the model
+        provider without translation.
         """
         passed = original.passed
         if isinstance(read, Unreadable) and passed is not None:
@@ -1090,7 +1101,7 @@ class AskModel(CallWithoutTarget):
 
 
 def covers(agent: AgentSpec) -> Sequence[str]:  # noqa: ARG001 - the router knows them
-    """Return the models that the agent may use."""
+    """Describe which models the agent may use, for display."""
     return ("the routes of [router]",)
 
 

@@ -74,9 +74,10 @@ class JournalPort(Protocol):
     def stage(
         self, *, agent: str, task_id: bytes, number: int, originator: str, tag: str, text: str
     ) -> str:
-        """Stage an entry in the open transaction; return JSON as in docs/spec/agent-abi.md.
+        """Stage a journal entry in the open transaction, and return the host call's JSON result.
 
-        It is committed with the task's result, and dropped if the task fails.
+        The entry is committed with the task's result, and dropped if the task fails. See
+        docs/spec/agent-abi.md for the JSON format.
         """
 
     async def read(self, *, agent: str, task_id: bytes, after: str, limit: int) -> str:
@@ -222,7 +223,7 @@ def _fitting(answer: str) -> str:
 
 
 def covers(agent: AgentSpec) -> Sequence[str]:
-    """Return the journal that the agent may read and write."""
+    """Describe the journal that the agent may read and write, for display."""
     return (f"the journal {agent.name!r}",)
 
 

@@ -35,7 +35,12 @@ class LabelStep:
 
 @dataclass(frozen=True, slots=True)
 class TaskLabel:
-    """The untrusted and private sources that a task has read, and their history, oldest first."""
+    """The untrusted and private data that a task has read.
+
+    Attributes:
+        label: The sources of that data.
+        provenance: The calls that added a source or needed approval as a result, oldest first.
+    """
 
     label: Label
     provenance: tuple[LabelStep, ...] = ()
@@ -79,10 +84,17 @@ class LabelPort(Protocol):
         """Record that an agent's journal, database or MCP server now has data with `label`."""
 
     def sender(self, task: "TaskRun") -> str:
-        """Return the sender's source name (`peer:…`, `client:…`, `agent:…`), or "" for a user."""
+        """Return the name of the task's sender as it appears in data flow labels.
+
+        The name starts with `peer:`, `client:` or `agent:`. It is empty if a user sent the task.
+        """
 
     def of_message(self, task: "TaskRun", rules: LabelRules, *, reply: int | None = None) -> Label:
-        """Return the data flow label of the task's message, or of the reply to call `reply`."""
+        """Return the data flow label of the message that started the task.
+
+        If `reply` is a host call number, return the label of the reply to that call's question
+        instead.
+        """
 
     def of_subtask(self, task_json: str, rules: LabelRules) -> Label:
         """Return the untrusted and private sources behind a subtask's result or question.

@@ -122,9 +122,9 @@ def fields_of(arguments: dict[str, object]) -> tuple[str, ...]:
 
 
 class _Names:
-    """Normalises the keys of one call, each once, and limits the total cost.
+    """Normalizes the argument keys of one MCP tool call, with a cache and a total cost limit.
 
-    Unicode normalisation is expensive: one character can become 18, and marks are sorted.
+    Unicode normalization is expensive: one character can become 18, and combining marks are sorted.
     """
 
     def __init__(self) -> None:
@@ -132,7 +132,7 @@ class _Names:
         self._chars_left = FOLDED_CHARS_MAX
 
     def of(self, table: dict[str, object]) -> list[tuple[str, object]]:
-        """Return the values of `table` under their normalised keys."""
+        """Return the (key, value) pairs of `table` with normalized keys."""
         named: dict[str, object] = {}
         for key, value in table.items():
             name = self._known.get(key) or self._name(key)
@@ -194,7 +194,10 @@ class ToolPort(Protocol):
         """Connect to an MCP server, and pin (record) its tool definitions if they are new."""
 
     def pin_problem(self, agent: str, request: CallTool) -> str | None:
-        """Return why an MCP tool may not be called with its current definition, or else None."""
+        """Return the known reason why an MCP tool may not be called, or None.
+
+        For example, its definition may have changed since it was approved.
+        """
 
     def is_reading(self, agent: str, request: CallTool) -> bool:
         """Return whether the owner confirmed the tool's recorded definition as read-only."""
@@ -302,9 +305,10 @@ class UseTool(HostCall):
     ) -> Flow:
         """Return what this MCP tool call reads and where it sends data.
 
-        `server` is None if it is no longer configured. `is_reading` means that the tool is
-        read-only. `names` are the arguments in the tool's schema, or None if that is not recorded
-        yet.
+        Args:
+            server: The server's configuration, or None if the server has been removed.
+            is_reading: Whether the tool is read-only.
+            names: The argument names in the tool's schema, or None if no schema is recorded yet.
         """
         name = f"mcp:{self.asked.server}"
         # For an unknown server, assume the worst case: private data and network access.

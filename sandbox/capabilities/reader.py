@@ -48,7 +48,7 @@ class ReaderPort(Protocol):
     """The node's jailed document reader processes."""
 
     async def read(self, user: object, source: DocumentSource, start: int) -> bytes:
-        """Extract a document's text from section `start` on, and return it as JSON.
+        """Extract a document's text, starting at section `start`, and return it as JSON.
 
         `user` identifies the requester. Different users never share a process.
         """
@@ -148,7 +148,10 @@ class ReadPartText(CallWithoutTarget):
 
 
 def _holder(context: CallContext, blob: BlobRef) -> bytes:
-    """Return the ID of the task that holds `blob`: this one, or one earlier in its conversation."""
+    """Return the ID of the task through which `blob` can be read.
+
+    This is the current task, unless only an earlier task in its conversation has the blob.
+    """
     blobs = context.ports.blobs
     conversations = context.ports.conversations
     own = context.task.id

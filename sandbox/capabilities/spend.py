@@ -121,7 +121,10 @@ class SpendPort(Protocol):
         """
 
     def account(self, agent: str, grants: "Grants") -> Account:
-        """Return today's spending, reservations and limits for `agent` and `grants`."""
+        """Return today's spending, reserved money and limits for an agent and its requesters.
+
+        `grants` lists each party that requested the task, with its daily limit.
+        """
 
     def reserve(
         self, *, task_id: bytes, number: int, agent: str, whose: tuple[str, ...], cost: Cost
@@ -135,7 +138,10 @@ class SpendPort(Protocol):
         """Return whether money is reserved for this call."""
 
     def commit(self, *, task_id: bytes, number: int, actual: Money | None) -> None:
-        """Record the money reserved for a call as spent: `actual`, or all of it if that is None."""
+        """Settle a host call's budget reservation by recording `actual` as the amount spent.
+
+        If `actual` is None, the full reserved amount is recorded.
+        """
 
     def release(self, *, task_id: bytes, number: int) -> None:
         """Release the money reserved for a call, because the call certainly did not happen."""

@@ -147,10 +147,10 @@ def check_parts(parts: object) -> str:
 
 
 def check_ids(ids: object) -> tuple[str, ...]:
-    """Return the task ids of an array (64 lower-case hex digits each), duplicates dropped.
+    """Validate an array of task ids (64 lowercase hex digits each), and remove duplicates.
 
     Raises:
-        MalformedInput: not an array of task ids.
+        MalformedInput: `ids` is not an array of at most IDS_MAX task ids.
     """
     if not isinstance(ids, list) or len(ids) > IDS_MAX:
         raise MalformedInput(f"expected an array of at most {IDS_MAX} task ids")

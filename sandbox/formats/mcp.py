@@ -172,7 +172,7 @@ def progress_token(message: object) -> str | int | None:
 
 
 def progress_note(token: str | int, step: int, text: str) -> Json:
-    """Return the notification that a call has reached `step`."""
+    """Build an MCP progress notification for the tool call whose progress token is `token`."""
     params = {"progressToken": token, "progress": step, "message": text}
     return {"jsonrpc": "2.0", "method": "notifications/progress", "params": params}
 

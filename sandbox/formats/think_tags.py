@@ -11,14 +11,20 @@ INDENT_CHARS_MAX: Final = 64  # whitespace before the block; bounds the text tha
 
 
 class ThinkFilter:
-    """Filters a streamed reply. The output does not depend on how the reply is split."""
+    """Removes the leading `<think>` block from a model's streamed reply.
+
+    The output is the same however the reply is split into chunks.
+    """
 
     def __init__(self) -> None:
         self._state: Literal["start", "thinking", "gap", "answer"] = "start"
         self._held = ""
 
     def feed(self, chunk: str) -> str:
-        """Return the answer text that `chunk` adds. A possible partial tag is held back."""
+        """Consume the next chunk of a model's reply, and return the text that is not reasoning.
+
+        Text that may be the start of a `<think>` tag is buffered until the next call.
+        """
         text = self._held + chunk
         self._held = ""
         if self._state == "start":
@@ -43,7 +49,10 @@ class ThinkFilter:
         return text
 
     def finish(self) -> str:
-        """Return held text that turned out not to be a tag. An unclosed block is all reasoning."""
+        """End the reply, and return any buffered text that turned out not to be a `<think>` tag.
+
+        A `<think>` block that was never closed is discarded.
+        """
         return self._held if self._state == "start" else ""
 
 

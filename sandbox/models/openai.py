@@ -202,12 +202,12 @@ def _tool(item: Json) -> Json:
 
 
 def tool_of(kind: object, tool: Json) -> Json:
-    """Convert a tool definition for `inference.prompt`.
+    """Convert an OpenAI tool definition to the format of `inference.prompt`.
 
-    A custom tool gets one argument, `input`.
+    A tool of the kind `custom` takes free-form text, which becomes a single argument, `input`.
 
     Raises:
-        MalformedInput: It is a provider-side tool, which would bypass the gate.
+        MalformedInput: The tool runs on the provider's servers, where the node cannot check it.
     """
     name = tool.get("name")
     described = {"name": name, "description": tool.get("description") or name}

@@ -190,7 +190,8 @@ class _Chat(Assembly):
     def _add_call(self, part: Json) -> None:
         """Merge a streamed fragment of a tool call into the response.
 
-        A new index or ID starts a new call. If the fragment has neither, a tool name does.
+        A fragment starts a new call if it has a new index or ID. A fragment without either field
+        starts a new call if it names a tool.
         """
         index = part.get("index")
         id = part.get("id")
@@ -241,9 +242,10 @@ class _Chat(Assembly):
             yield self._chunk({"tool_calls": [{"index": 0, "extra_content": extra}]})
 
     def _carried(self) -> Json | None:
-        """Return the model's opaque reasoning state, to attach to its first tool call, or None.
+        """Return the model's opaque reasoning state in the form that is attached to a tool call.
 
-        Clients send tool calls back in their next request, so the state returns with them.
+        Clients send tool calls back in their next request, so the state returns with them. Return
+        None if the response has no such state or no tool calls.
         """
         return (
             {OF_MESSAGE: {"reasoning_details": _joined(self._details)}}

@@ -29,7 +29,7 @@ from sandbox.models.restrictions import split_restrictions
 
 
 class ProgramPrompt(dict[str, Any]):
-    """The encoded prompt for an `inference.prompt` call, with the API client's original request."""
+    """A prompt for `inference.prompt`, translated from the API client's request in `original`."""
 
     original: Original
 

@@ -69,9 +69,11 @@ class ModelRefusal:
 
     @property
     def status(self) -> int:
-        """The HTTP status for the client: the provider's error status, or else the one for `code`.
+        """The HTTP status to return to the client.
 
-        The provider's is not used if the outcome is unknown, since a retry could be billed twice.
+        This is the provider's error status if there is one, and otherwise is derived from `code`.
+        If the request's outcome is unknown, the provider's status is ignored, because it could
+        trigger a retry that is billed again.
         """
         upstream = self.provider.status if self.provider and self.code != FaultCode.UNKNOWN else 0
         return upstream if 400 <= upstream < 600 else STATUSES[self.code]
@@ -115,7 +117,10 @@ class ModelWriter(ABC):
         yield self._text(part)
 
     def aside(self, text: str) -> Iterator[Event]:  # noqa: ARG002 - used by subclasses
-        """Yield events that display a status note outside the response, if the API has any."""
+        """Yield stream events that show the status note `text` separately from the model's reply.
+
+        The default yields nothing, for model APIs that have no suitable event type.
+        """
         return iter(())
 
     def end(self, answer: Answer) -> Iterator[Event]:
@@ -228,7 +233,7 @@ def _is_long(value: object) -> bool:
 
 
 def body_of(data: bytes) -> Any:
-    """Return the JSON body of a request; raise MalformedInput."""
+    """Parse a request body as JSON. Raises MalformedInput if it is invalid or too large."""
     if guest_json.values_in(data) > VALUES_MAX:
         raise MalformedInput(f"the request has more than {VALUES_MAX} values")
     try:

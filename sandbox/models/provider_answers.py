@@ -218,7 +218,8 @@ class PartialAnswer:
     def _add_thinking(self, name: str, block: dict[str, Any], texts: tuple[str, ...]) -> None:
         """Add a streamed `block` of model reasoning to the list `state[name]`.
 
-        If it continues the last block, the fields named in `texts` are appended to that block's.
+        If `block` continues the previous block, the two are merged by concatenating the string
+        fields named in `texts`.
         """
         blocks = self.state.setdefault(name, [])
         last = blocks[-1] if blocks else {}
@@ -234,10 +235,10 @@ class PartialAnswer:
                 last[key] = before + piece
 
     def _feed_call(self, part: dict[str, Any]) -> None:
-        """Add a part of a tool call.
+        """Merge a streamed fragment of a tool call into the response.
 
-        Providers disagree on what marks a new call: another index, another id, or, where there is
-        neither, a name. Gemini sends its parts without an index, others use 0 for all calls.
+        A new index or ID starts a new call, as does a tool name in a fragment that has neither.
+        Providers differ here: Gemini sends no index, and some others use 0 for all calls.
         """
         function = part.get("function")
         function = function if isinstance(function, dict) else {}

@@ -93,7 +93,10 @@ class ProviderRefused(Exception):
 
 
 class AnswerFailed(RequestFailed):
-    """An error ended a response that may still be billed. `words` may contain secrets."""
+    """The model provider reported an error in its response stream. The call may still be billed.
+
+    `words` is the provider's error message, which may contain secrets.
+    """
 
     def __init__(self, words: str) -> None:
         super().__init__("an error instead of the answer")

@@ -215,7 +215,11 @@ def _anthropic_tools(prompt: Prompt) -> dict[str, Any]:
 
 
 def _fits_anthropic(schema: object) -> bool:
-    """Return whether Anthropic accepts the schema: it rejects open objects and `_BOUNDS` keys."""
+    """Return whether Anthropic accepts this JSON schema for structured output.
+
+    It rejects objects that allow additional properties, and constraints such as `minimum` or
+    `maxLength`.
+    """
     if not isinstance(schema, dict):
         return not isinstance(schema, list) or all(map(_fits_anthropic, schema))
     is_open = schema.get("type") == "object" and schema.get("additionalProperties") is not False

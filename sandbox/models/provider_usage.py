@@ -37,7 +37,11 @@ class TokenCounts:
     geo: str = ""
 
     def feed(self, event: dict[str, Any], *, has_text: bool) -> None:
-        """Update the counts from `event`. If `has_text`, an output count of 0 means unknown."""
+        """Update the token counts from a provider's stream event.
+
+        `has_text` means that the model has produced output, so a reported output count of 0 is
+        treated as unknown.
+        """
         if event.get("done") is True or "embeddings" in event:  # Ollama
             self._take(event.get("prompt_eval_count"), event.get("eval_count"))
         for holder in (event, event.get("message"), event.get("response")):

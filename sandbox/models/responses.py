@@ -181,7 +181,11 @@ def _message(role: object, content: object) -> Json:
 
 
 def _add(messages: list[Json], message: Json) -> None:
-    """Append a message, merging assistant text into directly preceding tool calls."""
+    """Append `message` to a conversation.
+
+    Assistant text that directly follows a message with only tool calls is merged into that message
+    instead.
+    """
     last = messages[-1] if messages else {}
     if message["role"] == "assistant" and "tool_calls" in last and not last["content"]:
         last["content"] = message["content"]

@@ -20,7 +20,7 @@ def ring() -> None:
 
 
 async def wait() -> None:
-    """Return after the next `ring`."""
+    """Wait for the next call to `ring`, which signals that permissions may have changed."""
     event = _next_ring.get()
     if event is None:
         event = trio.Event()

@@ -10,7 +10,9 @@ JITTER: Final = 0.25  # avoids a thundering herd when a fleet's broker comes bac
 
 @dataclass(frozen=True, slots=True)
 class Backoff:
-    """Retry delays that double from `first_s` to `max_s`, reduced by a fraction up to `jitter`.
+    """Exponential backoff: retry delays start at `first_s` and double up to `max_s`.
+
+    Each delay is shortened by a random fraction of at most `jitter`.
 
     >>> [Backoff(1.0, 5.0, jitter=0).pause_s(failures) for failures in range(5)]
     [1.0, 1.0, 2.0, 4.0, 5.0]

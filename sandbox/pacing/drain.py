@@ -40,9 +40,10 @@ _current: ContextVar[_Act | None] = ContextVar("act", default=None)
 
 
 class OpenActs:
-    """Tracks in-flight external actions: prompts, requests, tool calls, payments, token refreshes.
+    """Tracks agents' in-flight external actions, so that a graceful shutdown can wait for them.
 
-    Where `agent` is optional, None means all agents.
+    Actions are model calls, HTTP requests, tool calls, payments and token refreshes. In methods
+    where `agent` is optional, None means all agents.
     """
 
     def __init__(self) -> None:
@@ -67,8 +68,8 @@ class OpenActs:
     def job(self, agent: str, what: str) -> Iterator[Callable[[bool], None]]:
         """Make a graceful shutdown wait for the block, which runs a coding agent's whole task.
 
-        Yields a function that marks the task as idle or busy. A shutdown does not wait while it is
-        idle.
+        Yields a function that marks the task as idle or busy. A shutdown does not wait for idle
+        tasks.
         """
         job = _Act(self, agent, what, is_job=True)
 
@@ -123,7 +124,10 @@ class OpenActs:
             await self._changed.wait()
 
     def describe(self, agent: str | None = None) -> str:
-        """Return a human-readable list of the jobs and in-flight actions, or ""."""
+        """List the in-flight external actions and running coding tasks, for display.
+
+        Return "" if there are none.
+        """
         named = (act for act in self._acts if act.is_job or not act.is_queued)
         kinds = Counter(f"{act.what} of {act.agent}" for act in named if agent in (None, act.agent))
         words = [

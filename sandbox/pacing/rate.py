@@ -93,10 +93,10 @@ class LineLimit:
         self._left_out = 0
 
     def take(self, now_s: float) -> int | None:
-        """Try to admit one log line at the time `now_s`.
+        """Check whether the rate limit allows one more log line at the time `now_s`.
 
-        Return None if it must be dropped, or else how many were dropped since the last admitted
-        line.
+        If so, return the number of lines dropped since the last allowed line. Otherwise count this
+        line as dropped, and return None.
         """
         if not self._budget.take(now_s):
             self._left_out += 1

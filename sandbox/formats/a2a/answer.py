@@ -93,7 +93,7 @@ def _named(part: Json, name: str) -> Json:
 def _are_pieces(parts: list[Json]) -> bool:
     """Guess whether the text parts are streamed chunks of a single text.
 
-    They are taken to be if there is whitespace at a boundary, or if there are many of them.
+    Return True if there are many parts, or if there is whitespace where two parts meet.
     """
     texts = [part["text"] for part in parts if "text" in part]
     is_cut = any(left[-1].isspace() or right[0].isspace() for left, right in pairwise(texts))

@@ -74,7 +74,10 @@ def interface_in(card: Json, bindings: Collection[str]) -> Interface | None:
 
 
 def endpoint_of(named: str, *, card_url: str, configured: str) -> str:
-    """Choose the endpoint URL, given the one `named` in the card and the one `configured`.
+    """Choose the URL to which requests for an A2A server are sent.
+
+    `named` is the URL in the agent card that was fetched from `card_url`, and `configured` is the
+    URL that the owner gave.
 
     >>> card = "https://example.org/.well-known/agent-card.json"
     >>> endpoint_of("http://0.0.0.0:8000/rpc", card_url=card, configured="https://example.org")
