@@ -195,7 +195,10 @@ class McpServerSpec:
             raise self._malformed("argv", why)
         has_env = self.env or self.env_values or self.env_secrets
         if self.url is not None and (has_env or self.read or self.write or self.network):
-            raise self._malformed("url", "env, read, write and network need an argv")
+            raise self._malformed(
+                "url",
+                "env, read, write and network only apply to a local server (argv), not to a url",
+            )
 
     def _check_list(
         self, key: str, entries: tuple[str, ...], limit: int, form: re.Pattern[str]

@@ -207,15 +207,19 @@ class AuditRecord:
             raise MalformedInput(str(malformed), what="audit record") from malformed
         if type(fields) is not dict or list(fields) not in (_KEYS, [*_KEYS, 13]):
             raise MalformedInput(
-                "expected the keys 1 to 12, and optionally 13", what="audit record"
+                "expected a CBOR map with the keys 1 to 12, and optionally 13", what="audit record"
             )
         facts: Any = _read_facts(fields.pop(13)) if 13 in fields else ()
         if any(type(v) is not kind for v, kind in zip(fields.values(), _TYPES, strict=True)):
             raise MalformedInput("a field has the wrong type", what="audit record")
         if fields[2] not in list(AuditEvent) or fields[11] < 1 or fields[12] < fields[1]:
-            raise MalformedInput("a field has an impossible value", what="audit record")
+            raise MalformedInput(
+                "the event type is unknown, the count is below 1, or the end time precedes "
+                "the start",
+                what="audit record",
+            )
         if len(fields[9]) > DETAIL_CHARS_MAX:
-            raise MalformedInput("detail is too long", what="audit record")
+            raise MalformedInput("the 'detail' field is too long", what="audit record")
         at_ms, event, *rest = [*fields.values(), facts]
         return cls(at_ms, AuditEvent(event), *rest)
 

@@ -349,7 +349,7 @@ def decode(payload: bytes | memoryview) -> Frame:
         ProtocolBroken: `payload` is not the canonical encoding of a frame.
     """
     if not payload:
-        raise ProtocolBroken("frame", why="empty")
+        raise ProtocolBroken("frame", why="a message between node and worker is empty")
     body = memoryview(payload)[1:]
     try:
         match payload[0]:
@@ -375,7 +375,9 @@ def decode(payload: bytes | memoryview) -> Frame:
             case FrameKind.CHUNK:
                 frame = Chunk(bytes(body))
             case unknown:
-                raise ProtocolBroken("frame", why=f"unknown type {unknown}")
+                raise ProtocolBroken(
+                    "frame", why=f"unknown type {unknown} in a message between node and worker"
+                )
     except (struct.error, IndexError) as malformed:
         raise ProtocolBroken(
             "frame",
@@ -453,7 +455,9 @@ class Parser:
             return None
         (length,) = _LENGTH.unpack_from(buffer)
         if not length or (length > FRAME_BYTES_MAX and length > _frame_bytes_max(buffer)):
-            raise ProtocolBroken("frame", why=f"invalid length {length}")
+            raise ProtocolBroken(
+                "frame", why=f"invalid length {length} in a message between node and worker"
+            )
         # Refuse a frame at its type byte, so that a hostile worker cannot fill the buffer with
         # frames that are not accepted.
         if len(buffer) > _LENGTH.size and buffer[_LENGTH.size] not in self._accepted:

@@ -277,7 +277,7 @@ def read_reply(data: bytes) -> object:
         case [SqlOutcome.LOST, str(code), str(why)] if code in _CODES:
             raise ChangesLost(why, code=FaultCode(code))
         case _:
-            raise ProtocolBroken("frame", why="the response is neither a value nor a failure")
+            raise ProtocolBroken("frame", why="the database process sent a malformed response")
 
 
 _CODES: Final = frozenset(str(code) for code in FaultCode)

@@ -101,7 +101,10 @@ class ReadDate(_AssistantCall):
 
     def decide(self, agent: AgentSpec, state: NodeState) -> Allow | Deny:  # noqa: ARG002 - override
         if not agent.timezone:  # the machine's time zone hints at the owner's location
-            return Deny(FaultCode.NOT_ALLOWED, f"agent {agent.name} has no timezone setting")
+            return Deny(
+                FaultCode.NOT_ALLOWED,
+                f"cannot provide the date: agent {agent.name} has no timezone setting",
+            )
         return Allow()
 
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override

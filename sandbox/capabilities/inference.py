@@ -625,7 +625,7 @@ def _content(value: object, name: str) -> str:
 
 def _model(value: object) -> str | None:
     if value is not None and not (isinstance(value, str) and MODEL_PATTERN.fullmatch(value)):
-        raise _wrong("model must be the name of a route")
+        raise _wrong("model must be the name of a route (a model configured on this node)")
     return value
 
 

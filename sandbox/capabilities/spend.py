@@ -69,7 +69,7 @@ def read_charge(table: object) -> Charge:
     except MalformedInput as malformed:
         raise MalformedInput(malformed.why) from malformed
     if money.micro == 0 or rail == INFERENCE:
-        raise MalformedInput("expected a non-zero amount and a payment rail")
+        raise MalformedInput('expected a non-zero amount and a payment rail other than "inference"')
     payee = _text("payee", table["payee"], PAYEE_CHARS_MAX)
     if not payee or not payee.isprintable():
         raise MalformedInput("expected a payee in printable characters")

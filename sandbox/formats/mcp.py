@@ -230,7 +230,7 @@ def mirrored(schema: Json) -> dict[str, tuple[str, ...]]:
             pending += [((*path, key), value) for key, value in inner.items()]
     # Any annotation that was not collected is misplaced, malformed or a duplicate.
     if json.dumps(schema).count(f'"{_MIRRORED}":') != len(found):
-        raise ValueError(f"inputSchema: {_MIRRORED}")
+        raise ValueError(f"inputSchema: {_MIRRORED} is misplaced, malformed or duplicated")
     return found
 
 

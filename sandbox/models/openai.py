@@ -427,7 +427,10 @@ class EmbeddingsRequest:
             return
         length = len(base64.b64decode(answer["embeddings"][0])) // 4
         if length != self.dimensions:
-            raise MalformedInput(f"dimensions: this model's embeddings have {length} numbers")
+            raise MalformedInput(
+                f"dimensions: this model's embeddings have {length} numbers; it does not "
+                "support the requested size"
+            )
 
 
 def read_embeddings(body: object) -> EmbeddingsRequest:
