@@ -29,7 +29,7 @@ class UsageError(OperatorError):
 
 
 class Refused(OperatorError):
-    """The request is not allowed: no trust, no grant, a wrong token or a full queue."""
+    """The request was refused, for example due to a missing permission or a full queue."""
 
     exit_code = 3
 

@@ -171,7 +171,7 @@ def watch_clock(node: NodeContext, *, on_step: Callable[[], None]) -> None:
 
 
 def _duration(seconds: int) -> str:
-    """Format a duration in days or hours if it spans at least two, and otherwise in minutes."""
+    """Format a duration in days (from 2 days up), hours (from 2 hours up) or minutes."""
     for name, size in (("days", 86_400), ("hours", 3_600)):
         if seconds >= 2 * size:
             return f"{round(seconds / size)} {name}"

@@ -211,7 +211,7 @@ class NodeServices(NodeContext):
         start_zygote: Callable[[], Awaitable[object]],
         refusal: str | None,
     ) -> None:
-        """Construct the agents, and the services behind their capabilities."""
+        """Construct the agent host and the services that agents use, such as journals and HTTP."""
         self.journal = self._services["journal"] = journal.build(self, self._keepers)
         self._approvals = self._services["approvals"] = approvals.build(self)
         maintenance = Maintenance(self, self.journal.journal_search)

@@ -98,7 +98,7 @@ EnvelopeHandler = Callable[[bytes, Envelope], str | None]
 
 
 class MessageRouter:
-    """The `EngineOutput` of the engine and the `LinkSink` of the transport.
+    """Passes messages between the connections to peers and the sync engine, in both directions.
 
     Attributes:
         on_revocation: called with a revoked public key and its revocation; returns whether this
@@ -135,7 +135,7 @@ class MessageRouter:
         self.on_message: dict[int, Callable[[bytes, bytes], None]] = {}
 
     def connect(self, engine: SyncEngine, links: Links, attempts: TaskRunner) -> None:
-        """Set the services that the router connects. Call it once, before `run`."""
+        """Attach the sync engine, the peer links and the task runner. Call once, before `run`."""
         self._engine = engine
         self._links = links
         self._attempts = attempts
@@ -163,7 +163,7 @@ class MessageRouter:
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Drive timers and flushes until cancelled."""
+        """Run the sync engine's timers and send its batched messages, until cancelled."""
         task_status.started()
         self._deliver_or_defer(self._me, partial(self._engine.link_up, self._me))
         while True:
@@ -446,7 +446,7 @@ class MessageRouter:
 
 
 class SharedCommit(Protocol):
-    """The signature of `CommitWindow.commit`: apply a change and return once it is committed."""
+    """A callback that runs a database update, possibly batched with others, and commits it."""
 
     async def __call__(self, make: Callable[[], ResultT], /) -> ResultT: ...
 
@@ -527,7 +527,10 @@ class CommitWindow:
         return self._is_running and (bool(self._waiting) or self._is_busy())
 
     async def commit(self, make: Callable[[], ResultT]) -> ResultT:
-        """Apply a change, and return its result once it is committed. This cannot be cancelled."""
+        """Call `make` in a database transaction, and return its result after the commit.
+
+        This cannot be cancelled. If a shared transaction fails, `make` is called again on its own.
+        """
         if not self.is_shared:
             with self._engine.transaction():
                 return make()

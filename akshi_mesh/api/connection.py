@@ -104,7 +104,7 @@ class NodeConnection:
         return event
 
     async def _do(self, act: Callable[[], ResultT], *, to_write: bool = False) -> ResultT:
-        """Retry the socket operation `act` until it no longer would block."""
+        """Call the non-blocking socket operation `act`. If it would block, wait and retry."""
         while True:
             try:
                 return act()
@@ -184,7 +184,7 @@ class LocalNode:
 
 
 class RemoteNode:
-    """A node reached over TCP, at the listener configured in its `[clients]` section."""
+    """A node reached over TCP. `url` is the address set under `[clients]` in its runtime.toml."""
 
     def __init__(self, url: str) -> None:
         from ipaddress import ip_address
@@ -253,10 +253,10 @@ class Waits(Protocol):
 
     @property
     def is_crowded(self) -> bool:
-        """Whether any call is waiting for a concurrency slot."""
+        """Whether any API call is queued because the client has reached its concurrency limit."""
 
     def place(self) -> AbstractAsyncContextManager[Any]:
-        """Return a context manager that holds a concurrency slot for one call."""
+        """Return a context manager that limits concurrent API calls. Enter it once per call."""
 
     async def ready(self, connected: socket.socket, *, to_write: bool, timeout_s: float) -> None:
         """Wait until the socket is readable, or writable if `to_write`. Raises TimeoutError."""
@@ -268,7 +268,7 @@ class Waits(Protocol):
 
 
 class Blocking:
-    """A waiting strategy that blocks the thread, so its coroutines never suspend."""
+    """Waits for an API client's I/O by blocking the thread, so that no event loop is needed."""
 
     is_crowded = False
 
@@ -290,7 +290,7 @@ class Blocking:
 
 
 class Suspending:
-    """A waiting strategy that suspends the current trio or asyncio task."""
+    """Waits for an API client's I/O by suspending the current trio or asyncio task."""
 
     def __init__(self) -> None:
         import anyio

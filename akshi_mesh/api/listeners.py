@@ -38,7 +38,10 @@ def check_listener(connected: socket.socket) -> None:
 
 
 def strangers_at(host: str, port: int) -> list[str]:
-    """Return the names of unexpected users who are listening on this address."""
+    """Return the names of other local users who are listening on this address.
+
+    Root and the user in the AKSHI_NODE_USER environment variable are trusted, and are not listed.
+    """
     return strangers(users_at(_lines(), host, port))
 
 

@@ -10,7 +10,10 @@ from akshi_mesh.api.readiness import Lack
 
 
 class TaskCounts(TypedDict):
-    """Counts of sent tasks: `sent` = acknowledged + queued + expired + refused, always."""
+    """The number of tasks that this node has sent, by delivery state.
+
+    `sent` is the total, and always equals the sum of the other four counts.
+    """
 
     sent: int
     acknowledged: int
@@ -123,7 +126,11 @@ class JournalInfo(TypedDict):
 
 
 class SandboxInfo(TypedDict):
-    """The isolation of agents: the level on this machine and the configured minimum."""
+    """How strongly agents are isolated.
+
+    `level` is the isolation level available on this machine, and `minimum` is the weakest level
+    that the configuration accepts.
+    """
 
     level: str
     minimum: str
@@ -155,7 +162,10 @@ class LoopInfo(TypedDict):
 
 
 class DiskInfo(TypedDict):
-    """Disk usage of the home by category, largest first, and the free space on its disk."""
+    """The disk space used by the node's home directory, and the free space on that disk.
+
+    `parts` maps each category of data to its size in bytes, largest first.
+    """
 
     used_bytes: int
     free_bytes: int | None
@@ -163,7 +173,14 @@ class DiskInfo(TypedDict):
 
 
 class OwnMembership(TypedDict):
-    """The name of a node in its fleet, as NAME@FLEET; `fleet` is a DID."""
+    """This node's membership in a fleet.
+
+    Attributes:
+        name: The node's member name, in the form NAME@FLEET.
+        fleet: The fleet's DID.
+        tags: The tags that the fleet assigned to this node.
+        until_ms: When the membership expires, in Unix milliseconds.
+    """
 
     name: str
     fleet: str
@@ -212,7 +229,14 @@ class NodeStatus(TypedDict):
 
 
 class Finding(TypedDict):
-    """One result of a check; `remedy` is a command or empty."""
+    """The outcome of one diagnostic check.
+
+    Attributes:
+        what: The item that was checked.
+        ok: Whether the check passed.
+        why: An explanation of the outcome.
+        remedy: How to fix the problem, usually as a command. May be empty.
+    """
 
     what: str
     ok: bool
@@ -221,7 +245,7 @@ class Finding(TypedDict):
 
 
 class CheckReport(TypedDict):
-    """The result of `fsck` and `journal verify`; `ok` is True if all findings are."""
+    """The findings of a diagnostic command such as `fsck`. `ok` is True if every check passed."""
 
     ok: bool
     findings: list[Finding]
@@ -236,6 +260,6 @@ class PeerAdded(TypedDict):
 
 
 class Done(TypedDict):
-    """The result of a change; `note` may explain it."""
+    """Confirms that an operation succeeded. `note` is a message for the user, and may be empty."""
 
     note: str

@@ -25,7 +25,7 @@ IfExists = Literal["rename", "replace", "fail"]
 
 @dataclass(frozen=True, slots=True)
 class SaveOptions:
-    """The values of `--save` and `--if-exists`."""
+    """Where to save a task's files (`--save`), and how to handle name conflicts (`--if-exists`)."""
 
     folder: Path
     if_exists: IfExists = "rename"
@@ -119,9 +119,9 @@ def save_files(
     if_exists: IfExists = "rename",
     saved: list[str] | None = None,
 ) -> None:
-    """Write the files and data of a task's result into `folder`; without one, print a hint.
+    """Write the files and data in a task's result to `folder`, and append their paths to `saved`.
 
-    The path of each file is appended to `saved`.
+    If `folder` is None, only print a hint on how to save them.
     """
     from akshi_mesh.client import parts_of
 

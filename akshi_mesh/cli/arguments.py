@@ -78,12 +78,12 @@ def from_now_ms(text: str) -> int:
 
 
 def past_ms(text: str, *, now_ms: int, ends: bool = False) -> int:
-    """Parse a past time, given as a duration before now, a date or a time.
+    """Parse a duration before now (such as ``7d``), a date or a time into Unix milliseconds.
 
-    A date means its first moment, or its last one if `ends`.
+    A date means the start of that day, or the end of that day if `ends` is true.
 
     Raises:
-        UsageError: `text` is none of these.
+        UsageError: `text` is in none of these formats.
     """
     if _SPAN.fullmatch(_short(text)):
         return now_ms - round(span_s(text) * 1000)

@@ -30,8 +30,8 @@ class _LazySecrets:
 def proxy_of_node(session: Session, *, without: str) -> Iterator[None]:
     """Make this CLI command connect through the HTTP proxy in the node's configuration.
 
-    `without` tells the user how to do the job offline. It is shown if the proxy's password is
-    unavailable because the node is running.
+    If the proxy needs a password, the command can only read it while the node is stopped. Otherwise
+    the command fails with the hint "stop the node, or `without`".
     """
     structlog.configure(logger_factory=structlog.ReturnLoggerFactory())  # a command has no log
     config = session.last_config()

@@ -23,7 +23,7 @@ def require_name(conversation: str | None) -> str:
 
 
 def shown_name(conversation: Mapping[str, Any], name_of: Callable[[str], str]) -> str:
-    """Return a conversation's display name, including the device that started it."""
+    """Return a conversation's display name. If another device started it, name that device too."""
     if "device" not in conversation:
         return str(conversation["context_id"])
     return f"{conversation['name']} (of {name_of(conversation['device'])})"
@@ -52,7 +52,7 @@ def options_for(session: Session, context_id: str) -> tuple[str, ...]:
 
 
 def node_names(session: Session) -> Callable[[str], str]:
-    """Return a function that maps a DID to its name on the running node."""
+    """Return a function that maps a peer's DID to its display name, or to the DID if unnamed."""
     from akshi_mesh.features.node import operations
 
     status = session.call(operations.status)

@@ -33,10 +33,10 @@ class StartOptions:
     def of(
         cls, session: Session, *, listen: str | None, peers: tuple[str, ...], keep: bool, init: bool
     ) -> Self:
-        """Collect the options of `run`, and decide which to save to the configuration file.
+        """Collect the options of the `run` command, and decide which to save to runtime.toml.
 
-        `keep` saves `listen` and `peers`. `init` saves `listen` unless the file has another
-        address.
+        If `keep` is true, both `listen` and `peers` will be saved. If only `init` is true, `listen`
+        will be saved unless the file already sets a different address.
         """
         listen = None if _KEPT_LISTEN in os.environ else listen
         peers = () if _KEPT_PEERS in os.environ else peers

@@ -34,10 +34,10 @@ class Needs:
     def asked(
         self, spend: str | None, whose: str = "the other node"
     ) -> tuple[list[str], str | None]:
-        """Ask the user which of the needed capabilities tasks from the node `whose` may use.
+        """Prompt the user to grant each capability that the agents need for another sender's tasks.
 
-        Return the accepted capabilities and the daily budget. If `spend` is given, it is the
-        budget.
+        `whose` names that sender in the prompts. Return the granted capabilities and the daily
+        budget. The user is only asked for a budget if `spend` is None.
         """
         start = f"For tasks from {whose}, may {self.agents}"
         caps = [cap for cap in self.capabilities if click.confirm(f"{start} use {cap}?", err=True)]
@@ -69,10 +69,10 @@ class Needs:
         return missing, options
 
     def note_missing(self, name: str | None, caps: Sequence[str], spend: str | None) -> None:
-        """Print what the agents need that an invited node is not granted, and how to grant it.
+        """Warn if an invitation grants less than its agents need, and print how to grant the rest.
 
-        `caps` and `spend` are the capabilities and daily budget in the invitation for the node
-        `name`. The repositories that it may read are printed too.
+        `name` is the invited node. `caps` and `spend` are the invitation's capabilities and daily
+        budget. This also lists the repositories that the invited node will be able to read.
         """
         missing, options = self.missing(caps, spend)
         for repository in sorted({*self.repositories} - {*self._unreadable(caps)}):

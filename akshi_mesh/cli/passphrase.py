@@ -111,7 +111,10 @@ def _typed_line(prompt: str) -> str:
 
 
 def _typed_value(prompt: str) -> list[str]:
-    """Prompt for a secret. Several lines are accepted only if they look like one wrapped word."""
+    """Prompt for a secret without echo, and return the lines entered.
+
+    Several lines are accepted only if they look like one long token that was hard-wrapped.
+    """
     lines = read_paste(prompt, is_hidden=True)
     if len(lines) == 1:
         return lines

@@ -18,7 +18,7 @@ _FLAGS, _CHARACTERS = 3, 6  # termios indexes of lflag and cc
 
 
 def read_paste(prompt: str, *, is_hidden: bool = False) -> list[str]:
-    """Prompt, and return all lines that arrive together. The list is never empty.
+    """Show `prompt`, and return the line typed or all the lines pasted. The list is never empty.
 
     Raises:
         UsageError: The input is too long or not UTF-8, or echo cannot be disabled.

@@ -6,7 +6,9 @@ from akshi_mesh.presentation.escape import MARK, columns, cut, escape_text, read
 
 
 class PreviewPrinter:
-    """Prints streamed text incrementally, in the same format as `output.print_quoted`.
+    """Prints untrusted text as it streams in, with control characters escaped.
+
+    If `has_marks` is true, each row starts with a quote marker.
 
     Attributes:
         shown: The unescaped text received so far.

@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
 
 def print_ready(session: Session, status: "NodeStatus") -> None:
-    """Print the name, the address and the agents of a node that has started."""
+    """Print the DID, listen address and agents of a node that has just started."""
     listening = f"listens on {status['listen']}" if status["listen"] else "does not listen"
     names = ", ".join(map(_agent, status["agents"])) or "none"
     session.answer(

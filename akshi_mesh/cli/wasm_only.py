@@ -27,7 +27,10 @@ _QUESTION: Final = "Run Python and WebAssembly agents anyway?"
 
 
 def confirm_choice(*, yes: bool) -> None:
-    """Warn that macOS has no kernel jail, and raise unless the owner accepts that."""
+    """Warn that agents have only WebAssembly isolation on macOS, and ask the user to confirm.
+
+    `yes` skips the prompt. Raises if the user does not confirm, or if this is not macOS.
+    """
     if not _MACOS:
         raise UsageError(
             "wasm-only is for macOS; on Linux, the kernel already isolates agents",

@@ -108,14 +108,11 @@ class KeptDefaults:
         return found
 
     def apply(self, config: Config) -> Config:
-        """Return `config` with older releases' defaults applied to the items that keep them.
-
-        This is thread-safe.
-        """
+        """Return `config` with old defaults applied to agents and routes from older releases."""
         return _with_kept(config, self.release_of) if self._releases else config
 
     def of_agent(self, spec: AgentSpec) -> AgentSpec:
-        """Return the agent's `spec` with an older release's defaults applied, if it keeps them."""
+        """Return `spec`, with `defaults` set to an older release if the agent is pinned to one."""
         return _agent(spec, self.release_of)
 
     def release_of(self, kind: str, name: str, key: Defaults | None = None) -> Defaults | None:

@@ -162,8 +162,9 @@ def missing_right_in(why: str, agent: str) -> MissingRight | None:
 
 
 def missing_trust_in(why: str, sender: str) -> MissingTrust | None:
-    """Return the permissions that `sender` is missing according to the error text `why`, or
-    None.
+    """Parse the error text `why` into the permissions that a task's `sender` was missing.
+
+    Return None if the text describes another kind of error.
     """
     _, found, rest = why[-_END_CHARS_MAX:].partition(f" here; akshi-node trust add {sender} ")
     if not found:

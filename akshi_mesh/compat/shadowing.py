@@ -81,9 +81,9 @@ def _is_hidden(name: str) -> bool:
 
 
 class _OwnPackageFinder:
-    """An import finder that keeps this project's imports away from same-named foreign packages.
+    """An import finder for when an unrelated package has the name of one of ours, such as `sync`.
 
-    It loads the project's modules with a custom `__import__`.
+    It gives this project's modules a custom `__import__`, so that they still import our package.
     """
 
     def __init__(self) -> None:

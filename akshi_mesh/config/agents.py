@@ -79,7 +79,7 @@ AGENT_KEYS: Final[Mapping[str, tuple[str, ...]]] = {
 
 @dataclass(frozen=True, slots=True)
 class DefaultLimits:
-    """An agent's `default_limits`, which apply unless [agents.limits] has the same key."""
+    """An agent's `default_limits` table in runtime.toml. Values in [agents.limits] override it."""
 
     memory_mb: Annotated[int, Between(1, MEMORY_MB_MAX)] | None = None
     fuel: Annotated[int, Between(1, FUEL_MAX)] | None = None
@@ -87,7 +87,7 @@ class DefaultLimits:
 
 @dataclass(frozen=True, slots=True)
 class SecretTable:
-    """[[secrets]]: one endpoint to which a secret is sent."""
+    """A [[secrets]] table in runtime.toml, which lets a named secret be sent to one endpoint."""
 
     GONE: ClassVar[Mapping[str, str]] = dict.fromkeys(
         ("value", "secret", "token", "key", "password"),
@@ -112,7 +112,7 @@ class SecretTable:
             raise WrongValue(why=str(malformed)) from malformed
 
     def source(self) -> SecretSource:
-        """Return the secret's endpoint binding and the environment variable that supplies it."""
+        """Return where this secret may be sent, and which environment variable supplies it."""
         binding = SecretBinding.parse(
             self.name,
             self.endpoint,
@@ -244,7 +244,10 @@ def _read_agent(
 
 
 def _with_defaults(spec: AgentSpec, limits: Section, chosen: DefaultLimits) -> AgentSpec:
-    """Fill in the limits that are not configured, from `chosen` or for this kind of agent."""
+    """Return `spec` with a default for each resource limit that is not set in `limits`.
+
+    The defaults in `chosen` take precedence over the built-in ones for this kind of agent.
+    """
     memory_mb = spec.memory_mb
     wall_clock_s = spec.wall_clock_s
     if spec.source and "memory_mb" not in limits:
@@ -300,7 +303,7 @@ def _read_environment(section: Section) -> tuple[tuple[str, str], ...]:
 
 
 def _read_server(section: Section) -> EndpointRule | None:
-    """Return the endpoint of the A2A server that does the agent's work, if there is one."""
+    """Return a rule that allows requests to the agent's A2A server (its `url`), or None."""
     if "url" not in section:
         return None
     for key in ("source", "wasm_path", "command", "builtin"):

@@ -80,7 +80,10 @@ class ConfigEdit:
         self._change(key_path, _plain(value), inline=inline)
 
     def append(self, key_path: KeyPath, value: object, *, inline: bool = False) -> None:
-        """Add `value` to the array at `key_path`. A mapping becomes a section: [[agents]]."""
+        """Append `value` to the array at `key_path`, creating the array if needed.
+
+        Unless `inline` is true, a mapping is written as its own section, such as [[agents]].
+        """
         if (array := self.get(key_path)) is None:
             self.set(key_path, [value], inline=inline)
         else:
@@ -180,8 +183,9 @@ def _plain(value: object) -> Any:
 
 
 def _without_empty(value: Any) -> Any:
-    """Drop empty tables and arrays, because removing a section's last key can remove the
-    section.
+    """Return `value` without the keys that hold empty tables or arrays, at any depth.
+
+    Edits are compared in this form, because tomlkit may drop a section that becomes empty.
     """
     if isinstance(value, list):
         return [_without_empty(item) for item in value]

@@ -21,10 +21,10 @@ def read_labels(agent: Section) -> LabelRules | None:
 
 
 def check_sources(table: Section, spec: AgentSpec, agents: Collection[AgentSpec]) -> None:
-    """Validate the data sources that an agent's labels declare as `trusted` or `public`.
+    """Validate the data sources listed as `trusted` or `public` in an agent's [agents.labels].
 
-    A source that the agent cannot read gets a warning. One that an MCP server can write is an
-    error.
+    Warn about a source that the agent cannot read. Report an error for a directory that an MCP
+    server can write to.
     """
     folders = folders_of(spec)
     for key in ("trusted", "public"):

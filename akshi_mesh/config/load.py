@@ -76,7 +76,7 @@ def read_config(text: str, *, file: str, files: ConfigFiles, source: str | None 
 
 
 def _check_minimum(root: Section, config: Config) -> None:
-    """Report native code that would run outside of a microVM, if [sandbox] forbids that."""
+    """If [sandbox] requires microVMs, report agents and MCP servers that would run without one."""
     if config.sandbox.minimum != "microvm":
         return
     why = '[sandbox] has minimum = "microvm"'

@@ -114,10 +114,10 @@ def decode_text(data: bytes, *, file: str) -> str:
 
 
 def parse_toml(text: str, *, file: str) -> tuple[dict[str, object], dict[KeyPath, int]]:
-    """Return the values in `text`, and the line of each key.
+    """Parse TOML `text`, and return its values and the line number of each key.
 
     Raises:
-        ConfigError: `text` is not TOML, or too long.
+        ConfigError: `text` is too long or is not valid TOML.
     """
     if len(text) > CONFIG_CHARS_MAX:
         raise ConfigError(
@@ -133,10 +133,10 @@ def parse_toml(text: str, *, file: str) -> tuple[dict[str, object], dict[KeyPath
 
 
 def toml_values(text: str, *, file: str) -> dict[str, Any]:
-    """Return the values in the text of any TOML file.
+    """Parse TOML `text` into a dict. `file` is the file name to use in error messages.
 
     Raises:
-        ConfigError: `text` is not TOML; the message has the line, and the cause in plain words.
+        ConfigError: `text` is not valid TOML.
     """
     try:
         return tomllib.loads(text)
@@ -186,7 +186,9 @@ def _remedy(why: str, line: str, column: int) -> str:
 
 
 def odd_sign(line: str, column: int) -> str:
-    """Describe a wrong non-ASCII character at `column` (from 1); return "" if there is none.
+    """Describe the non-ASCII character, such as a curly quote, that caused a TOML syntax error.
+
+    `column` is the 1-based position of the error. Return "" if no such character is found.
 
     >>> odd_sign("name = “reader”", 8)
     'column 8: “ (left double quotation mark), toml expects "'
@@ -217,7 +219,7 @@ def key_lines(text: str) -> dict[KeyPath, int]:
 
 
 class _Scan:
-    """A scanner that passes over the text once; `_at` is its position."""
+    """A single-pass scanner that finds the line number of each key in valid TOML text."""
 
     def __init__(self, text: str) -> None:
         self._text = text

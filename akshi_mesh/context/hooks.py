@@ -47,7 +47,7 @@ SpentToday = tuple[bool, Sequence[tuple[str, "Money"]]]
 
 
 class KeepSecret(Protocol):
-    """Stores a secret in the vault, as `secrets set` does. Raises AkshiError."""
+    """A callback that saves a secret in the node's secret store. Raises AkshiError on failure."""
 
     async def __call__(
         self,
@@ -134,18 +134,21 @@ class MemberFinder(Protocol):
         """Look up a member by name or DID, and cache its addresses."""
 
     def member_named(self, who: str, /) -> bytes | None:
-        """Return the public key of a fleet member that `find_member` already looked up by name."""
+        """Return the public key of the node named `who`, or None, without any network request.
+
+        This searches the fleet members that `find_member` has cached, and then the trusted nodes.
+        """
 
     def require_registrar(self, who: str, /) -> None:
-        """Raise ControlError if the last lookup of the member `who` was unanswered or denied.
+        """Raise ControlError if the fleet's registrar denied or did not answer the lookup of `who`.
 
-        Lookups go to the registrar, the node that keeps the fleet's member list.
+        The registrar is the node that keeps the fleet's member list.
         """
 
     def is_no_member(self, key: bytes, /) -> bool:
-        """Return whether the fleet's registrar (its membership server) said `key` is no member.
+        """Return whether the fleet's membership server has reported that `key` is not a member.
 
-        True also implies that the key cannot be trusted through another fleet.
+        The result is False if the key could still be trusted through another fleet.
         """
 
     def broker_login(self, url: BrokerUrl, /) -> str:
@@ -153,7 +156,7 @@ class MemberFinder(Protocol):
 
 
 class _NoFleet:
-    """The `MemberFinder` of a node without fleets."""
+    """A `MemberFinder` that never finds a member, for a node that is not in a fleet."""
 
     async def members_with(self, _tag: str) -> Sequence[Member]:
         return ()

@@ -48,7 +48,11 @@ UseConfig = Callable[[Config], None]
 
 
 class NodeContext(ABC):
-    """The running node as features see it, with lists in which they register their callbacks."""
+    """The interface between a running node and its features.
+
+    It exposes shared services, such as the database, and the lists to which features add their
+    callbacks and background tasks.
+    """
 
     # `node_services.py` sets these in this order, before any optional feature is constructed.
     cleaned: Callable[[str], str]  # redacts secrets
@@ -118,7 +122,10 @@ class NodeContext(ABC):
         (self.late_followers if after_agents else self.followers).append(use)
 
     def use_config(self, config: Config) -> None:
-        """Activate `config`, and call the reload callbacks that run before its agents start."""
+        """Make `config` the active configuration, and pass it to the callbacks from `follow`.
+
+        Callbacks registered with `after_agents` are not called here.
+        """
         self.config = config
         for use in self.followers:
             use(config)

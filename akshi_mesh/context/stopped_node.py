@@ -56,7 +56,10 @@ class StoppedNode:
     async def call(
         self, operation: Operation[P, ResultT], /, *args: P.args, **kwargs: P.kwargs
     ) -> ResultT:
-        """Call an operation of any feature that works on a stopped node, as the owner."""
+        """Run `operation` with the owner's permissions.
+
+        It must be one that supports a stopped node.
+        """
         assert operation.offline, f"{operation.name} needs a running node"
         service = self.service(operation.feature)
         result: ResultT = await operation.run(service, OWNER, operation.bind(*args, **kwargs))

@@ -74,7 +74,7 @@ class Members(Protocol):
 
 
 class TrustedNodes(Protocol):
-    """The currently trusted nodes, and the clock against which trust expires."""
+    """Looks up and changes which nodes this node trusts, and the permissions that they have."""
 
     # The names of the full devices in the owner's group that are no longer trusted, by key.
     former_devices: Hook[[], Mapping[bytes, str]]
@@ -102,7 +102,7 @@ class TrustedNodes(Protocol):
         """Return a node's display name: its local name, else `NAME@FLEET`, else its DID."""
 
     def tags_of(self, public_key: bytes) -> frozenset[str]:
-        """Return the tags of a node's valid membership, and the labels that the owner gave it."""
+        """Return a node's fleet tags, plus any tags that this node's owner assigned to it."""
 
     def own_tags(self) -> frozenset[str]: ...
 
@@ -158,14 +158,18 @@ class TrustedNodes(Protocol):
     def precede(
         self, listener: Callable[[TrustStore, TrustStore], None], *, is_check: bool = False
     ) -> None:
-        """Call `listener` before each change, which it can abort by raising. Checks run first."""
+        """Register `listener` to be called with the old and new trust store before each change.
+
+        The listener can abort the change by raising. Listeners registered with `is_check` run
+        first.
+        """
 
     def take_tag(self, who: str, tag: str, right: str | None = None) -> str: ...
 
     def take_right(self, who: str, right: str) -> None: ...
 
     def listen(self, listener: Callable[[TrustStore, TrustStore], None]) -> None:
-        """Call `listener` after each change, with the trusted nodes before and after it."""
+        """Register `listener` to be called with the old and new trust store after each change."""
 
 
 def own_membership(trust: TrustedNodes) -> Membership | None:
@@ -191,18 +195,19 @@ def hint_for_tag(trust: TrustedNodes, tag: str) -> str:
 
 
 def as_grantee(trust: TrustedNodes, me: Did) -> str:
-    """Return the `trust add` arguments with which another node grants this node a permission.
+    """Return the arguments that identify this node in a `trust add` command on another node.
 
-    A fleet tag is preferred, because that permission ends with the membership. Trusting the DID
-    would make this node an independent peer.
+    This is `FLEET --tag TAG` for a fleet member, so that the permission ends with the membership.
+    Otherwise it is this node's DID, `me`.
     """
     return next(iter(own_grantees(trust)), str(me))
 
 
 def own_grantees(trust: TrustedNodes) -> list[str]:
-    """Return each `FLEET --tag TAG` with which `trust add` on another node can select this one.
+    """Return a `FLEET --tag TAG` string for each of this node's fleet tags, and finally for `*`.
 
-    The wildcard tag `*` comes last.
+    Another node can pass any of them to `trust add` to trust this node. The list is empty if this
+    node is not in a fleet.
     """
     if (own := own_membership(trust)) is None:
         return []

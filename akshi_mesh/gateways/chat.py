@@ -43,7 +43,7 @@ ANSWER_BYTES_MAX: Final = 1 << 20  # total size of the text blobs inlined into o
 
 
 class AgentChat:
-    """One chat turn between the client `caller` and the agent `target`."""
+    """Runs one turn of a chat between the API client `caller` and the agent `target`, as a task."""
 
     def __init__(self, api: Api, caller: Caller, target: str, transcript: Transcript) -> None:
         self._api = api
@@ -146,7 +146,10 @@ class AgentChat:
         return parts + [await self._file(file, INLINE_BYTES_MAX // len(files)) for file in files]
 
     async def _with_earlier_documents(self, parts: list[Json]) -> list[Json]:
-        """Return `parts` plus earlier attachments, which a follow-up question may refer to."""
+        """Return the message `parts` plus the documents attached earlier in the chat.
+
+        They are sent again because a follow-up question may refer to them.
+        """
         earlier = []
         for file in self._transcript.earlier_documents[: max(0, NAMED_MAX - len(parts))]:
             with suppress(MalformedInput):  # an old invalid file must not fail every later turn

@@ -78,7 +78,7 @@ async def serve_clients(
 
     Args:
         config: The listen address and TLS certificate.
-        api: Performs operations.
+        api: The node's API, to which client requests are forwarded.
         clients: Authenticates tokens.
         find: Resolves ``bob/reader`` to ``did:key:…/reader``, or to None.
         key_id: The public identifier of the key that signs agent cards.
@@ -141,7 +141,7 @@ def _origins(url: str, port: int) -> set[str]:
 
 
 def _exposed(clients: Clients, find: Callable[[str], str | None], name: str) -> str | None:
-    """Return the agent `name` as ``did:key:…/reader``, or None if no client may use it."""
+    """Resolve an agent's `name` to ``did:key:…/AGENT``. Return None if no API client may use it."""
     target = find(name)
     return target if target and clients.is_exposed(target) else None
 
@@ -150,7 +150,7 @@ class ClientProtocol(Protocol):
     """A protocol handler, selected by the first segment of the request path."""
 
     def public(self, path: str, request: Request) -> Response | None:
-        """Answer a request that needs no token, or return None."""
+        """Return the response if `path` needs no authentication, otherwise None."""
         ...
 
     async def answer(self, caller: Caller, path: str, request: Request) -> Response:
@@ -263,13 +263,16 @@ class ClientsApp:
     def _public(
         self, caller: Caller | None, protocol: ClientProtocol | None, path: str, request: Request
     ) -> Response | None:
-        """Return the answer to a request that needs no token, or None."""
+        """Return the response if `path` needs no authentication, otherwise None."""
         if protocol is None or request.method != "GET":
             return None
         return protocol.public(path, request) if caller or self._is_for_us(request) else None
 
     def _is_for_us(self, request: Request) -> bool:
-        """Return whether the Host header is ours or an IP address, to prevent DNS rebinding."""
+        """Return whether the Host header is one of this server's names, or an IP address.
+
+        Rejecting other names prevents DNS rebinding.
+        """
         try:
             host = urlsplit(f"//{request.headers.get('host', '')}").hostname
             return host in self._hosts or bool(ip_address(host or ""))

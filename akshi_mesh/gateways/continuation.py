@@ -82,9 +82,10 @@ async def _repeated(
 async def _replied_to(
     api: Api, caller: Caller, target: str, earlier: Sequence[ChatMessage]
 ) -> tuple[str, Turn] | None:
-    """Find the conversation whose open question is the last message of the history `earlier`.
+    """Find the stored conversation in which the agent is waiting for this chat request's reply.
 
-    Return its context ID and that question, or None. The best match wins, and the newest on a tie.
+    The agent's question must be the last message in the client's history, `earlier`. Return the
+    context ID and that question, or None. The closest match wins, and the newest breaks a tie.
     """
     before = earlier[:-1]
     digest = digest_of(before)

@@ -35,7 +35,7 @@ def listening(
         ports: How many consecutive ports to try.
 
     Raises:
-        Unavailable: No port is free, or the address is missing and the node may not wait for it.
+        Unavailable: No port is free, or the configured address could not be bound.
     """
     hosts = [config.bind]
     if config.is_local:

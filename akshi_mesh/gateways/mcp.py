@@ -112,9 +112,10 @@ Report = Callable[[str], Awaitable[None]]  # sends a progress message
 
 
 class McpServer:
-    """Handle MCP requests. `cleaned` redacts secrets from a string.
+    """Exposes the node's agents, journals and approvals to API clients as MCP tools.
 
-    A call that requests progress gets its own instance, which passes task updates to `report`.
+    `cleaned` redacts secrets from a string. `report` sends a progress notification, and is set only
+    on the temporary instance that serves a request with a progress token.
     """
 
     def __init__(

@@ -71,10 +71,10 @@ _REFUSING: Final = (_Refused, MalformedInput, ControlError)
 
 
 class ModelServer:
-    """Handle model API requests.
+    """Serves the node's models and agents through OpenAI- and Anthropic-compatible endpoints.
 
     Args:
-        api: Performs operations.
+        api: The node's own API, through which models and agents are called.
         encoded: Encodes a value as JSON, with secrets redacted.
         find: Resolves ``bob/reader`` to ``did:key:…/reader``, or to None.
     """
@@ -136,17 +136,17 @@ class ModelServer:
     async def _routes(self, caller: Caller) -> list[str]:
         """Return the names of the configured models that `caller` may use.
 
-        Raises Denied if it may use neither models nor agents.
+        Raises Denied if the caller has no access to any model or agent.
         """
         if caller.agents and not caller.models:
             return []
         return await self._api.call(caller, operations.models)
 
     async def _agent(self, caller: Caller, model: str) -> str | None:
-        """Return the agent address that a request's `model` names, if the client may use that
-        agent.
+        """Resolve a request's `model` field to the address of an agent.
 
-        Otherwise return None. A configured model with the same name takes precedence.
+        Return None if there is no such agent, if the client may not use it, or if a configured
+        model has the same name.
         """
         target = self._find(model) if caller.agents and "/" in model else None
         if target is None or not caller.may_send_to(target) or model in await self._routes(caller):
@@ -251,8 +251,9 @@ class ModelServer:
     async def _vectors(
         self, caller: Caller, request: Request, asked: openai.EmbeddingsRequest
     ) -> AsyncGenerator[bytes]:
-        """Yield an empty chunk once all embeddings are ready, then the response, one vector per
-        chunk.
+        """Compute the requested embeddings, and yield the JSON response body one vector at a time.
+
+        The first chunk is empty, and signals that all embeddings were computed without error.
 
         A small request can produce 40 MB of embeddings, which take seconds to encode. So each
         client may have only one large response in memory at a time.
@@ -314,9 +315,9 @@ class ModelServer:
 def _read_unless_for_agent(
     read: Callable[[object], ProgramRequest], body: object
 ) -> ProgramRequest | Json:
-    """Parse the JSON `body` with `read`, unless its `model` could name an agent.
+    """Parse a model API request's JSON `body` with the function `read`.
 
-    A `model` that contains a slash could, and `body` is then returned unparsed.
+    If its `model` field contains a slash, it may name an agent, and `body` is returned unparsed.
     """
     if isinstance(body, dict) and isinstance(body.get("model"), str) and "/" in body["model"]:
         return body
@@ -324,7 +325,7 @@ def _read_unless_for_agent(
 
 
 def _refusal_for(error: Exception) -> ModelRefusal:
-    """Convert one of the `_REFUSING` exceptions to a model API error."""
+    """Convert an exception from a request handler into the error to send to a model API client."""
     match error:
         case _Refused():
             return error.refusal

@@ -35,7 +35,11 @@ _OWN_PROMPTS: Final = (
 
 @dataclass(frozen=True, slots=True)
 class ChatMessage:
-    """A chat message. `files` are A2A parts, and `unread` explains any part that was skipped."""
+    """One message in a chat request.
+
+    `files` holds its attachments as A2A parts. If an attachment could not be parsed, `unread` holds
+    the error message.
+    """
 
     role: object
     text: str

@@ -109,7 +109,7 @@ class PaymentsPort(Protocol):
         """Return name and value of the header that proves `payment`.
 
         Raises:
-            PortRefused: not a payment of this agent to this origin, or one without a proof.
+            PortRefused: The payment has no proof, or was not made by `agent` to `origin`.
         """
 
 
@@ -121,8 +121,8 @@ def read(status: int, headers: Iterable[tuple[str, str]], body: bytes) -> Challe
 def read_all(status: int, headers: Iterable[tuple[str, str]], body: bytes) -> list[Challenge]:
     """Return the supported payment options in an HTTP 402 response. Never raises.
 
-    Only the first payment challenge that has any is used. The server's order is preserved, except
-    that test blockchains come last.
+    If the response has several payment challenges, the options come from the first usable one. They
+    keep the server's order, except that test blockchains come last.
     """
     if status != PAYMENT_REQUIRED:
         return []

@@ -80,7 +80,10 @@ class _NoTunnel(RequestFailed):
 
 @dataclass(frozen=True, slots=True)
 class StreamedBody:
-    """A request body that is sent chunk by chunk. Each call of `chunks` starts at the beginning."""
+    """A request body that is sent in chunks.
+
+    Calling `chunks` returns a fresh iterator over them.
+    """
 
     size_bytes: int
     chunks: Callable[[], Iterable[bytes]]
@@ -236,7 +239,7 @@ class HttpClient:
                 del self._idle[place]
 
     def close(self) -> None:
-        """Close all idle connections; the others close after their requests."""
+        """Close all idle connections. Connections that are in use are not affected."""
         self.close_idle(0)
 
 
@@ -267,7 +270,7 @@ class HttpConnection:
         return HttpConnection(encrypted, self._socket)
 
     async def tunnel(self, end: Url, credentials: str | None) -> int:
-        """Ask a proxy to connect to `end`, and return its status. RFC 9110 §9.3.6."""
+        """Ask the proxy to CONNECT to `end`, and return the HTTP status (RFC 9110 §9.3.6)."""
         target = f"{end.netloc_host}:{end.port}"
         headers = [("Host", target), ("User-Agent", USER_AGENT)]
         if credentials is not None:
@@ -429,7 +432,10 @@ class HttpConnection:
         return True
 
     def is_fresh(self, after_s: float) -> bool:
-        """Return whether the connection was idle for less than `after_s`, and got no data."""
+        """Return whether this pooled connection is still safe to reuse.
+
+        It must have been idle for less than `after_s` seconds, with no data or EOF from the server.
+        """
         is_young = trio.current_time() - self._idle_since_s < after_s
         return is_young and not self._socket.is_readable()
 
@@ -546,7 +552,10 @@ class Inflate:
         return plain
 
     def _next_member(self, first_byte: int) -> "zlib._Decompress":
-        """Return a decompressor. A gzip body is a series of members: RFC 1952 §2.2."""
+        """Return a decompressor for the next compressed stream, which starts with `first_byte`.
+
+        A gzip body can consist of several concatenated streams, or "members" (RFC 1952 §2.2).
+        """
         is_deflate = self._encoding == "deflate"
         if self._members and (is_deflate or first_byte != 0x1F):
             raise unusable("longer than its compressed body: extra data follows it")

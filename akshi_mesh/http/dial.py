@@ -25,7 +25,7 @@ class NameUnresolved(RequestFailed):
 
 
 class Resolver:
-    """The system's resolver, in its own threads. A cancelled lookup does not block the caller."""
+    """Resolves hostnames with `getaddrinfo` in worker threads, abandoning cancelled lookups."""
 
     def __init__(self, threads_max: int = THREADS_MAX) -> None:
         self._limiter = trio.CapacityLimiter(threads_max)
@@ -44,11 +44,10 @@ def _getaddrinfo(host: str) -> Sequence[str]:
 
 
 async def addresses_of(host: str, *, lookup: Lookup, is_private: bool) -> Sequence[Address]:
-    """Resolve `host`, and check that connecting to its addresses is allowed.
+    """Resolve `host` to IP addresses, which must all be public unless `is_private` is true.
 
     Raises:
-        RequestFailed: there is no address; or one is not public, and `is_private` does not
-            allow that.
+        RequestFailed: The name did not resolve, or one of its addresses is not allowed.
     """
     try:
         texts: Sequence[str] = [str(ip_address(host))]

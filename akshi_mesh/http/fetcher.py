@@ -145,15 +145,16 @@ class Fetcher:
             self.close()
 
     def close(self) -> None:
-        """Close all idle connections; the others close after their requests."""
+        """Close all idle connections. Connections that are in use are not affected."""
         for client in self._clients.values():
             client.close()
 
     async def fetch(self, request: OutboundRequest) -> str:
-        """Send `request`, and return the response as JSON for the guest.
+        """Send an agent's HTTP request, and return the response as JSON with secrets redacted.
 
         Raises:
-            PortRefused: The request may have been sent only if the code is `unknown`.
+            PortRefused: The request failed. If the error code is `unknown`, the server may have
+                received it. With any other code, nothing was sent.
         """
         client = self._clients.get(request.agent)
         if client is None:
@@ -209,7 +210,7 @@ class Fetcher:
             raise ActFailed(FaultCode.NOT_ALLOWED, f"the request contains the secret {found}")
 
     async def _refuse_streamed_leaks(self, request: OutboundRequest, body: StreamedBody) -> None:
-        """Scan all of `body` before any of it is sent."""
+        """Raise ActFailed if `body` contains a secret. Call this before sending any of the body."""
         overlap = b""
         for chunk in body.chunks():
             # As in a small body, guessable passwords are only looked for at the start.
@@ -291,7 +292,10 @@ class Fetcher:
         response: HttpResponse,
         limit: _Timeout,
     ) -> StoredBody:
-        """Store `start` and the rest of `response` with secrets redacted. This empties `start`."""
+        """Save a large response body to the task's body store, with secrets redacted.
+
+        `start` holds the bytes already read from `response`, and is cleared to free its memory.
+        """
         assert request.bodies is not None
         self._require_searchable(request, url, response.status, response.headers)
         redactor = self._secrets.redactor(request.agent, request.url, url)
@@ -415,7 +419,7 @@ def _upload(request: OutboundRequest, body: StoredBody, limit: _Timeout) -> Stre
 
 
 def _may_compress(request: OutboundRequest, sending: _Sending) -> bool:
-    """Return whether asking for gzip cannot change what the agent's requests do."""
+    """Return whether it is safe to request a gzip-compressed response on the agent's behalf."""
     names = {name.lower() for name, _ in sending.headers}
     # A range would apply to the compressed bytes. Some servers label an archive as gzip-encoded,
     # and decompressing it would break its checksum.

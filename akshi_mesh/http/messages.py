@@ -33,9 +33,10 @@ class MalformedHttp(Exception):
 
 
 class Head(NamedTuple):
-    """The start of a message. A request has a method and a target, a response has a status.
+    """The start line and headers of an HTTP request or response.
 
-    The names of `headers` are in lower case. If `keeps_alive`, another message may follow.
+    `method` and `target` are set for requests, and `status` for responses. Header names are in
+    lower case. `keeps_alive` is true if the connection can be reused after this message.
     """
 
     method: bytes
@@ -93,10 +94,12 @@ class MessageReader:
         self._unparsed += data
 
     def next(self) -> Head | bytes | End | None:
-        """Return the next event, or None if more bytes are needed. No part of a body is empty.
+        """Return the next parser event (headers, a non-empty body chunk or END), if there is one.
+
+        None means that more input is needed.
 
         Raises:
-            MalformedHttp: after all events that came before the fault.
+            MalformedHttp: The input is invalid. All events before the error are returned first.
         """
         while not self._events:
             if self._failure is not None:
@@ -215,13 +218,13 @@ def _too_large(why: str) -> MalformedHttp:
 
 
 def write_head(first_line: bytes, headers: Headers) -> bytes:
-    r"""Return the head of a message.
+    r"""Serialize the start line and headers of an HTTP request or response.
 
     >>> write_head(b"HTTP/1.1 200 OK", [(b"content-length", b"0")])
     b'HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n'
 
     Raises:
-        ValueError: a part has a line break, with which it could add headers of its own.
+        ValueError: The input contains a line break or NUL, which could inject headers.
     """
     head = b"\r\n".join([first_line, *map(b": ".join, headers), b"\r\n"])
     if not head.count(b"\r") == head.count(b"\n") == len(headers) + 2 or b"\0" in head:

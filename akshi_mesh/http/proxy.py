@@ -26,7 +26,7 @@ class DirectHosts:
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Read `NAME`, `*.NAME`, `.NAME` as in NO_PROXY, an address, or `ADDRESS/BITS`.
+        """Parse a NO_PROXY-style entry: `NAME`, `*.NAME`, `.NAME`, an IP address or a CIDR range.
 
         Raises:
             MalformedInput: `text` is none of these.

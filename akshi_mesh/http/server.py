@@ -142,7 +142,7 @@ class _ConnectionSlots:
     def _make_room(self) -> None:
         """Free a connection slot by closing the connection that has been idle the longest.
 
-        If none is idle, leave a request that a busy connection picks up through `take_eviction`.
+        If all are busy, the next connection to go idle or finish a response is closed instead.
         """
         if self._silent:
             next(iter(self._silent)).cancel()
@@ -277,7 +277,7 @@ def _scope(request: Head, body: bytes | None) -> Scope:
 
 
 class _ResponseWriter:
-    """Frames the response to one request; `request` is None if that could not be read."""
+    """Serializes one HTTP response. `request` is None if the request could not be parsed."""
 
     def __init__(self, request: Head | None) -> None:
         self.has_begun = False
@@ -545,9 +545,9 @@ class LateStream(Response):
     """A streaming response that delays its HTTP status until the first chunk or keepalive.
 
     Args:
-        work: Writes the chunks. It is cancelled if the client disconnects.
+        work: A coroutine function that writes the body. It is cancelled if the client disconnects.
         media_type: The Content-Type of the body.
-        quiet: Keepalive bytes that readers ignore, or empty if the format has none.
+        quiet: The bytes to send as a keepalive. Empty bytes disable keepalives.
 
     Attributes:
         late_headers: Returns extra headers when the stream starts.

@@ -34,7 +34,10 @@ class DiffLine(NamedTuple):
 
 @dataclass(slots=True)
 class DiffFile:
-    """The changes to one file. If `name` is empty, text between files, such as a commit message."""
+    """The lines of a patch that belong to one file.
+
+    An entry with an empty `name` holds other text from the patch, such as a commit message.
+    """
 
     name: str
     lines: list[DiffLine] = field(default_factory=list)
@@ -92,7 +95,7 @@ def is_patch(part: Mapping[str, Any]) -> bool:
 
 
 def read_diff(data: bytes, *, lines_max: int) -> Diff:
-    r"""Return the first lines of a patch, which may be any bytes.
+    r"""Parse up to `lines_max` lines of a patch for display. Malformed input never raises.
 
     >>> diff = read_diff(b"--- a/x\n+++ b/x\n@@ -1 +1 @@\n--- old\n+new\n", lines_max=9)
     >>> [line.kind for line in diff.lines]

@@ -60,7 +60,7 @@ def _harmless(character: str) -> str:
 
 
 def escaped(character: str) -> str:
-    """Return `character` as Python escapes it."""
+    """Return the Python backslash escape sequence for `character`."""
     return character.encode("unicode_escape").decode("ascii")
 
 
@@ -76,10 +76,10 @@ def unhidden(text: str) -> str:
 
 
 def columns(stream: TextIO | None = None) -> int:
-    """Return the width of the terminal that shows `stream`, or `COLUMNS_DEFAULT`.
+    """Return the width of the terminal attached to `stream`, in columns.
 
-    If `stream` is a pipe to a pager, the terminal of another standard stream counts. The variable
-    COLUMNS is ignored, because it may be out of date.
+    If `stream` is not a terminal, try the standard streams, then return `COLUMNS_DEFAULT`. The
+    COLUMNS environment variable is ignored, because it may be out of date.
     """
     for candidate in (stream, sys.__stdout__, sys.__stderr__, sys.__stdin__):
         try:
@@ -93,9 +93,10 @@ def columns(stream: TextIO | None = None) -> int:
 
 
 def lines_for(stream: TextIO, line: str) -> Iterator[str]:
-    """Yield `line`, which may contain untrusted text, as the lines to print on `stream`.
+    """Escape the untrusted text `line`, and yield the lines to print for it on `stream`.
 
-    On a terminal, every line after the first begins with a mark. A file or pipe gets one line.
+    On a terminal, it is wrapped and each continuation line starts with `MARK`. For a file or pipe,
+    it stays one line.
     """
     if stream.isatty():
         yield from wrapped(line, columns(stream))
@@ -116,7 +117,7 @@ def readable(text: str) -> str:
 
 
 def cut(text: str, width: int) -> Iterator[str]:
-    """Yield the single line `text` in pieces that no terminal wraps at `width` columns."""
+    """Split a line of text into pieces that each fit on a terminal that is `width` columns wide."""
     # Leave the last column free: some terminals begin a new line as soon as it is written.
     room = max(COLUMNS_MIN, width - 1)
     start = used = 0
@@ -131,10 +132,10 @@ def cut(text: str, width: int) -> Iterator[str]:
 
 
 def wrapped(line: str, width: int) -> Iterator[str]:
-    """Yield `line` broken between words, with a mark before each line after the first.
+    """Escape `line` and word-wrap it to `width` columns, starting continuation lines with `MARK`.
 
-    So untrusted text never begins a line of the screen. A command that fits into one line is not
-    broken, so that people can copy it. A word that is longer than a line is cut.
+    The marker stops untrusted text from passing as a line that the node wrote. A CLI command that
+    fits on one line is kept together, so that it can be copied. Overlong words are split.
     """
     text = readable(line)
     if text.isascii() and len(text) < width:
@@ -165,7 +166,7 @@ def wrapped(line: str, width: int) -> Iterator[str]:
 
 
 def _words(text: str, room: int) -> Iterator[str]:
-    """Yield the words of `text`; a command that fits into `room` counts as one word."""
+    """Split `text` at spaces, keeping each CLI command of up to `room` columns in one piece."""
 
     def joined(command: re.Match[str]) -> str:
         is_short = _width_of(command[0]) <= room

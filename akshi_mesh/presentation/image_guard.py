@@ -59,7 +59,7 @@ class ImageGuard:
         self._cost = 0
 
     def write(self, text: str) -> str:
-        """Add `text`, and return what may be shown."""
+        """Feed in the next chunk of Markdown, and return the text that is now safe to display."""
         if text and self._must_end:
             text = f"\n\n{text}"
             self._must_end = False

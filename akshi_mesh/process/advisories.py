@@ -62,8 +62,8 @@ def advisory_findings(
 ) -> Iterator[Finding]:
     """Check the WebAssembly engine against known security advisories, and yield the findings.
 
-    A summary comes first, then a failure for each advisory that affects this node. The summary
-    fails if there is one, or if the advisory list is older than `age_days_max`.
+    The first finding is a summary, followed by one for each advisory that affects this node. The
+    summary fails if the node is affected, or if the advisory list is older than `age_days_max`.
     """
     try:
         status = compare(read_catalog(own), installed_engine(), users)

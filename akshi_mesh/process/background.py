@@ -14,11 +14,13 @@ _MOVED = b"."  # sent once each when stdout and stderr have been redirected
 
 
 def fork_until_ready(log: Path, then: Callable[[], None]) -> Callable[[], None]:
-    """Fork, and return a function in the child that detaches it and lets the parent exit.
+    """Fork into the background, keeping the parent waiting until the child is ready.
 
-    Until it detaches, the child prints to the terminal, and if it exits, the parent exits with the
-    same code. After that, its output goes to `log`, and the parent calls `then` and exits. Call
-    this before creating any thread or lock.
+    This returns only in the child, which calls the returned function once it is ready. The child's
+    output then moves from the terminal to `log`, and the parent calls `then` and exits. If the
+    child exits earlier, the parent exits with the same code.
+
+    Call this before creating any thread or lock.
 
     Raises:
         OSError: `log` is not writable.

@@ -90,7 +90,7 @@ class ServerCertificate:
 
 
 def certificate_finding(config: ListenerConfig, section: str) -> Finding:
-    """Check a listener's certificate for `doctor`. Only an unusable or expired one fails."""
+    """Check a listener's TLS certificate. The check fails if it has expired or cannot be loaded."""
     what = f"certificate of [{section}]"
     try:
         expires_at = ServerCertificate(config, section).expires_at()

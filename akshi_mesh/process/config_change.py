@@ -72,7 +72,7 @@ def undo(edit: "ConfigEdit") -> None:
 
 @contextmanager
 def undone_on_failure(edit: "ConfigEdit") -> Iterator[None]:
-    """Call `undo` if the block raises."""
+    """Revert the saved configuration `edit` if the `with` block raises."""
     try:
         yield
     except BaseException:

@@ -29,9 +29,9 @@ def run_below_init(program: Callable[[], int]) -> int:
 
 
 def fork_below_init(program: Callable[[], int]) -> int:
-    """Run `program` in a child, and act as its init until it ends. No other thread may exist.
+    """Fork and run `program` in the child, while the parent forwards signals and reaps orphans.
 
-    This function returns twice, as `fork` does: in the child after `program`, and in the parent.
+    Both processes return the program's exit code. Call this before starting any thread.
     """
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # if SIGCHLD is ignored, exit codes are lost
     handled = set(signal.valid_signals()) - _NOT_FORWARDED

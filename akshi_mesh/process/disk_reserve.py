@@ -77,9 +77,10 @@ class DiskReserve:
         return urgent_writes.urgent(self.lent_if_full)
 
     def _has_room(self) -> bool:
-        """Return whether the disk has enough free space, or True if the reserve cannot be opened.
+        """Return whether an urgent write would fit on the disk without using the reserved space.
 
-        This tries a real allocation, because `statvfs` ignores disk quotas.
+        This tries to grow the reserve file, because `statvfs` ignores disk quotas. If that file
+        cannot be opened, there is no space to release anyway, and the result is True.
         """
         with _LENDING:
             try:

@@ -224,15 +224,20 @@ class HomeBusy(Unreachable):
 
 @dataclass(frozen=True, slots=True)
 class Home:
-    """The paths in one home directory. Constructing a `Home` performs no I/O."""
+    """A node's home directory, which holds its keys, configuration and data.
+
+    This class provides its paths and its lock. Constructing an instance performs no I/O.
+    """
 
     path: Path
     runtime_dir: Path | None = None  # $XDG_RUNTIME_DIR
 
     @classmethod
     def find(cls, typed: Path | None, environ: Mapping[str, str]) -> Self:
-        """Locate the home: `typed` (from --home) if given, then the environment, then the
-        default.
+        """Locate the node's home directory.
+
+        The first of these is used: `typed` (the `--home` option), $AKSHI_HOME_DIR,
+        $XDG_DATA_HOME/akshi, or ~/.local/share/akshi.
         """
         named = environ.get("AKSHI_HOME_DIR", "")
         data = environ.get("XDG_DATA_HOME", "")
@@ -321,15 +326,16 @@ class Home:
         return self.packages_path / ".sent"
 
     def package_path(self, source: str) -> str:
-        """Make a path inside the packages directory relative, so that it survives moving the
-        home.
+        """Return `source` relative to the packages directory, or unchanged if it is outside of it.
+
+        A relative path stays valid if the node's home is moved.
         """
         path = Path(source)
         packages = self.packages_path.resolve()
         return str(path.relative_to(packages)) if path.is_relative_to(packages) else source
 
     def package_source(self, path: str) -> str:
-        """Convert a result of `package_path` back to an absolute path."""
+        """Resolve a path relative to the packages directory. An empty string stays empty."""
         return path and str(self.packages_path.resolve() / path)
 
     @property
@@ -371,7 +377,11 @@ class Home:
 
     @property
     def socket_path(self) -> Path:
-        """Return the path of the API socket: in the home, or in `runtime_dir` if it is too long."""
+        """The path of the API's Unix socket.
+
+        It is inside the home, unless that would exceed the length limit for socket paths. In that
+        case it is in `runtime_dir`.
+        """
         path = self.run_path / "api.sock"
         if len(os.fsencode(path)) <= SOCKET_PATH_BYTES_MAX:
             return path
@@ -500,9 +510,9 @@ class Home:
 
     @property
     def has_lost_database(self) -> bool:
-        """Whether this home once had a database, but node.db is now missing or empty.
+        """Whether the node's database was lost, and the owner has not acknowledged that yet.
 
-        A recorded loss also counts, until it is acknowledged.
+        The database counts as lost if node.db once existed and was later found missing or empty.
         """
         # Older releases wrote no marker, but the reserve file shows that their node has run.
         had_one = self.kept_path.exists() or self.reserve_path.exists()

@@ -65,7 +65,7 @@ class Indexes:
         rules: Entries for `[agents.endpoints] allowed`.
         environment: Environment variables that point the jail's installers at the indexes.
         notes: Messages for the owner about indexes that were skipped or could not be probed.
-        toolchains: The toolchains that the jail lacks by default.
+        toolchains: Installed toolchains that need extra settings to work in the agent's sandbox.
         toolchain_notes: Messages about toolchains that an agent cannot use.
     """
 
@@ -85,7 +85,10 @@ class Indexes:
 
 
 def find_indexes() -> Indexes:
-    """Detect and probe the owner's package indexes. Blocks for seconds; failures become notes."""
+    """Detect and probe the package indexes that this user's pip, npm, Cargo, Go and Maven use.
+
+    This can block for several seconds. Failures are reported in the result's `notes`.
+    """
     found = Indexes()
     with tempfile.TemporaryDirectory() as name:
         empty = Path(name)

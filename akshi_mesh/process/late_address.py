@@ -26,10 +26,12 @@ def is_missing(host: str) -> bool:
 
 
 def bind_or_await(listener: socket.socket, host: str, port: int) -> bool:
-    """Bind `listener` to an IP address. Return False if the address is not assigned yet.
+    """Bind `listener` to an IP address, and return whether this machine has that address yet.
+
+    On Linux, if `MAY_COME_LATE` is set, an unassigned address is bound in advance.
 
     Raises:
-        OSError: The bind failed, or the address is missing and the node may not wait for it.
+        OSError: The address could not be bound.
     """
     try:
         listener.bind((host, port))

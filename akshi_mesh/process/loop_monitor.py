@@ -212,7 +212,7 @@ class _Alarm:
 
 
 class _PortableAlarm:
-    """A portable fallback for `_Alarm`.
+    """A timer that wakes the thread blocked in `wait`, for systems without timerfd.
 
     It cannot be cancelled, so every `start` wakes the thread.
     """

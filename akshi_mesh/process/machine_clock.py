@@ -19,7 +19,7 @@ class MachineClock:
         self._known = Moment(time.monotonic(), EARLIEST_MS)
 
     def go_on_from(self, stored_ms: int) -> None:
-        """Set the time to count on from if the system clock is implausibly far in the past.
+        """Set the starting point of the fallback clock, used while the system time is implausible.
 
         `stored_ms` is the latest time that an earlier run of the node recorded.
         """

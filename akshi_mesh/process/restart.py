@@ -73,14 +73,18 @@ def restart_by_hand(home: Home, pid: int) -> str:
 
 
 def was_restarted() -> bool:
-    """Return whether `Restart.perform` started this process. Only the first call can be true."""
+    """Return whether this process was started by the node restarting itself.
+
+    This clears the environment variable that says so, so later calls return False.
+    """
     return os.environ.pop(_VARIABLE, None) is not None
 
 
 def wait_after_crash() -> int:
-    """Sleep for the backoff delay if a crash caused this start; return the consecutive crashes.
+    """If this start follows a crash, sleep for the backoff delay.
 
-    Call this once, holding the home's lock, so that `stop` can find and signal the process.
+    Return the number of consecutive crashes. Call this once, while holding the home's lock, so that
+    the `stop` command can find and signal the process.
     """
     from sandbox.pacing.backoff import Backoff
 

@@ -38,12 +38,18 @@ class HostToolchain:
 
     @property
     def read(self) -> list[str]:
-        """The entries for the agent's `read` setting: existing parts that the jail lacks."""
+        """The toolchain's paths that the agent must be granted read access to.
+
+        This omits missing paths, and system directories that the sandbox already exposes.
+        """
         return [str(part) for part in self.parts if os.path.exists(part) and not _is_system(part)]  # noqa: PTH110 - never raises
 
 
 def find_toolchains(empty_directory: Path) -> tuple[list[HostToolchain], list[str]]:
-    """Return the toolchains that need settings, and notes about any that an agent cannot use."""
+    """Find the Rust, Go and Java toolchains that need extra settings to work in an agent's sandbox.
+
+    Return them, and a message for each installed toolchain that an agent cannot use.
+    """
     toolchains = []
     notes = []
     for name, describe in (

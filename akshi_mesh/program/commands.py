@@ -87,7 +87,7 @@ TRIED = {
 
 
 class RootGroup(CommandGroup):
-    """The root command. It loads the commands of features and packages on demand."""
+    """The top-level CLI group, which imports built-in and plugin subcommands on demand."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         with _ending_at_closed_pipe():

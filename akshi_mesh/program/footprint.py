@@ -114,7 +114,7 @@ def _children(folder: Path) -> list[Path]:
 
 
 def _read_config(path: Path) -> tuple[str, list[str]]:
-    """Return a configuration's text and agent names. A broken one must not prevent uninstalling."""
+    """Return the text of a runtime.toml and its agent names, which are empty if it is invalid."""
     text = path.read_text("utf-8-sig", errors="replace") if path.is_file() else ""
     try:
         return text, [agent["name"] for agent in tomllib.loads(text)["agents"]]

@@ -77,7 +77,7 @@ HIGH = ("tier", "high")
 
 @contextlib.contextmanager
 def as_store_error() -> Iterator[None]:
-    """Raise `AuditUnavailable` from the block as the storage error that callers already handle."""
+    """If the block raises `AuditUnavailable` due to a `StoreError`, raise that cause instead."""
     try:
         yield
     except AuditUnavailable as unavailable:
@@ -88,11 +88,12 @@ def as_store_error() -> Iterator[None]:
 
 @contextlib.contextmanager
 def refuse_without_storage(code: FaultCode = FaultCode.UNAVAILABLE) -> Iterator[None]:
-    """Turn `StorageUnavailable` from the block into a refusal of the agent's call.
+    """Fail the agent's call with the error `code` if the block cannot access the node's storage.
+
+    The cause is logged. Database corruption is not caught, and stops the node.
 
     Raises:
-        PortRefused: with `code`; the node's log has the reason. The error of a damaged database
-            is not caught and ends the node.
+        PortRefused: The storage could not be read or written.
     """
     try:
         yield
@@ -105,7 +106,7 @@ def refuse_without_storage(code: FaultCode = FaultCode.UNAVAILABLE) -> Iterator[
 
 @dataclass(eq=False, repr=False)
 class AuditLog:
-    """The writing side of the node's audit log; `AuditReader` in `features/audit` reads it."""
+    """Appends records to the node's audit log, and maintains the Merkle tree over them."""
 
     database: Database
     _: KW_ONLY
@@ -213,7 +214,10 @@ class AuditLog:
 
 
 def stored_hashes(database: Database, level: int, start: int, count: int) -> list[bytes]:
-    """Return `count` stored hashes of one level of the tree; level 0 holds the leaf hashes."""
+    """Return `count` hashes from one level of the audit log's Merkle tree, from index `start`.
+
+    Level 0 holds the leaf hashes.
+    """
     if level == 0:
         sql = "SELECT leaf FROM audit WHERE seq > ? AND seq <= ? ORDER BY seq"
         rows = database.rows(sql, (start, start + count))

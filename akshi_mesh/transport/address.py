@@ -108,7 +108,7 @@ def parse_listening(text: str) -> Address:
 
 @dataclass(frozen=True, slots=True, order=True)
 class PeerAddress:
-    """A peer with an optional address, as `--peer` accepts it."""
+    """A peer's DID and optional network address, written as ``DID[@HOST:PORT]``."""
 
     peer: Did
     address: Address | None = None
@@ -182,9 +182,9 @@ class AddressBook:
         return tuple(dict.fromkeys(address for _, address in self._valid(peer, now)))
 
     def to_dial(self, peer: bytes, now: float) -> tuple[Address, ...]:
-        """Return the addresses of `peer` that may be dialed now.
+        """Return the addresses at which `peer` may be dialed now, and record the attempt.
 
-        Each counts as dialed, so a rate-limited address is left out until its pause has passed.
+        A rate-limited address is omitted if it was dialed too recently.
         """
         due = dict[Address, None]()
         for suggestion, address in self._valid(peer, now):

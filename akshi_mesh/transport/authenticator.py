@@ -165,7 +165,7 @@ class Authenticator:
     ) -> Connection:
         """Open a stream with `connect`, and return an authenticated connection to `peer`.
 
-        `address` describes the other end of the stream in messages.
+        `address` is the peer's address, for use in error messages and status output.
 
         Raises:
             NoAddressAnswers: no answer in time; also raised by `connect`.
@@ -561,12 +561,11 @@ class HandshakeTimestamps:
         return timestamp
 
     def accept(self, peer: bytes, timestamp: int) -> bool:
-        """Store a handshake `timestamp` from `peer`.
+        """Store a handshake `timestamp` from `peer`, and return whether the handshake may proceed.
 
-        Return False unless it is the highest so far.
-
-        Also returns False if the disk is not writable, because the same timestamp could then be
-        accepted again after a crash.
+        The result is False if the timestamp is not higher than all earlier ones, which indicates a
+        replay. It is also False if the disk is not writable, because the same timestamp could then
+        be accepted again after a crash.
         """
         try:
             return self._raise_accepted(peer, timestamp)

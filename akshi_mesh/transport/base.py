@@ -78,7 +78,10 @@ class Transport(Protocol):
 
 
 class LinkSink(Protocol):
-    """Receives link events and messages. Only `messages` may block."""
+    """Callbacks through which the transport reports peer connections and incoming messages.
+
+    Only the `messages` method may block.
+    """
 
     def link_up(self, peer: bytes) -> None:
         """Handle a new link. Messages that were queued on an earlier link are lost."""
@@ -160,7 +163,10 @@ class NoGrants:
 
 
 class MemberExchange(Protocol):
-    """Supplies and verifies the memberships presented in handshakes. Methods must not block."""
+    """Supplies and verifies the fleet membership certificates that nodes present in handshakes.
+
+    Methods must not block.
+    """
 
     @property
     def has_fleets(self) -> bool:
@@ -213,7 +219,7 @@ class InvitationExchange(Protocol):
 
 
 class NoInvitations:
-    """An `InvitationExchange` for a node without invitations."""
+    """A no-op `InvitationExchange`, for a node that neither presents nor accepts invitations."""
 
     def secret_for(self, peer: bytes) -> bytes:  # noqa: ARG002 - interface
         return b""

@@ -137,7 +137,7 @@ class BrokerSession:
                     request.ended.set()
 
     def end(self) -> None:
-        """Cancel the services and fail pending requests, because the connection has closed."""
+        """Cancel all calls of `run` and fail pending requests, after the broker disconnects."""
         self._is_over = True
         for scope in self._scopes:
             scope.cancel()

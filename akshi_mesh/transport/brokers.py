@@ -182,7 +182,10 @@ class Brokers:
                 await broker.tried.wait()
 
     def errors(self) -> dict[BrokerUrl, BrokerLost | None]:
-        """Return each broker's error or None, omitting those still on their first attempt."""
+        """Map each broker's URL to its current error, or to None if it is working.
+
+        Brokers whose first connection attempt has not finished are omitted.
+        """
         found = {
             url: _error(broker) for url, broker in self._brokers.items() if broker.tried.is_set()
         }

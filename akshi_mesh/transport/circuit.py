@@ -90,9 +90,9 @@ def subject_name(public_key: bytes) -> str:
 
 
 def key_of_name(name: str) -> bytes | None:
-    """Decode a public key from its form in NATS subjects (the inverse of `subject_name`).
+    """Decode a public key from its base32 form in a NATS subject.
 
-    Return None unless `name` is exactly what that function would produce.
+    Return None if `name` is not the canonical encoding of a key.
     """
     key = base64.b32decode(name + "====") if _NAME.fullmatch(name) else None
     return key if key is not None and subject_name(key) == name else None

@@ -32,7 +32,10 @@ _MESSAGE_BYTES: Final = 1 + 3 * _PART_BYTES
 
 
 class NodeRun:
-    """Identifies one run of a node. The run with the lower `id` started first."""
+    """Identifies one node process, to tell it apart from another that uses the same key.
+
+    The process with the lower `id` started first.
+    """
 
     def __init__(self, seed: bytes, *, started_ms: int) -> None:
         self.id = max(0, started_ms).to_bytes(8) + secrets.token_bytes(8)
@@ -92,9 +95,9 @@ class DuplicateNodeDetector:
         self._suspicion.notify()
 
     def take(self, data: bytes) -> bytes | None:
-        """Handle a duplicate detection probe or its response.
+        """Handle a broker message from the protocol that detects two nodes with the same key.
 
-        Return the reply to publish, or None.
+        Return the reply to publish, or None if no reply is needed.
         """
         content = data[:-_PART_BYTES]
         if len(data) != _MESSAGE_BYTES or not hmac.compare_digest(self._run.sealed(content), data):

@@ -94,7 +94,10 @@ class Dialer:
         raise why
 
     def _choose_relays(self, peer: bytes) -> list[bytes]:
-        """Pick a few direct peers from a random offset, so that retries eventually cover all."""
+        """Choose up to RELAYS_TRIED directly connected peers through which to try to reach `peer`.
+
+        The choice is random, so that retries eventually cover all of them.
+        """
         others = [key for key in self.neighbours() if key != peer]
         first = int(self.random.random() * len(others))
         return (others[first:] + others[:first])[:RELAYS_TRIED]

@@ -76,9 +76,9 @@ class NoAddressAnswers(NotReached):
 
 
 class HostUnreachable(NoAddressAnswers):
-    """No machine answers at an address: it is off, is in another network, or has a new address.
+    """The peer's machine did not respond. It may be off, on another network or at a new address.
 
-    `Links` gives it the hint for a peer that may have moved.
+    `is_private` is true if the address that was tried is not reachable from the Internet.
     """
 
     def __init__(self, why: str, *, hint: str, is_private: bool) -> None:
@@ -125,10 +125,7 @@ class Stranger(HandshakeFailed):
 
 
 class CallerRefused(HandshakeFailed):
-    """A trusted caller was refused and has received the reason.
-
-    The listener logs the reason with the DID of `peer`.
-    """
+    """This node refused an incoming handshake from the authenticated `peer`, and told it why."""
 
     def __init__(self, peer: bytes, *, why: str) -> None:
         super().__init__(f"refused: {why}")
@@ -136,9 +133,9 @@ class CallerRefused(HandshakeFailed):
 
 
 class MalformedRecord(AkshiError):
-    """The peer sent bytes that break the protocol, or more bytes than it had credit for.
+    """The peer sent data that violates the link protocol or exceeds its flow control window.
 
-    Raised while records and relay messages are read. End the link, and tell the peer why.
+    The code that catches this should tell the peer why, and close the link.
     """
 
     def __init__(self, why: str) -> None:
@@ -146,16 +143,13 @@ class MalformedRecord(AkshiError):
 
 
 class LinkLost(AkshiError):
-    """The peer has closed the link; the message has the reason.
-
-    Raised while the link reads. The link catches it, and ends without a last message.
-    """
+    """The peer closed the connection. The exception's message gives the reason."""
 
 
 class BrokerLost(AkshiError):
-    """A broker cannot be reached, refuses this node, or has ended the connection.
+    """A message broker is unreachable, refused this node, or closed the connection.
 
-    All circuits there end. The node connects again, and shows the reason to its owner.
+    All peer connections through that broker end. The node reports the reason and reconnects.
     """
 
 
@@ -164,7 +158,9 @@ class LoginRefused(BrokerLost):
 
 
 class MailRefused(AkshiError):
-    """A JetStream request was refused or got no response. Links through the broker still work.
+    """The broker's storage for offline messages (JetStream) refused a request or did not respond.
+
+    Live connections through the broker are not affected.
 
     Attributes:
         code: JetStream's `err_code`, a NATS status code, or 0 if there is neither.

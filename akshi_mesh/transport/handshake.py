@@ -307,9 +307,10 @@ class Initiation(Record):
 
 @dataclass(frozen=True, slots=True)
 class Refusal:
-    """The responder's reason for refusing a trusted peer.
+    """The responder's reason for refusing a handshake from a trusted peer.
 
-    `detail` is the supported version range, the highest accepted timestamp, or the ban's expiry.
+    `detail` depends on `reason`: the supported version range for VERSION, the highest accepted
+    timestamp for STALE, and the time at which the ban ends for BANNED.
     """
 
     reason: int
@@ -343,9 +344,13 @@ class Refusal:
 
 @dataclass(frozen=True, slots=True)
 class Response:
-    """The payload of the second handshake message: both keys, and a version or refusal.
+    """The payload of the second handshake message, which the responder sends.
 
-    `chain` is the responder's membership, which is only sent when accepting a `Card`.
+    Attributes:
+        listener: The responder's public key.
+        dialler: The initiator's public key.
+        outcome: The agreed protocol version, or the reason for refusing the connection.
+        chain: The responder's fleet membership certificates, if the initiator asked for them.
     """
 
     listener: bytes
@@ -423,7 +428,7 @@ class Initiator:
         return self._noise.write(payload)
 
     def settle(self, message: bytes, now_ms: int) -> Keys:
-        """Process message 2, and return the keys.
+        """Process the responder's handshake message, and return the session keys.
 
         Raises:
             HandshakeFailed: the message is not from the peer, or not for this node.
@@ -467,7 +472,7 @@ class Responder:
         is_granted: Callable[[bytes, bytes], bool] = lambda _key, _chain: False,
         is_invited: Callable[[bytes, bytes], bool] = lambda _key, _invitation: False,
     ) -> Initiation:
-        """Process message 1, and return its payload if the caller may connect.
+        """Process the first handshake message, and return its payload if the caller may connect.
 
         Args:
             message: the whole message 1.

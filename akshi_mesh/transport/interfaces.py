@@ -70,7 +70,10 @@ def is_gone(host: str) -> bool:
 
 
 def _hosts(version: int, assigned: list[_Assigned]) -> list[str]:
-    """Return one address of this family for each network of this machine, the best first."""
+    """Return this machine's address on each of its networks, for IP `version` 4 or 6.
+
+    Physical networks come before tunnels, and the default route's interface is preferred.
+    """
     routed = _routed(version)
     temporary = _passing() if version == 6 else set()
     family = [entry for entry in assigned if entry.ip.version == version]
@@ -119,7 +122,7 @@ def _assigned() -> Iterator[_Assigned]:
 
 
 def _flags(interface: str) -> int:
-    """Return the flags of an interface; it counts as running if they are not known."""
+    """Return a network interface's IFF_* flags. If they cannot be read, assume that it is up."""
     if sys.platform == "linux":
         with suppress(OSError), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as any_socket:
             answer = fcntl.ioctl(any_socket, _SIOCGIFFLAGS, _IFREQ.pack(interface.encode(), 0))

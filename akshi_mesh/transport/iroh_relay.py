@@ -67,7 +67,8 @@ class IrohAccess:
     Attributes:
         key: the node's key; the public half is its ID on a relay.
         hidden: paths that the helper's jail must not expose.
-        is_trusted, is_expected: see `IrohGate`.
+        is_trusted: returns True if a caller's key is trusted.
+        is_expected: returns True if an untrusted key may connect to present a credential.
         needs_jail: False if the owner lets the helper run when no jail is available.
         token: returns the access token for a relay, or "". Raises BrokerLost.
     """
@@ -173,7 +174,7 @@ class IrohRelay:
         self.tried.set()
 
     async def dial(self, peer: bytes) -> Connection:
-        """Return a connection to `peer`. Raises NotReached or DialFailed, as `Brokers.dial`."""
+        """Connect to `peer` through this iroh relay. Raises DialFailed on failure."""
         await self.tried.wait()
         async with self._dials:
             return await self._authenticator.dial(peer, partial(self._open, peer), self._source)
@@ -271,10 +272,10 @@ class IrohRelay:
         )
 
     async def _needs_new_helper(self, cause: int) -> bool:
-        """Return whether to replace a helper that cannot connect to the relay because of `cause`.
+        """Return whether to restart the iroh subprocess, which is offline because of `cause`.
 
-        Replacing it closes its direct links, which work without the relay. So a helper with links
-        is only replaced if its settings are known to be outdated.
+        A restart also closes direct peer connections, which work without the relay. So while any
+        connection is open, the subprocess is only restarted if its token or DNS settings changed.
         """
         if not self._streams and trio.current_time() >= self._offline_deadline:
             return True

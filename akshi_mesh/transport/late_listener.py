@@ -20,12 +20,13 @@ async def listen_when_there(
     *,
     task_status: trio.TaskStatus[Address] = trio.TASK_STATUS_IGNORED,
 ) -> None:
-    """Run `listen` until cancelled.
+    """Run the server function `listen` until cancelled, waiting for `address` if necessary.
 
-    If `address` is missing, report as started and keep retrying.
+    If the address is not assigned to this machine yet, this calls `task_status.started` anyway and
+    keeps retrying in the background.
 
     Raises:
-        AkshiError: the address exists on the first attempt, but cannot be used.
+        AkshiError: The first attempt failed for another reason, such as the port being in use.
     """
     async with trio.open_nursery() as nursery:
         try:

@@ -77,7 +77,7 @@ class Letter:
 
 
 class LetterCipher:
-    """Encrypts a node's outgoing mail and decrypts its incoming mail."""
+    """Encrypts and decrypts mail: the messages that a broker stores while a node is offline."""
 
     def __init__(self, key: SigningKey, *, network: str) -> None:
         self._me = key.public_key

@@ -35,10 +35,10 @@ def source_of(host: str) -> str | None:
 
 
 def site_of(host: str) -> str | None:
-    """Return the key under which log lines and trust requests from `host` are limited.
+    """Return the key for rate-limiting log lines and trust requests from `host`.
 
-    Like `source_of`, but groups IPv6 addresses by /48, since one customer can own that many (RFC
-    6177).
+    This is its IPv4 address, its IPv6 /48 network (the most that one customer usually owns), or the
+    relay that it came through. It is None for loopback.
     """
     return _network_of(host, ipv6_prefix=48)
 
@@ -163,9 +163,10 @@ class GrantCheckLimit:
 
 
 class StrangerLogLimit:
-    """Rate-limits logging about untrusted callers: once per name in 10 min, `lines_max` a minute.
+    """Rate-limits log lines about untrusted callers.
 
-    Each source gets at most 4 lines a minute, so that it cannot drown out the others.
+    Each caller is logged at most once every 10 minutes. Per minute, at most `lines_max` lines are
+    allowed in total, and 4 per source address, so that one source cannot drown out the others.
     """
 
     def __init__(self, *, lines_max: int = LINES_PER_MINUTE_MAX) -> None:

@@ -167,7 +167,7 @@ class Link:
             self._send_transport(pack(WIDEN, b""))
 
     def limit_flight(self, bytes_max: int) -> None:
-        """Send at most `bytes_max` of unacknowledged journal sync data, even if more is allowed."""
+        """Cap unacknowledged journal sync data at `bytes_max`, even if the peer allows more."""
         self._outbox.wide_bytes_max = bytes_max
 
     def close(self, why: str, *, send_bye: bool = True) -> None:
@@ -412,7 +412,7 @@ class Link:
                 await self._share.settle()
 
     def _was_too_long(self, used_s: float, count: int) -> bool:
-        """Return whether `used_s` was too long to block the event loop for `count` messages."""
+        """Return whether a batch of `count` messages that took `used_s` seconds was too slow."""
         if used_s > _USEFUL_TURN_S:
             return True
         return used_s > _TURN_S and count > 1 and not self._share.takes_idle_time()

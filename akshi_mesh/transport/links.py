@@ -137,7 +137,9 @@ def _default_hint(_peer: bytes, failure: HostUnreachable) -> str | None:
 
 
 class Links:
-    """The links of a node; start with ``await nursery.start(partial(links.run, listen=...))``.
+    """Manages a node's encrypted connections (links) to its peers.
+
+    Start it with ``await nursery.start(partial(links.run, listen=...))``.
 
     Args:
         key: the signing key of this node.
@@ -269,10 +271,13 @@ class Links:
         may_come_late: bool = False,
         task_status: trio.TaskStatus[Address | None] = trio.TASK_STATUS_IGNORED,
     ) -> NoReturn:
-        """Keep links until cancelled; `task_status.started` gets the address that it listens on.
+        """Accept connections on `listen` and maintain the links to peers, until cancelled.
+
+        `task_status.started` receives the bound address. With `may_come_late`, an address that is
+        not assigned to this machine yet is retried in the background.
 
         Raises:
-            AkshiError: the address is in use; or it is missing, without `may_come_late`.
+            AkshiError: The node could not listen on the address.
         """
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
@@ -331,7 +336,8 @@ class Links:
     ) -> str:
         """Connect once to a peer that need not be trusted, to show it an invitation.
 
-        If no address works, neighbours are tried, the `likely` ones first, and then the brokers.
+        If no address works, directly connected peers are tried as relays, starting with those in
+        `likely`. Brokers are tried last.
 
         Returns:
             The address at which the peer has accepted this node.
@@ -379,7 +385,10 @@ class Links:
         self.need(peer)
 
     async def reach_once(self, peer: bytes) -> None:
-        """Like `reach`, but do not keep dialing after a failure unless `peer` is still needed."""
+        """Dial `peer` now, and return once it is connected.
+
+        After a failure, dialing continues in the background only if other work needs the peer.
+        """
         was_wanted = self._policy.has(peer)
         try:
             await self.reach(peer)
@@ -411,7 +420,7 @@ class Links:
         self._refusals.lift_ban(peer)
 
     def _tidy(self, peer: bytes) -> None:
-        """Drop the state of a peer that is neither connected nor wanted."""
+        """Discard the failure history of `peer`, unless it is connected or still to be dialed."""
         if not self._policy.has(peer):
             self._failures.pop(peer, None)
             self._down_since.pop(peer, None)
@@ -438,7 +447,10 @@ class Links:
             self._sink.note("peer.key_shared", did=did, why=str(failure), hint=failure.hint or "")
 
     def send(self, peer: bytes, message_type: int, body: bytes, *, has_more: bool = False) -> bool:
-        """Queue a message. Return False if the link is full or missing, and dial if needed."""
+        """Queue a message for `peer`. Return False if its queue is full or it is not connected.
+
+        If it is not connected, any message other than background sync traffic also triggers a dial.
+        """
         if peer not in self._current and message_type not in _UPKEEP:
             self.need(peer)
         live = self._current.get(peer)
@@ -729,7 +741,7 @@ class Links:
         live.link.close(why, send_bye=self._is_trusted(live.peer))
 
     def _retire(self, live: _LiveLink, why: str) -> None:
-        """Mark a peer as disconnected and report it, unless `live` is no longer its active link."""
+        """If `live` is its peer's active link, record and report that the peer disconnected."""
         peer = live.peer
         if self._current.get(peer) is live:
             del self._current[peer]

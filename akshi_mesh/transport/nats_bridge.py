@@ -98,7 +98,7 @@ async def _open_socket(access: BrokerAccess) -> socket.socket:
 class NatsBridge:
     """A NATS connection for trio code, backed by an asyncio client in a separate thread.
 
-    Call the public methods from trio. The others run in that thread.
+    Call its public methods only from trio.
     """
 
     def __init__(self, access: BrokerAccess, subject: str, *, info_s: float | None) -> None:
@@ -250,7 +250,10 @@ class NatsBridge:
 
 
 class _Client(Client):
-    """A nats-py client that uses `NatsWire`, ignores advertised servers, and skips headers."""
+    """A nats-py client that runs over an existing connection and passes each message to `put`.
+
+    It never connects to other servers that the broker advertises.
+    """
 
     def __init__(
         self, wire: NatsWire, put: Callable[[BrokerMessage], None], *, takes_large: bool

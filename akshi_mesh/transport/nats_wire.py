@@ -35,7 +35,7 @@ class LateInfo(BrokerLost):
 
 
 class NatsWire(Transport):
-    """A `Transport` of nats-py that is connected from the start.
+    """A nats-py transport over an already connected socket, with proxy, TLS and WebSocket support.
 
     Attributes:
         check: called before each read; it raises OSError to end the connection.

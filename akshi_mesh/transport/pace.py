@@ -37,10 +37,7 @@ class Pace:
         self._is_measuring = False
 
     def flight_bytes_max(self, credit: int, now: float) -> int:
-        """Record that the peer acknowledged `credit` bytes.
-
-        Return the new limit on bytes in flight.
-        """
+        """Record that the peer acknowledged `credit` bytes, and return the new in-flight limit."""
         self._credits.append((now, credit))
         self._bytes += credit
         return self._limit(since=now - 2 * (self._round_trip_s or 0))

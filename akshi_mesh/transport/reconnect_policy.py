@@ -57,7 +57,10 @@ class JitterSource(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class PeerWanted:
-    """Event: maintain a permanent link to `peer`. `had_link` means it has ever connected."""
+    """Event: the node should stay connected to `peer` permanently.
+
+    `had_link` is true if the two nodes have ever been connected before.
+    """
 
     peer: bytes
     had_link: bool = True
@@ -95,7 +98,7 @@ class PeerForgotten:
 
 @dataclass(frozen=True, slots=True)
 class LinkOpened:
-    """Event: a handshake is complete. `link` is a unique number."""
+    """Event: a handshake with `peer` succeeded. `link` is the ID of the new connection."""
 
     peer: bytes
     link: int
@@ -201,7 +204,7 @@ class _Peer:
 
 
 class ReconnectPolicy:
-    """A state machine that keeps one link to each wanted peer.
+    """A state machine that decides when to dial peers, and which of two duplicate links to keep.
 
     The caller passes events to `handle`, and performs the returned effects in order.
     """

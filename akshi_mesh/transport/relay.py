@@ -173,7 +173,7 @@ class _Waiting:
 
 
 class Relay:
-    """Terminates this node's own circuits, and forwards circuits between other nodes.
+    """Opens, accepts and forwards circuits: connections that a third node relays between two peers.
 
     Args:
         me: this node's public key.
@@ -290,11 +290,9 @@ class Relay:
         )
 
     def _is_in_time(self, sponsor: bytes, to: bytes) -> bool:
-        """Count a new relayed connection to the node `to`.
+        """Return whether the rate limit allows relaying another connection to the node `to`.
 
-        Return False if it exceeds the rate limit.
-
-        `sponsor` is the node whose quota the connection uses.
+        If so, the connection is counted against the quota of the node `sponsor`.
         """
         now_s = self._clock_s()
         openings = self._openings.setdefault(

@@ -471,10 +471,7 @@ class ReceiveQueue:
         self._windows = [WINDOW_BYTES] * LANES
 
     def widen(self) -> bool:
-        """Enlarge the receive window for journal sync messages.
-
-        Return False if already enlarged.
-        """
+        """Enlarge the receive window for journal sync. Return False if it was already enlarged."""
         before = self._windows[SYNC_LANE]
         self._windows[SYNC_LANE] = WIDE_WINDOW_BYTES
         return before < WIDE_WINDOW_BYTES

@@ -38,10 +38,10 @@ MESH: Final = "urn:akshi:a2a:mesh:1"  # docs/spec/a2a-binding.md
 
 
 class Cards:
-    """Serve the cards of the agents that are exposed to clients.
+    """Serves signed A2A Agent Cards for the agents that API clients may use.
 
     Args:
-        api: Provides descriptions and skills.
+        api: The node's API, used to look up each agent's description and skills.
         url: This server's base URL.
         exposed: Resolves ``bob/reader`` to ``did:key:…/reader``, or to None if no client may
             use that agent.
@@ -84,9 +84,7 @@ class Cards:
         return _LateResponse(respond)
 
     async def _profile(self, target: str) -> Profile:
-        """Return the agent's description and skills, or an empty profile if they are
-        unavailable.
-        """
+        """Return an agent's description and skills, or an empty profile if they are unknown."""
         if not _HAS_DIRECTORY:
             return Profile()
         rights = frozenset({CapRight("a2a", target)})

@@ -32,9 +32,10 @@ def task_of(info: TaskInfo) -> Json:
 
 
 def message_of(info: TaskInfo) -> Json | None:
-    """Return the agent's result as a plain A2A Message, or None if it must be a Task.
+    """Return a task's result as an A2A Message, or None if it must be sent as an A2A Task.
 
-    A result that refers to a blob must be a Task, because download URLs contain the task ID.
+    A Task is needed if the agent did not respond with a plain message, or if the result refers to a
+    blob, whose download URL contains the task ID.
     """
     if not info["is_message"] or info["result"] is None:
         return None

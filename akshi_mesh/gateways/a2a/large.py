@@ -67,7 +67,11 @@ _LINK: Final = re.compile(r"([0-9a-f]{64})/(bafkrei[a-z2-7]{52})/([0-9]{1,8})")
 
 @dataclass(slots=True)
 class _Content:
-    """The byte offsets of a part's `raw`, `text` or `data` field: its key, value start and end."""
+    """The location of an A2A message part's content field within a JSON request body.
+
+    `kind` is "raw", "text" or "data". `key` is the byte offset of the field's name, and `start` and
+    `end` are the byte offsets of its value.
+    """
 
     kind: str
     key: int

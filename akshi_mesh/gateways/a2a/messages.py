@@ -167,7 +167,7 @@ def _part(part: Any) -> Json:
 
 @dataclass(frozen=True, slots=True)
 class ListRequest:
-    """The parameters of ListTasks."""
+    """The filters and paging options of an A2A ListTasks request."""
 
     context_id: str | None
     state: str
@@ -179,7 +179,7 @@ class ListRequest:
 
 
 def read_list(params: Json) -> ListRequest:
-    """Return the parameters of ListTasks."""
+    """Parse and validate the parameters of an A2A ListTasks request."""
     state = _enum(params, "status", STATES)
     limit = _field(params, "pageSize", int, PAGE_DEFAULT)
     if not 1 <= limit <= PAGE_MAX:

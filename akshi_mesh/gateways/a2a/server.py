@@ -78,7 +78,7 @@ class A2AServer:
     """Handle A2A requests for all exposed agents.
 
     Args:
-        api: Performs task operations.
+        api: The node's API, through which tasks are sent, read and cancelled.
         find: Resolves ``bob/reader`` to ``did:key:…/reader``, or to None if it is unknown.
         card: Responds to a request for an agent's card.
         encoded: Encodes a value as JSON, with secrets redacted.
@@ -205,7 +205,10 @@ class A2AServer:
         return found
 
     async def _submit(self, call: "_Call", sent: SentMessage, *, wait_s: float = 0.0) -> TaskInfo:
-        """Store the task or the reply that the client sends, and return the task."""
+        """Submit a client's message as a new task or a reply to an existing one.
+
+        Return the task.
+        """
         if sent.push is not None:
             self._pusher.check(read_push(sent.push, ""))
         wait_s = wait_s if sent.waits and sent.push is None else 0.0
@@ -338,7 +341,7 @@ class A2AServer:
         return task | {"history": history[-length:]} if history else task
 
     async def _own(self, call: "_Call", task_id: str) -> TaskInfo:
-        """Return a task, checking that this client sent it to this agent."""
+        """Fetch a task. Raise unless the caller sent it to the agent in the request's URL."""
         task: TaskInfo = await self._api.call(call.caller, operations.get, task_id)
         if f"{task['pool'] or task['peer']}/{task['agent']}" != call.target:
             raise A2AError(errors.TASK_NOT_FOUND, f"task {task_id[:80]!r} not found for this agent")

@@ -56,7 +56,8 @@ class ShownCall:
     Attributes:
         capability: The capability's display name; empty if the function needs none.
         what: The call's target, or the reason it was refused.
-        kind, verdict: The status style and its label.
+        kind: The style of the status badge, such as "fine" or "bad".
+        verdict: The text of the status badge, such as "refused".
         by_person: Whether a user approved the call.
     """
 

@@ -39,7 +39,7 @@ def without_keys(text: str, keys: dict[str, str]) -> str:
 
 
 def placeholder(key: str, keys: dict[str, str]) -> str:
-    """Add `key` to `keys` and return its placeholder."""
+    """Return a placeholder to display instead of an API key, and store the mapping in `keys`."""
     keys[name := f"••••{len(keys) + 1}•"] = key
     return name
 

@@ -78,7 +78,10 @@ async def diff_in(view: View, task_id: str, parts: Parts) -> Diff | None:
 
 
 async def file_in(view: View, task_id: str, parts: Parts) -> Response:
-    """Serve the message part selected by the query as a download, so browsers never render it."""
+    """Serve the attachment whose index in `parts` is given by the `part` query parameter.
+
+    It is sent as a download, so that browsers never render it.
+    """
     if (number := number_in(view, "part")) >= len(parts):
         raise NotFound("this message has no such file")
     part = parts[number]

@@ -40,9 +40,11 @@ class Offer:
     """A suggested rule that would allow a refused call.
 
     Attributes:
-        who, does: The rule's description, read as "`who` may `does`".
+        who: The agent or sender that would get the permission.
+        does: What it would be allowed to do, such as "spend money".
         place: The machine on which to apply the rule; empty for this one.
-        action, fields: The form that applies it. With no fields, `action` is a page to link to.
+        action: The URL of the form that applies the rule, or a plain link if there are no `fields`.
+        fields: The names and values that the form submits.
         blank: The name, label and example of a field that the user must fill in.
         is_held: Whether the rule has since been applied.
         wider: A broader rule that covers everything the agent uses.
@@ -75,7 +77,7 @@ async def offers_of(view: View, lines: Iterable[AuditLine]) -> list[Offer]:
 
 
 async def offers_of_task(view: View, task: TaskInfo, lines: Iterable[AuditLine]) -> list[Offer]:
-    """Suggest permissions that would allow a refused task, or the calls that it was refused.
+    """Suggest permissions to grant if `task` was rejected, or if any of its calls were refused.
 
     `lines` are the task's audit records.
     """

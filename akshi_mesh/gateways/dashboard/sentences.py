@@ -145,7 +145,7 @@ def server_of(line: AuditLine) -> str:
 
 
 def name_of(did: str, names: Mapping[str, str]) -> str:
-    """Return the name of a node, or the start of its key.
+    """Return a node's name from `names`, or a description that includes its shortened DID.
 
     >>> name_of("did:key:z6MktKwz7Ge1Yxzr4JHav", {})
     'the machine z6MktKwz7Ge'

@@ -133,7 +133,7 @@ async def serve_dashboard(
 
     Args:
         config: The listen address, TLS certificate and rate limits.
-        api: Performs the operations that pages call.
+        api: The node's API, which the pages call to read and change its state.
         cleaned: Redacts secrets from a string.
         pairings: The browsers that stay logged in.
         task_status: Receives the dashboard once it is listening.
@@ -201,9 +201,10 @@ class Dashboard:
         self._pages = frozenset(route.path for route, _ in ROUTES if "GET" in (route.methods or ()))
 
     def pairing_link(self, name: str | None, *, is_limited: bool) -> DashboardLink:
-        """Return a login URL after which the browser stays logged in, under the given `name`.
+        """Return a login link that pairs a browser, so that it stays logged in across restarts.
 
-        With `is_limited`, the browser may use only chat and approvals.
+        `name` identifies the browser in lists. With `is_limited`, it may use only chat and
+        approvals.
         """
         return self.link(NewPairing(name, is_limited))
 
@@ -219,7 +220,10 @@ class Dashboard:
         )
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Handle one request within REQUEST_S, or SLOW_S for an authenticated slow form."""
+        """Handle one ASGI request.
+
+        It times out after REQUEST_S, or SLOW_S on routes marked slow.
+        """
         with trio.move_on_after(REQUEST_S) as scope["akshi.limit"]:
             request = Request(scope, receive)
             is_live = "x-akshi-live" in request.headers
@@ -387,7 +391,7 @@ async def _shown(route: Get | Post, view: View) -> Response:
 
 
 def _routes() -> Iterator[tuple[Route, Get | Post]]:
-    """Yield the routes of all modules in `pages/`, except those of removed features."""
+    """Yield the routes declared in `pages/`, skipping any whose feature is not installed."""
     for module in pkgutil.iter_modules(pages.__path__):
         for route in import_module(f"{pages.__name__}.{module.name}").ROUTES:
             if route.needs is None or has(route.needs, "operations"):

@@ -31,7 +31,7 @@ SECRET_BYTES: Final = 24
 
 @dataclass(slots=True)
 class BrowserSession:
-    """A browser that is logged in. Each form has `csrf` as a hidden field."""
+    """The session of a logged-in browser. `csrf` is the CSRF token that its forms must submit."""
 
     csrf: str
     began_s: float
@@ -59,9 +59,10 @@ class BrowserSession:
 
 @dataclass(frozen=True, slots=True)
 class NewPairing:
-    """The settings for a browser that a login link will pair, that is, keep logged in.
+    """Settings for pairing a browser with the dashboard, which keeps it logged in permanently.
 
-    If `name` is None, one is generated.
+    `name` identifies the browser, and is generated if None. `is_limited` restricts the browser to
+    chat and approvals.
     """
 
     name: str | None
@@ -133,7 +134,10 @@ class BrowserSessions:
         return cookie
 
     def find(self, cookie: str, now_s: float, *, is_use: bool) -> BrowserSession | None:
-        """Return the session for a cookie, or None. Pass `is_use=False` for background polling."""
+        """Return the active session for a cookie, or None.
+
+        If `is_use` is true, reset the session's idle timer. Background polling passes False.
+        """
         session = self._sessions.get(_hashed(cookie))
         if session is None:
             return self._find_paired(cookie, now_s, is_use=is_use) if cookie else None

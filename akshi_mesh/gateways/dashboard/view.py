@@ -111,7 +111,7 @@ class View:
         return self.form.get(name, "").replace("\r\n", "\n").strip()
 
     def lines(self, name: str) -> list[str]:
-        """Return the lines of a field that are not empty."""
+        """Return the non-empty lines of the form field `name`, with whitespace stripped."""
         return [line for raw in self.typed(name).split("\n") if (line := raw.strip())]
 
     def back(self, default: str) -> str:
@@ -121,7 +121,7 @@ class View:
 
     @property
     def names(self) -> dict[str, str]:
-        """The names of peers by their DID; this node is `you`."""
+        """Display names by DID, for each peer and for this node, which is displayed as "you"."""
         names = {peer["did"]: peer["name"] or peer["did"] for peer in self.node["peers"]}
         return {**names, self.node["did"]: "you"}
 
@@ -185,7 +185,7 @@ PageFunction = Callable[[View], Awaitable[Response]]
 
 
 def html_response(html: str, *, status: int = 200) -> Response:
-    """Return a page, with an ETag that changes with its content."""
+    """Wrap `html` in an HTTP response whose ETag is a hash of the content."""
     body = html.encode("utf-8", "replace")
     digest = hashlib.blake2b(body, digest_size=12).hexdigest()
     return Response(body, status, headers={"etag": f'"{digest}"'}, media_type="text/html")
@@ -250,7 +250,7 @@ def pasted_path(text: str) -> str:
 
 
 def short_did(did: str) -> str:
-    """Return the start and the end of a DID's key."""
+    """Abbreviate a DID for display to the first 8 and last 4 characters of its key."""
     key = did.rpartition(":")[2]
     return key if len(key) < 16 else f"{key[:8]}…{key[-4:]}"
 

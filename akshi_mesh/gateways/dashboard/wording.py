@@ -138,7 +138,7 @@ EVENTS: Final = {
 
 
 def change_in_words(line: AuditLine, names: Mapping[str, str]) -> str:
-    """Describe an audit record of a change, such as new trust, as opposed to an agent's call."""
+    """Describe an administrative audit record, such as trusting a peer, for the audit page."""
     if line["event"] == "admitted":
         return f"and use {line['detail'].rpartition(' may use ')[2] or 'nothing'}"
     if line["event"] not in SENTENCES:
@@ -162,7 +162,10 @@ def _deployed(line: AuditLine, names: Mapping[str, str]) -> ActivityLine | None:
 
 
 def happenings(lines: Sequence[AuditLine], names: Mapping[str, str]) -> list[ActivityLine]:
-    """Describe audit records, newest first, merging consecutive changes to one server's tools."""
+    """Convert audit records into the dashboard's recent activity list, newest first.
+
+    Consecutive records about the tools of one MCP server are merged into a single entry.
+    """
     found = []
     for (_, server, _), same in groupby(reversed(lines), key=_about_tools):
         run = list(same)

@@ -24,7 +24,7 @@ _CAUSES: Final = (  # the first match wins
 
 
 def cause_in(line: bytes) -> OfflineCause | None:
-    """Return the cause that a log line reports, or None if it is not about a failed attempt."""
+    """Parse an iroh log line into the cause of a failed relay connection, or return None."""
     if not any(failure in line for failure in _FAILURES):
         return None
     return next((cause for text, cause in _CAUSES if text in line), OfflineCause.NO_ANSWER)
@@ -43,6 +43,9 @@ class RelayDiagnosis:
                 self._latest = (cause, time.monotonic())
 
     def cause(self, now_s: float) -> OfflineCause:
-        """Return the latest cause, or NO_ANSWER if it is stale at the monotonic time `now_s`."""
+        """Return why the latest relay connection attempt failed.
+
+        Return NO_ANSWER if iroh logged no failure in the CAUSE_VALID_S seconds before `now_s`.
+        """
         cause, seen_s = self._latest
         return cause if now_s - seen_s < CAUSE_VALID_S else OfflineCause.NO_ANSWER

@@ -44,9 +44,10 @@ def main() -> None:
 
 
 def _capture_log() -> RelayDiagnosis:
-    """Enable iroh's debug log, and return a diagnosis that follows it.
+    """Enable iroh's debug log, and return an object that scans it for relay connection errors.
 
-    iroh always logs to descriptor 1, so `sys.stdout`, which carries the frames, moves elsewhere.
+    iroh always logs to file descriptor 1. `sys.stdout` carries our control messages to the node, so
+    it is moved to another descriptor.
     """
     sys.stdout = os.fdopen(os.dup(1), "w")
     read_end, write_end = os.pipe()
@@ -94,7 +95,7 @@ def _tell(kind: IrohFrame, number: int = 0, key: bytes = b"") -> None:
 
 
 class _Carrier:
-    """Runs the node's iroh endpoint, with its incoming calls and streams."""
+    """Runs the iroh endpoint, and bridges each QUIC stream to a socket that the node provides."""
 
     def __init__(self, endpoint: iroh.Endpoint, relay: str, diagnosis: RelayDiagnosis) -> None:
         self._endpoint = endpoint
@@ -246,7 +247,7 @@ async def _gather_after(piece: bytes) -> None:
 
 
 async def _until_first(*tasks: "asyncio.Task[Any]") -> None:
-    """Wait until one task has ended, and cancel the others. A failure ends only its stream."""
+    """Wait for the first of `tasks` to finish and cancel the rest, suppressing their exceptions."""
     await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
     for task in tasks:
         task.cancel()

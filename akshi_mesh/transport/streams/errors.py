@@ -6,8 +6,8 @@ from identity.errors import AkshiError
 
 
 class StreamReset(AkshiError, trio.BrokenResourceError):
-    """A stream ended early. The peer may have acted on the data that was sent."""
+    """A byte stream to a peer was aborted. The peer may already have acted on the data sent."""
 
 
 class StreamRefused(StreamReset):
-    """A stream could not be opened, or its service ended it without reading any data."""
+    """A byte stream could not be opened, or the peer rejected it before reading any data."""

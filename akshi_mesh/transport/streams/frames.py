@@ -17,7 +17,7 @@ REASON_BYTES_MAX: Final = 1_024  # fits a sentence and a command with a DID
 
 
 class StreamFrame(IntEnum):
-    """The kinds of frames."""
+    """The frame types of the protocol that multiplexes byte streams over a peer connection."""
 
     OPEN = 0
     DATA = 1
@@ -42,10 +42,10 @@ def pack_frame(kind: StreamFrame, stream_id: bytes, payload: bytes | memoryview 
 
 
 def unpack_frame(body: bytes) -> tuple[int, bytes, bytes]:
-    """Return the kind, which may be unknown, the stream id and the payload.
+    """Split a stream frame into (frame type, stream ID, payload). Unknown types are accepted.
 
     Raises:
-        MalformedRecord: the frame has the wrong size for its kind.
+        MalformedRecord: The frame has the wrong size for its type.
     """
     if len(body) <= ID_BYTES:
         raise MalformedRecord("a stream frame is truncated")
@@ -57,7 +57,7 @@ def unpack_frame(body: bytes) -> tuple[int, bytes, bytes]:
 
 
 def pack_request(request: Mapping[str, Any]) -> bytes:
-    """Return the payload of OPEN. Raises StreamRefused if it is too long."""
+    """Encode the request that opens a stream as JSON. Raises StreamRefused if it is too long."""
     payload = json.dumps(request).encode()
     if len(payload) > REQUEST_BYTES_MAX:
         raise StreamRefused(f"the stream request is longer than {REQUEST_BYTES_MAX} bytes")
@@ -65,7 +65,7 @@ def pack_request(request: Mapping[str, Any]) -> bytes:
 
 
 def unpack_request(payload: bytes) -> dict[str, Any]:
-    """Parse the payload of OPEN. Raises StreamRefused if it is invalid."""
+    """Parse the JSON request that opens a stream. Raises StreamRefused if it is invalid."""
     try:
         request = json.loads(payload.decode())
         json.dumps(request, ensure_ascii=False).encode()  # rejects lone surrogates
@@ -81,5 +81,5 @@ def pack_reason(reason: str) -> bytes:
 
 
 def unpack_reason(payload: bytes) -> str:
-    """Return a peer's reason as text that is safe to print, and never empty."""
+    """Decode a peer's reason for aborting a stream into non-empty text that is safe to print."""
     return replace_unprintable(payload.decode(errors="replace"), "?") or "no reason was given"

@@ -36,7 +36,7 @@ class _Service:
 
 
 class Multiplexer:
-    """The streams of all of a node's links.
+    """Opens and accepts byte streams, which share the node's existing connections to peers.
 
     Args:
         send: queues a message for a peer, and returns False if its link is full.
@@ -113,7 +113,7 @@ class Multiplexer:
         return stream
 
     def recheck(self) -> None:
-        """End the incoming streams that their service no longer permits."""
+        """Recheck the permissions of all incoming streams, and abort any no longer allowed."""
         for stream, service in list(self._served.items()):
             if stream.failure is None:
                 self._check(stream, service)
@@ -123,7 +123,7 @@ class Multiplexer:
         return link is not None and bool(link.streams)
 
     async def _connect(self, peer: bytes, timeout_s: float) -> LinkStreams:
-        """Return the current link to `peer`, once its hello has arrived."""
+        """Connect to `peer`, wait for it to announce its features, and return its stream table."""
         with trio.move_on_after(timeout_s):
             while True:
                 try:
@@ -151,7 +151,7 @@ class Multiplexer:
         self._links[peer] = LinkStreams(peer, partial(self._send, peer, STREAM))
 
     def note_hello(self, peer: bytes, *, is_supported: bool) -> None:
-        """Record whether the peer's hello advertises streams."""
+        """Record whether `peer` announced support for byte streams when it connected."""
         if link := self._links.get(peer):
             link.is_supported = is_supported
             link.settled.set()
@@ -167,7 +167,10 @@ class Multiplexer:
                 stream.fail(f"the link was lost ({why})")
 
     def handle_message(self, peer: bytes, body: bytes) -> None:
-        """Handle a frame from the peer's current link. Raises MalformedRecord to close the link."""
+        """Handle a stream frame from `peer`.
+
+        Raises MalformedRecord on a protocol violation, after which the caller must close the link.
+        """
         link = self._links[peer]
         kind, stream_id, payload = frames.unpack_frame(body)
         if stream := link.streams.get(stream_id):
@@ -212,7 +215,10 @@ class Multiplexer:
             stream.close()
 
     def _reset(self, stream: LinkStream, failure: Exception) -> None:
-        """End a stream whose service raised `failure`. A bug affects only this stream."""
+        """Abort a stream whose handler or permission check raised `failure`.
+
+        An unexpected exception is reported as a bug, and its message is not sent to the peer.
+        """
         if isinstance(failure, ExceptionGroup):
             for inner in failure.exceptions:
                 self._reset(stream, inner)

@@ -23,7 +23,11 @@ NODE_GROWTH_BYTES_MAX: Final = 64 << 20
 
 @dataclass(slots=True)
 class StreamSlot:
-    """One stream's share of the quota."""
+    """The resources that one open stream holds.
+
+    `sponsor` is the key of the node whose quota is charged. `growth_bytes` is how far the stream's
+    receive window has grown beyond its initial size.
+    """
 
     sponsor: bytes
     is_incoming: bool
@@ -31,7 +35,7 @@ class StreamSlot:
 
 
 class StreamQuota:
-    """Counts the streams and window sizes of a node."""
+    """Limits the number of open streams and their receive buffer memory, per peer and in total."""
 
     def __init__(self) -> None:
         self._incoming: Counter[bytes] = Counter()

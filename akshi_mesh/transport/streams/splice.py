@@ -23,10 +23,11 @@ async def splice(
     *,
     screen: Screen = bytes,
 ) -> None:
-    """Copy until both directions have ended or either side fails, and then close both sides.
+    """Copy data both ways between `stream` and the socket `connected`, then close both.
 
-    Connection errors are not raised. A `LinkStream` has the reason in its `failure` attribute,
-    which is set before the socket closes.
+    Copying ends when both directions reach EOF, or either side fails. Connection errors are not
+    raised. A `LinkStream` has the reason in its `failure` attribute, which is set before the socket
+    closes.
     """
     await _Splice(stream, connected, screen).run()
 

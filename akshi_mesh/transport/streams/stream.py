@@ -24,12 +24,15 @@ CLOSED: Final = "the connection was closed"
 
 
 class LinkStreams:
-    """The streams of one link. `send` queues a frame, and returns False if the link is full.
+    """Tracks the byte streams on one peer connection, and sends their frames in round-robin order.
+
+    `send` queues a frame, and returns False if the connection's queue is full.
 
     Attributes:
-        is_supported: whether the peer accepts streams; None until its hello arrives.
-        settled: set when the hello arrives or the link ends.
-        waiting: by stream id, a stream with frames to send, or the final frame of an ended one.
+        is_supported: whether the peer supports streams, or None until it has announced that.
+        settled: set once `is_supported` is known or the connection has closed.
+        waiting: the send queue. It maps a stream ID to a stream that has frames to send, or to the
+            final frame of an aborted stream.
     """
 
     def __init__(self, peer: bytes, send: Callable[[bytes], bool]) -> None:
@@ -42,7 +45,7 @@ class LinkStreams:
         self._unsent: bytes | None = None  # the frame that did not fit into the link
 
     def schedule(self, stream_id: bytes, source: "LinkStream | bytes") -> None:
-        """Give `source` a turn to send, replacing anything else that waits under this id."""
+        """Queue a stream or its final frame for sending, replacing any entry for `stream_id`."""
         self.waiting[stream_id] = source
         if self._unsent is None:
             self.flush()
@@ -66,7 +69,7 @@ class LinkStreams:
 
 
 class LinkStream(trio.abc.HalfCloseableStream):
-    """One end of a stream. One task may read while another writes.
+    """This node's end of a byte stream to a peer. One task may read while another writes.
 
     Reads and writes raise `StreamReset` after a failure, or its subclass `StreamRefused` if the
     service read nothing. Data that arrived before a remote failure is still returned first.
@@ -76,8 +79,8 @@ class LinkStream(trio.abc.HalfCloseableStream):
         request: the name of the service, under "service", and its arguments.
         failure: the reason why the stream ended early, or None.
         is_refused: whether it failed before the service had read any data.
-        failed: set together with `failure`.
-        scope: cancelled together with `failure`. A service's handler runs in it.
+        failed: an event that is set when the stream fails.
+        scope: cancelled when the stream fails. A service's handler runs in it.
     """
 
     def __init__(
@@ -195,7 +198,7 @@ class LinkStream(trio.abc.HalfCloseableStream):
     # --- for the multiplexer ----------------------------------------------------------------------
 
     def fail(self, reason: str, *, is_refused: bool = False) -> None:
-        """End a live stream without telling the peer. It holds its quota until it is closed."""
+        """Mark the stream as failed, without notifying the peer. `close` must still be called."""
         self.failure = reason
         self.is_refused = is_refused or self._is_open_due
         self._leave_link()

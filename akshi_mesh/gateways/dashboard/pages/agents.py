@@ -79,10 +79,10 @@ async def agents(view: View) -> Response:
 
 
 def _mark(approval: str | None) -> str:
-    """Return the marker to display for a capability, given its approval rule.
+    """Classify an agent's capability for display, given the capability's approval rule.
 
-    It is "asks" if every use needs approval, "" if the capability is not granted (None), and
-    otherwise "may".
+    Return "" if it is not granted (`approval` is None), "asks" if the rule is to always request
+    approval, and "may" otherwise.
     """
     if approval is None:
         return ""
@@ -141,7 +141,7 @@ def _text_of(line: operations.LogLine) -> str:
 
 
 def _rights(rights: operations.AgentCaps, info: AgentInfo) -> list[dict[str, Any]]:
-    """Return a row for each capability: what it covers, and how often it was used."""
+    """Return a table row per capability, with the agent's access and its number of calls."""
     used = _by_capability(info["calls"])
     refused = _by_capability(info["calls_refused"])
     return [
@@ -159,9 +159,10 @@ def _rights(rights: operations.AgentCaps, info: AgentInfo) -> list[dict[str, Any
 
 
 def _grants(name: str, covers: list[str]) -> list[tuple[str, str]]:
-    """Return (label, `agents deny` argument) for each revocable part of an agent's capability.
+    """Split an agent's capability into the entries that the user can revoke separately.
 
-    `covers` lists what the capability `name` gives access to, such as URLs or directories.
+    `covers` lists the targets of the capability `name`, such as URLs or directories. Each entry is
+    a label to display and the permission string to revoke.
     """
     if name in BLANKS and len(covers) > 1:
         return [(target, f"{name}:{target}") for target in covers]

@@ -92,7 +92,7 @@ async def _open(view: View, infos: Iterable[ApprovalInfo]) -> list[dict[str, Any
 
 
 async def _rows(infos: Iterable[ApprovalInfo], view: View) -> list[dict[str, Any]]:
-    """Build a list row for each request, yielding between rows since there may be hundreds."""
+    """Build a table row per approval request, yielding to the event loop between rows."""
     found = []
     for info in infos:
         found.append(asked(info, in_short(info), view))
@@ -158,7 +158,10 @@ async def in_full(view: View, info: ApprovalInfo) -> dict[str, Any]:
 
 
 async def _context(view: View, info: Mapping[str, Any]) -> tuple[str, list[str]]:
-    """Return the task's title and the untrusted sources that it read before requesting approval."""
+    """Return the title of the task behind an approval request, and the untrusted sources it read.
+
+    At most SOURCES_MAX sources are listed. Both values are empty for a task on another node.
+    """
     if info["name"] != "self":
         return "", []
     try:
@@ -177,7 +180,10 @@ async def _context(view: View, info: Mapping[str, Any]) -> tuple[str, list[str]]
 
 
 async def _rules(view: View) -> tuple[list[AlwaysRule], str]:
-    """Return the rules that "Allow always" can add, or the reason why none is available."""
+    """Return the rules that the "Allow always" button can create for this approval request.
+
+    The result is (rules, ""), or ([], reason) if the request cannot be allowed permanently.
+    """
     try:
         return await view.call(operations.choices, _id(view)), ""
     except ControlError as refusal:
@@ -185,7 +191,7 @@ async def _rules(view: View) -> tuple[list[AlwaysRule], str]:
 
 
 async def answer(view: View) -> Response:
-    """Record the decision on the displayed request, then redirect to the next one."""
+    """Handle the form that approves or denies a request, and redirect to the next page."""
     try:
         shown = bytes.fromhex(view.form.get("hash", ""))
     except ValueError:

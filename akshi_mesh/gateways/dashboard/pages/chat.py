@@ -173,10 +173,10 @@ async def _offers(view: View, last: Turn) -> list[Offer]:
 def _without_repeated_refusals(
     view: View, turns: Sequence[Turn], tools: dict[str, TaskWork], offers: Sequence[Offer]
 ) -> tuple[list[Turn], dict[str, TaskWork]]:
-    """Return `turns` and `tools` filtered so that the chat reports each refused call only once.
+    """Return a chat's messages and tool calls, without duplicate reports of a refused call.
 
-    A suggested permission in `offers` takes precedence, then the task's failure message, then the
-    call itself.
+    A refusal can appear as a suggested permission in `offers`, as a task's failure message in
+    `turns`, and as a call in `tools`. Only the first of these is kept.
     """
     is_offered = partial(
         is_explained, offers=offers, sender=view.node["did"], agent=view.path["agent"]
@@ -295,7 +295,7 @@ async def _written(view: View, task_id: str, mark: str) -> AsyncGenerator[bytes,
 
 
 async def send(view: View) -> Response:
-    """Submit the chat form as a new task, a correction, or the reply to an open question."""
+    """Send the message in the chat form as a new task, or as the reply to the agent's question."""
     form = view.form
     target = _target(view)
     text = form.get("text", "").replace("\r\n", "\n")

@@ -109,7 +109,7 @@ def _is_switched_off(peer: PeerInfo) -> bool:
 
 
 def _peers(peers: list[PeerInfo]) -> Iterator[Health]:
-    """Yield the peers that are down or, if none are, the number that are connected."""
+    """Yield a health warning for peers that are down, or one summary if all are connected."""
     wanted = [peer for peer in peers if peer["state"] != "idle" and not _is_switched_off(peer)]
     down = [peer for peer in wanted if peer["state"] != "linked"]
     for peer in down[:NAMED_MAX]:

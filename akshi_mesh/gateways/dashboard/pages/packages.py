@@ -58,7 +58,7 @@ async def look(view: View) -> Response:
 
 
 async def look_at_own(view: View) -> Response:
-    """Pack an agent of this node, and show the package before it is deployed."""
+    """Build a package from a local agent, and show it for review before deployment."""
     packed = await _packed(view)
     return await _shown(view, await view.call(operations.upload, packed.data), is_own=True)
 

@@ -217,7 +217,7 @@ async def take_line(view: View) -> Response:
 
 
 async def trust(view: View) -> Response:
-    """Trust a node by its key."""
+    """Handle the form that adds a trusted node by its DID."""
     name = view.typed("called") or None
     address = view.typed("address") or None
     added = await view.call(trust_operations.add, view.typed("did"), name=name, address=address)

@@ -118,7 +118,10 @@ def _plots(days: "Sequence[DaySpent]") -> Iterable[SpendPlot]:
 
 
 def _step(highest: int) -> int:
-    """Return a gridline interval of 1, 2 or 5 · 10ⁿ that needs at most five lines."""
+    """Choose the gridline spacing for a chart whose largest value is `highest`.
+
+    The spacing is 1, 2 or 5 times a power of ten, and results in at most five gridlines.
+    """
     step = 1
     while True:
         for factor in (1, 2, 5):

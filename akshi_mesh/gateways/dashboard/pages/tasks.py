@@ -196,7 +196,10 @@ def _question_or_result(info: TaskInfo) -> tuple[list[dict[str, Any]], str]:
 
 
 async def _chat_of(view: View, task_id: str) -> dict[str, Any] | None:
-    """Return the chat in which the owner can reply to a task, with its dashboard URLs, or None."""
+    """Return the conversation that a task belongs to, with its dashboard URLs.
+
+    Return None if the task cannot be opened as a chat.
+    """
     found = await view.call(operations.conversation_of, task_id) if "/chat" in view.pages else None
     if found is None:
         return None
@@ -235,7 +238,7 @@ class Lane:
 
 @dataclass(frozen=True, slots=True)
 class LineStep:
-    """A row in the table that accompanies the timeline."""
+    """One host call or subtask, as a row in the table next to a task's timeline chart."""
 
     after: str
     agent: str

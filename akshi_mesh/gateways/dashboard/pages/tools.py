@@ -124,7 +124,7 @@ def _path(view: View) -> str:
 
 
 def _pinned(field: str) -> tuple[str, bytes]:
-    """Parse a form field into a tool's name and the hash of its displayed definition."""
+    """Parse the form value "HASH NAME" into an MCP tool's name and the hash of its definition."""
     pin, _, tool = field.partition(" ")
     try:
         return tool, bytes.fromhex(pin)
