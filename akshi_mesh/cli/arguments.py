@@ -111,7 +111,7 @@ def given_text(text: str) -> str:
     try:
         return data.decode("utf-8-sig")  # some programs write a byte order mark
     except UnicodeDecodeError as failure:
-        raise UsageError(f"the text is not utf-8: byte {failure.start + 1}") from failure
+        raise UsageError(f"the text is not utf-8: byte {failure.start + 1} is invalid") from failure
 
 
 def given_file(path: Path, *, bytes_max: int) -> bytes:

@@ -43,7 +43,7 @@ def proxy_of_node(session: Session, *, without: str) -> Iterator[None]:
             try:
                 stack.enter_context(session.home.lock())
             except HomeBusy as busy:
-                why = "the proxy needs its password, which is not available while the node runs"
+                why = "the proxy needs its password, which commands cannot read while the node runs"
                 raise Refused(why, hint=f"stop the node, or {without}") from busy
             path = str(session.home.database_path)
             database = Database.open(path, schemas=(), durability="power")

@@ -58,7 +58,10 @@ def _ask(what: str) -> str:
     if named:
         return _from_file(Path(named))
     if not sys.stdin.isatty():
-        raise UsageError(f"the {what} encrypted with a passphrase", hint=_REMEDY)
+        raise UsageError(
+            f"the {what} encrypted with a passphrase, and there is no terminal to prompt for it",
+            hint=_REMEDY,
+        )
     _prompted.add(what)
     return _typed_line(f"passphrase of the {what.rpartition(' ')[0]}: ")
 

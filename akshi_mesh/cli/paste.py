@@ -28,7 +28,9 @@ def read_paste(prompt: str, *, is_hidden: bool = False) -> list[str]:
         before = termios.tcgetattr(terminal)
     except (OSError, termios.error) as failure:
         if is_hidden:
-            raise UsageError("this terminal cannot hide what you type") from failure
+            raise UsageError(
+                "cannot prompt for a secret: this terminal cannot hide what you type"
+            ) from failure
         print(prompt, end="", file=sys.stderr, flush=True)
         return [sys.stdin.readline(BYTES_MAX).rstrip("\r\n")]
     mode = termios.tcgetattr(terminal)

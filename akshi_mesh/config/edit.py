@@ -177,7 +177,7 @@ def _plain(value: object) -> Any:
         try:
             return value.encode().decode()
         except UnicodeEncodeError as failure:
-            raise UsageError(f"{value!r} is not UTF-8") from failure
+            raise UsageError(f"cannot save the setting: {value!r} is not UTF-8") from failure
     assert isinstance(value, int | float), f"TOML has no {type(value).__name__}"
     return value
 

@@ -24,7 +24,7 @@ class ListenerConfig:
 
     def __post_init__(self) -> None:
         if (self.tls_cert is None) != (self.tls_key is None):
-            raise WrongValue("tls_cert", why="expected both tls_cert and tls_key, or none")
+            raise WrongValue("tls_cert", why="expected both tls_cert and tls_key, or neither")
         if not self.is_local and self.tls_cert is None:
             why = f"{self.bind} is not a loopback address, so it needs tls_cert and tls_key"
             raise WrongValue("bind", why=why)

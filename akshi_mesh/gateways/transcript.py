@@ -140,7 +140,9 @@ def _refuse_demands(body: Json) -> None:
         raise MalformedInput("response_format: not supported for agents")
     choice = body.get("tool_choice") if body.get("tools") else None
     if (choice.get("type") if isinstance(choice, dict) else choice) not in (None, "auto", "none"):
-        raise MalformedInput("tool_choice: an agent uses only its own tools")
+        raise MalformedInput(
+            "tool_choice: an agent uses only its own tools, so a tool call cannot be forced"
+        )
 
 
 def _messages(body: Json) -> Iterator[ChatMessage]:

@@ -205,7 +205,9 @@ def _check_request(method: bytes, target: bytes, version: str, headers: Headers)
             f"HTTP version {version} is not supported", HTTPStatus.HTTP_VERSION_NOT_SUPPORTED
         )
     if method == b"CONNECT":
-        raise MalformedHttp("this server is not a proxy", HTTPStatus.NOT_IMPLEMENTED)
+        raise MalformedHttp(
+            "CONNECT is not supported: this server is not a proxy", HTTPStatus.NOT_IMPLEMENTED
+        )
     if not target.isascii():
         raise MalformedHttp("the request target is not ASCII")
     hosts = [name for name, _ in headers].count(b"host")

@@ -720,7 +720,9 @@ def _is_utf8(path: Path) -> bool:
 
 def _check_private(path: Path, state: os.stat_result) -> None:
     if state.st_uid != os.geteuid():
-        raise Refused(f"{path}: belongs to another user")
+        raise Refused(
+            f"{path}: belongs to another user; the node only uses directories that you own"
+        )
     if stat.S_IMODE(state.st_mode) & 0o077:
         raise Refused(
             f"{path}: other users can read it", hint=f"chmod 700 {shlex.quote(str(path))}"

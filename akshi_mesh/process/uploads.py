@@ -33,7 +33,9 @@ class Uploads:
             NotFound: `more_of` does not exist.
         """
         if len(data) + (self.path(more_of).stat().st_size if more_of else 0) > UPLOAD_BYTES_MAX:
-            raise BadRequest(f"the file is larger than {UPLOAD_BYTES_MAX >> 20} MiB")
+            raise BadRequest(
+                f"cannot upload the package: the file is larger than {UPLOAD_BYTES_MAX >> 20} MiB"
+            )
         if not more_of:
             self._folder.parent.mkdir(mode=0o700, exist_ok=True)
             self._folder.mkdir(mode=0o700, exist_ok=True)

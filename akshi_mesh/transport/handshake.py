@@ -439,7 +439,7 @@ class Initiator:
         # −A.
         if (answer.listener, answer.dialler) != (self._peer, self._me):
             raise HandshakeFailed(
-                "handshake message 2 names other keys than those of the two nodes"
+                "handshake message 2 names other keys than the initiator's and the responder's"
             )
         if isinstance(answer.outcome, Refusal):
             raise answer.outcome.failure(now_ms)

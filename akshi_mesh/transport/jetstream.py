@@ -182,7 +182,11 @@ async def ask(
     if answer.status == ABSENT:
         raise _no_jetstream()
     if answer.status == DENIED:
-        raise MailRefused(f"this login may not use {subject}", hint=GIVE_SUBJECTS, code=DENIED)
+        raise MailRefused(
+            f"the broker denied the request: this login may not use {subject}",
+            hint=GIVE_SUBJECTS,
+            code=DENIED,
+        )
     if answer.status:
         raise MailRefused(
             "the broker's JetStream did not respond", hint="see the log of nats-server"

@@ -105,7 +105,7 @@ class NatsWire(Transport):
             raise BrokerLost("the proxy wants a login", hint=hint)
         if not status.startswith("2"):
             hint = "many proxies allow only port 443: use a broker at wss://HOST:443"
-            raise BrokerLost(f"the proxy answers {status!r}", hint=hint)
+            raise BrokerLost(f"could not open a tunnel: the proxy answers {status!r}", hint=hint)
 
     async def _upgrade(self, host: str, path: str) -> None:
         websocket = WSConnection(ConnectionType.CLIENT)

@@ -375,7 +375,9 @@ class A2AServer:
     async def _cancel(self, call: "_Call") -> Json:
         task = await self._own(call, read_id(call.params))
         if task["final"]:
-            raise A2AError(errors.TASK_NOT_CANCELABLE, "the task has ended")
+            raise A2AError(
+                errors.TASK_NOT_CANCELABLE, "the task has ended, so it cannot be cancelled"
+            )
         await self._api.call(call.caller, operations.cancel, task["id"])
         # `wait` would return immediately if the task has an open question, so use `watch`.
         steps: Any = await self._api.call(call.caller, operations.watch, task["id"])

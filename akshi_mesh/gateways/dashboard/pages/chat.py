@@ -398,7 +398,7 @@ def _uploaded(field: str) -> dict[str, Any]:
         raise BadRequest("the form's attachment fields are malformed") from malformed
     blob = blob_at(url)
     if url and blob is None:
-        raise BadRequest("this file was not uploaded")
+        raise BadRequest("this file was not uploaded; attach it again")
     if blob is not None and not name:
         return {"url": str(replace(blob, kind="text"))}
     about = {"filename": name, "mediaType": media or "application/octet-stream"}

@@ -87,7 +87,7 @@ async def server(view: View) -> Response:
     servers = await view.call(operations.list_)
     info = next((entry for entry in servers if (entry.agent, entry.server) == place), None)
     if info is None:
-        raise NotFound("this agent has no such server", hint="akshi-node mcp list")
+        raise NotFound("this agent has no such MCP server", hint="akshi-node mcp list")
     found = await view.call(operations.tools, *place)
     owners = {entry.agent for entry in servers if entry.server == info.server}
     is_confirmed = any(tool.reads for tool in found)
