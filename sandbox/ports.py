@@ -297,8 +297,13 @@ class SecretsPort(Protocol):
     def names_for(self, agent: str, url: Url, method: str) -> tuple[str, ...]:
         """Return the names of the secrets that would be injected into this request."""
 
-    def injections(self, agent: str, url: Url, method: str) -> tuple[Injection, ...]:
-        """Return the headers to inject into a request that has passed all checks."""
+    def injections(
+        self, agent: str, url: Url, method: str, *, are_sent: bool = True
+    ) -> tuple[Injection, ...]:
+        """Return the headers to inject into a request that has passed all checks.
+
+        Their use is audited. A caller that only checks for a changed value clears `are_sent`.
+        """
 
     async def leaks(self, agent: str, *texts: bytes, are_sent: bool = True) -> str | None:
         """Scan `texts` for the node's secrets, and return the name of one that occurs, or None.

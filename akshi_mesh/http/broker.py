@@ -27,10 +27,13 @@ def broker_access(secrets: SecretsPort, url: BrokerUrl) -> BrokerAccess:
     return BrokerAccess(url, _tls, login, proxy.url if proxy else None, proxy_login)
 
 
-def broker_login(secrets: SecretsPort, url: BrokerUrl) -> str:
-    """Return the secret that is stored for the origin of a broker or iroh relay, or ""."""
+def broker_login(secrets: SecretsPort, url: BrokerUrl, *, is_sent: bool = True) -> str:
+    """Return the secret that is stored for the origin of a broker or iroh relay, or "".
+
+    The lookup is audited as a use of the secret if `is_sent`.
+    """
     try:
-        logins = secrets.injections(SECRETS_USER, Url.parse(url.origin), "GET")
+        logins = secrets.injections(SECRETS_USER, Url.parse(url.origin), "GET", are_sent=is_sent)
     except (PortRefused, AuditUnavailable, MalformedInput) as failure:
         raise BrokerLost(str(failure), hint="akshi-node doctor") from failure
     return logins[0].value.removeprefix("Bearer ") if logins else ""

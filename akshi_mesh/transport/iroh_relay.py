@@ -71,6 +71,8 @@ class IrohAccess:
         is_expected: returns True if an untrusted key may connect to present a credential.
         needs_jail: False if the owner lets the helper run when no jail is available.
         token: returns the access token for a relay, or "". Raises BrokerLost.
+        is_token_outdated: returns whether a relay's stored token differs from the given one.
+            Unlike `token`, it writes no audit record. Raises BrokerLost.
     """
 
     key: SigningKey
@@ -79,6 +81,7 @@ class IrohAccess:
     is_expected: Callable[[bytes], bool]
     needs_jail: bool = True
     token: Callable[[BrokerUrl], str] = lambda _url: ""
+    is_token_outdated: Callable[[BrokerUrl, str], bool] = lambda _url, _token: False
 
 
 class IrohStream(FastSocketStream):
@@ -281,7 +284,7 @@ class IrohRelay:
             return True
         if cause == OfflineCause.REFUSED:
             with suppress(BrokerLost):  # a new helper could not read the token either
-                if self._access.token(self.url) != self._token:
+                if self._access.is_token_outdated(self.url, self._token):
                     return True
         # Network managers replace resolv.conf by renaming, but the jail's bind mount keeps the old
         # file. The helper would query the previous network's DNS server forever.

@@ -234,7 +234,9 @@ class _OneKey:
     def names_for(self, agent: str, url: Url, method: str) -> tuple[str, ...]:
         return ("key",)
 
-    def injections(self, agent: str, url: Url, method: str) -> tuple[Injection, ...]:
+    def injections(
+        self, agent: str, url: Url, method: str, *, are_sent: bool = True
+    ) -> tuple[Injection, ...]:
         return (Injection("key", self.header, self.format.format(self.key)),)
 
     async def leaks(self, agent: str, *texts: bytes, are_sent: bool = True) -> None:

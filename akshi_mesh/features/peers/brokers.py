@@ -52,6 +52,11 @@ def iroh_access(node: NodeContext) -> IrohAccess:
     def token(url: BrokerUrl) -> str:
         return broker_login(node.secrets, url)
 
+    def is_token_outdated(url: BrokerUrl, used: str) -> bool:
+        return broker_login(node.secrets, url, is_sent=False) != used
+
     hidden = (str(node.home.security), str(node.home.database_path))
     needs_jail = not node.config.sandbox.accepts_no_jail
-    return IrohAccess(node.key, hidden, node.trust.is_trusted, is_expected, needs_jail, token)
+    return IrohAccess(
+        node.key, hidden, node.trust.is_trusted, is_expected, needs_jail, token, is_token_outdated
+    )

@@ -481,8 +481,10 @@ class Broker:
             sorted(binding.name for binding in chosen(self.known.held, agent, url, method))
         )
 
-    def injections(self, agent: str, url: Url, method: str) -> tuple[Injection, ...]:
-        """Return the headers with secrets for this request, and record their use.
+    def injections(
+        self, agent: str, url: Url, method: str, *, are_sent: bool = True
+    ) -> tuple[Injection, ...]:
+        """Return the secret headers for this request, and record their use if they `are_sent`.
 
         Raises:
             PortRefused: a grant is revoked, a value is missing, or the agent leaked too often.
@@ -495,8 +497,9 @@ class Broker:
             why = "too many of this agent's requests or responses contained secrets"
             raise PortRefused(FaultCode.RATE_LIMITED, why)
         found = [self._injection(held, agent) for held in wanted]
-        for held in wanted:
-            self._note_use(agent, held)
+        if are_sent:
+            for held in wanted:
+                self._note_use(agent, held)
         return tuple(found)
 
     async def leaks(self, agent: str, *texts: bytes, are_sent: bool = True) -> str | None:

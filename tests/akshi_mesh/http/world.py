@@ -193,7 +193,7 @@ class NoSecrets:
     def names_for(self, agent: str, url: Url, method: str) -> tuple[str, ...]:
         return tuple(put_in.name for put_in in self.injections(agent, url, method))
 
-    def injections(self, agent: str, url: Url, method: str) -> tuple[Injection, ...]:
+    def injections(self, agent: str, url: Url, method: str, **_) -> tuple[Injection, ...]:
         return ()
 
     async def leaks(self, agent: str, *texts: bytes, are_sent: bool = True) -> str | None:
@@ -221,7 +221,7 @@ class OneSecret(NoSecrets):
         self.header = header
         self.redactors: list[Redactor] = []
 
-    def injections(self, agent: str, url: Url, method: str) -> tuple[Injection, ...]:
+    def injections(self, agent: str, url: Url, method: str, **_) -> tuple[Injection, ...]:
         if url.origin != self.origin or self._is_others(agent):
             return ()
         return (Injection("token", self.header, f"Bearer {self.value}"),)

@@ -20,6 +20,7 @@ from akshi_mesh.transport.iroh_relay import IrohAccess, IrohRelay
 from akshi_mesh.transport.iroh_side.diagnosis import CAUSE_VALID_S, RelayDiagnosis, cause_in
 from akshi_mesh.transport.iroh_side.frames import IrohFrame, OfflineCause, frame
 from identity.keys import Did
+from tests.akshi_mesh.features.secrets.world import OTHER, VALUE, World, new_home
 from tests.akshi_mesh.http.world import OneSecret
 from tests.akshi_mesh.transport.world import key_of
 from tests.promises import world
@@ -63,7 +64,14 @@ class SupervisedRelay:
     def __init__(self):
         self.token = ""
         self.helpers = []
-        access = IrohAccess(key_of(1), (), bool, bool, token=lambda _url: self.token)
+        access = IrohAccess(
+            key_of(1),
+            (),
+            bool,
+            bool,
+            token=lambda _url: self.token,
+            is_token_outdated=lambda _url, used: used != self.token,
+        )
         self.relay = IrohRelay(URL, access, None, None, None)
 
     @asynccontextmanager
@@ -128,6 +136,16 @@ async def test_a_refused_helper_is_replaced_when_the_token_changes(supervised, a
     assert await supervised.report(IrohFrame.OFFLINE, OfflineCause.REFUSED) == 2
     settings = [json.loads(helper.stdin.get_data_nowait()) for helper in supervised.helpers]
     assert [setting["token"] for setting in settings] == [None, "letmein"]
+
+
+async def test_a_refused_token_is_audited_once_per_helper(supervised, autojump_clock, tmp_path):
+    vault = World(new_home(tmp_path))
+    await vault.service.keep("relay", VALUE, endpoint=URL.origin, agent="broker")
+    supervised.relay._access = iroh_access(Mock(secrets=vault.broker, key=key_of(1)))
+    assert await supervised.report(IrohFrame.OFFLINE, OfflineCause.REFUSED, seconds=60) == 2
+    vault.service.rotate("relay", OTHER)
+    assert await supervised.report(IrohFrame.OFFLINE, OfflineCause.REFUSED, seconds=60) == 3
+    assert [record.code for record in vault.audit_log.records] == ["set", "used", "rotated", "used"]
 
 
 def test_whoami_prints_the_key_for_an_allowlist():

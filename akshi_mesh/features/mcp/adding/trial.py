@@ -51,7 +51,10 @@ class _GivenSecrets:
     def names_for(self, agent: str, url: Url, method: str) -> tuple[str, ...]:
         return tuple(secret.name for secret in self.injections(agent, url, method))
 
-    def injections(self, agent: str, url: Url, method: str) -> tuple[Injection, ...]:
+    def injections(
+        self, agent: str, url: Url, method: str, *, are_sent: bool = True
+    ) -> tuple[Injection, ...]:
+        del are_sent  # a test run is not audited
         return tuple(
             Injection(binding.name, binding.header, binding.written(self.values[binding]))
             for binding in chosen(self.values, agent, url, method)
