@@ -36,7 +36,7 @@ LONG_FRAME_BYTES_MAX: Final = FRAME_BYTES_MAX + PROMPT_BYTES_MAX + IMAGES_BYTES_
 WHY_BYTES_MAX: Final = 2_000  # a reason must fit a log line
 
 _LENGTH = struct.Struct("<I")
-_RUN = struct.Struct("<QIHHHIB")
+_RUN = struct.Struct("<QIHHHIBB")
 _CALL = struct.Struct("<IB")
 _ANSWER = struct.Struct("<IB")
 _DONE = struct.Struct("<BQ")
@@ -173,6 +173,7 @@ class Run:
 
     limits: AttemptLimits
     task: str
+    allows_large_uploads: bool = True  # see `TaskRun`
 
 
 Argument = str | int | bytes
@@ -278,7 +279,7 @@ def encode(frame: Frame) -> bytes:
         case Ready(jailed, early_call):
             kind = FrameKind.READY
             body = bytes([jailed]) + _cut(early_call)
-        case Run(limits, task):
+        case Run(limits, task, allows_large_uploads):
             fixed = _RUN.pack(
                 limits.fuel,
                 limits.memory_bytes,
@@ -287,6 +288,7 @@ def encode(frame: Frame) -> bytes:
                 limits.tables,
                 limits.table_elements,
                 limits.renews_fuel,
+                allows_large_uploads,
             )
             kind = FrameKind.RUN
             body = fixed + task.encode()
@@ -356,10 +358,10 @@ def decode(payload: bytes | memoryview) -> Frame:
             case FrameKind.READY:
                 frame: Frame = Ready(_flag(body), _text(body[1:], bytes_max=WHY_BYTES_MAX))
             case FrameKind.RUN:
-                fuel, memory, memories, instances, tables, elements, _ = _RUN.unpack_from(body)
-                renews = _flag(body[_RUN.size - 1 :])
+                fuel, memory, memories, instances, tables, elements, *_ = _RUN.unpack_from(body)
+                renews = _flag(body[_RUN.size - 2 :])
                 limits = AttemptLimits(fuel, memory, memories, instances, tables, elements, renews)
-                frame = Run(limits, _text(body[_RUN.size :]))
+                frame = Run(limits, _text(body[_RUN.size :]), _flag(body[_RUN.size - 1 :]))
             case FrameKind.CALL:
                 frame = _decode_call(body)
             case FrameKind.ANSWER:

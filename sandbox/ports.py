@@ -73,6 +73,8 @@ class TaskRun:
         expires_ms: The Unix time after which the task may neither run nor wait.
         scope: The sender's limit on what the task may use, or None.
         principal: Who the task is for (see `principal_of`). Empty means the sender.
+        allows_large_uploads: False for a task started before release 0.5, whose replay depends on
+            HTTP request bodies over 512 KiB being refused.
     """
 
     id: bytes
@@ -84,6 +86,7 @@ class TaskRun:
     expires_ms: int
     scope: Scope | None = None
     principal: str = ""
+    allows_large_uploads: bool = True
 
 
 @dataclass(frozen=True, slots=True)

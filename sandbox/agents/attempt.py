@@ -771,7 +771,8 @@ class WorkerSession(Generic[CallerT]):
         task = self.attempt.task
         context = self.attempt.agent_context
         by_owner = bool(context.spec.builtin) and task.sender == context.host_context.me
-        await self.worker.send(Run(limits, task_json(task, by_owner=by_owner and not task.chain)))
+        text = task_json(task, by_owner=by_owner and not task.chain)
+        await self.worker.send(Run(limits, text, task.allows_large_uploads))
         frame = await self.worker.receive()
         if not isinstance(frame, Call):  # a task without calls needs no nursery
             return self._outcome_of(frame)

@@ -198,6 +198,7 @@ class WorkerLease:
             context.join_process,
             Path(whose) if self._spec.workspace else None,
             context.ports.blobs.bodies(task) if context.ports.blobs else None,
+            task.allows_large_uploads,
         )
 
     def cancel(self) -> None:

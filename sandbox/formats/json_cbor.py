@@ -47,6 +47,11 @@ def from_text(text: str, *, chars_max: int, is_long: bool = False) -> bytes:
         return _UNREADABLE + malformed.why[:WHY_CHARS_MAX].encode("utf-8", "replace")
 
 
+def is_error(argument: object) -> bool:
+    """Return whether `argument` is an error that `from_text` returned instead of a value."""
+    return isinstance(argument, bytes) and argument.startswith(_UNREADABLE)
+
+
 def dumps(value: object, *, is_long: bool = False) -> bytes:
     """Encode a JSON value as canonical CBOR.
 

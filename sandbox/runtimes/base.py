@@ -144,6 +144,7 @@ class Assignment:
             sources that the process has read.
         workspace: The conversation's directory, if the agent has a workspace.
         bodies: Stores the task's large HTTP bodies.
+        allows_large_uploads: See `TaskRun`.
     """
 
     whose: str
@@ -154,6 +155,7 @@ class Assignment:
     join_process: Callable[[ProcessLabel], None] = lambda _: None
     workspace: Path | None = None
     bodies: BodyStore | None = None
+    allows_large_uploads: bool = True
 
 
 @runtime_checkable

@@ -27,15 +27,23 @@ class GuestCalls:
     """Sends a WebAssembly agent's host calls to the node, and matches results to them by number.
 
     It holds the results of background calls until the agent collects them.
+
+    Do not reword the faults that this class returns. They are not recorded, so a task that passed
+    one to a later call only replays if the text stays the same.
     """
 
-    def __init__(self, channel: Channel, task: str) -> None:
+    def __init__(self, channel: Channel, task: str, *, allows_large_uploads: bool = True) -> None:
         self._channel = channel
         self._task = task
+        self._allows_large_uploads = allows_large_uploads
         self._count = 0
         self._started: set[int] = set()  # calls whose result the guest has not collected
         self._arrived: dict[int, str | Fault] = {}  # includes results sent ahead during replay
         self._named: set[int] = set()  # reported by `task.next`
+
+    def allows_large_uploads(self) -> bool:
+        """Return whether the task may send HTTP bodies that do not fit in one host call."""
+        return self._allows_large_uploads
 
     def answer(self, function: str, arguments: tuple[Argument, ...]) -> str | Fault:
         """Perform one host call for the guest. Raises `NodeGone` or `ProtocolBroken`."""
@@ -68,10 +76,7 @@ class GuestCalls:
                 FaultCode.INVALID, f"expected a JSON array with the arguments of {function}"
             )
         if len(self._started) >= STARTED_MAX:
-            return Fault(
-                FaultCode.RATE_LIMITED,
-                f"too many background calls: {STARTED_MAX} have not been collected with task.take",
-            )
+            return Fault(FaultCode.RATE_LIMITED, f"{STARTED_MAX} started calls are not taken yet")
         sent = self._send(function, arguments, is_started=True)
         if isinstance(sent, Fault):
             return sent
@@ -81,7 +86,7 @@ class GuestCalls:
     def _take(self, number: int) -> str | Fault:
         # Only `task.next` is recorded. Seeing a completion any other way would break replay.
         if number not in self._named:
-            return Fault(FaultCode.INVALID, f"task.next has not reported call {number}")
+            return Fault(FaultCode.INVALID, f"task.next has not named call {number}")
         self._named.remove(number)
         self._started.remove(number)
         return self._arrived.pop(number)
@@ -91,7 +96,7 @@ class GuestCalls:
     ) -> int | Fault:
         call = Call.of_guest(self._count, function, arguments)
         if call.size > (bytes_max := arguments_bytes_max(function)):
-            return Fault(FaultCode.INVALID, f"the arguments exceed {bytes_max >> 20} MiB")
+            return Fault(FaultCode.INVALID, f"arguments over {bytes_max >> 20} MiB")
         self._count += 1
         self._channel.send(replace(call, is_started=True) if is_started else call)
         return call.number

@@ -142,7 +142,7 @@ class _GuestRun:
         self.failure: BaseException | None = None
         self.ended: GuestReturned | None = None  # set if the guest ends the task through a call
         self.warned = ""  # the last warning in its log, which often explains a trap
-        self._calls = BodyChunker(calls.answer, limits.memory_bytes)
+        self._calls = BodyChunker(calls.answer, limits.memory_bytes, calls.allows_large_uploads)
 
     def call(self, name: str, arguments: tuple[Argument, ...]) -> str | Fault:
         """Perform one host call. Never raises, because the caller is wasm."""
@@ -204,7 +204,9 @@ class Guest:
         Raises:
             NodeGone, ProtocolBroken, ...: A host call failed. The worker must exit.
         """
-        calls = GuestCalls(self._channel, request.task)
+        calls = GuestCalls(
+            self._channel, request.task, allows_large_uploads=request.allows_large_uploads
+        )
         return self.run_with(calls, request.limits, request.task)
 
     def run_with(

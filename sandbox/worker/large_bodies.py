@@ -36,11 +36,15 @@ class BodyChunker:
     """
 
     def __init__(
-        self, answer: Callable[[str, tuple[Argument, ...]], str | Fault], memory_bytes: int
+        self,
+        answer: Callable[[str, tuple[Argument, ...]], str | Fault],
+        memory_bytes: int,
+        allows_large_uploads: Callable[[], bool] = lambda: True,
     ) -> None:
         self.decoding_fuel = 0
         self._answer = answer
         self._memory_bytes = memory_bytes
+        self._allows_large_uploads = allows_large_uploads
         self._to_inline: set[int] = set()  # background requests whose guest expects a whole body
 
     def answer(self, function: str, arguments: tuple[Argument, ...]) -> str | Fault:
@@ -88,6 +92,8 @@ class BodyChunker:
         request = _parsed(text) if may_be_large or _ACCEPT in text else None
         if not isinstance(request, dict):
             return text, False
+        if _ACCEPT not in request and not self._allows_large_uploads():
+            return text, False  # exactly what the release that started the task sent
         accepts_stored = request.pop(_ACCEPT, False) is True
         body = _body_of(request)
         if len(body) > INLINE_BYTES_MAX or (body and len(text) > TEXT_BYTES_MAX):

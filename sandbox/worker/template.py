@@ -88,9 +88,16 @@ class _ForkingCalls(GuestCalls):
         if is_import_note(function, arguments):
             self._importing = str(arguments[1])
         elif not self._is_fork:
-            does = _DOES.get(function, f"calls {function}")
-            self.become_fork(self._importing and f"the import of {self._importing} {does}")
+            self._fork_at(function)
         return super().answer(function, arguments)
+
+    def allows_large_uploads(self) -> bool:
+        self._fork_at("http-fetch.fetch")  # only a fork knows its task
+        return super().allows_large_uploads()
+
+    def _fork_at(self, function: str) -> None:
+        does = _DOES.get(function, f"calls {function}")
+        self.become_fork(self._importing and f"the import of {self._importing} {does}")
 
     def become_fork(self, early_call: str) -> None:
         """Tell the node that this process is ready, then fork a child for each task.
@@ -108,6 +115,7 @@ class _ForkingCalls(GuestCalls):
         request = self._channel.receive()
         assert isinstance(request, Run), "expected a Run frame"
         self._task = request.task
+        self._allows_large_uploads = request.allows_large_uploads
 
 
 def _warm_up() -> None:

@@ -156,13 +156,19 @@ def _task_steps(_: "Database") -> None:
     """
 
 
-def _assistant_memory(_: "Database") -> None:
+def _assistant_memory(database: "Database") -> None:
     """Format 12: the database may hold assistant memory, named schedules and their notifications.
 
-    No data changes. The new format number locks out older releases, which would fail to erase an
-    assistant's facts and tool history, lose the schedules and notifications, and replay a stored
-    HTTP response as an empty one.
+    The new format number locks out older releases, which would fail to erase an assistant's facts
+    and tool history, lose the schedules and notifications, and replay a stored HTTP response as an
+    empty one.
+
+    Started tasks keep their upload limit: see OLD_UPLOADS_MARK in sync/tasks/running.py.
     """
+    if _columns(database, "task_calls"):
+        database.execute(
+            "INSERT OR IGNORE INTO task_calls SELECT DISTINCT task_id, -1, x'', x'' FROM task_calls"
+        )
 
 
 def _columns(database: "Database", table: str) -> set[str]:

@@ -60,6 +60,9 @@ CALLS_MAX: Final = 100_000
 ANSWER_BYTES_MAX: Final = (8 << 20) + 1  # the largest host call result, plus its tag byte
 TASK_BYTES_MAX: Final = 64 << 20  # total results per task; then TooManyCalls
 DELETED_AT_ONCE: Final = 4_096  # results deleted per event loop step; takes 3 ms
+# The number of an empty `task_calls` row that marks a task started before release 0.5. The task may
+# have caught the refusal of an upload over 512 KiB, so replay needs the same limit.
+OLD_UPLOADS_MARK: Final = -1
 DEATHS_MAX: Final = 2
 DIED: Final = "the node crashed twice while the task ran, and the task made no progress in between"
 STOPPED: Final = "it was running when its owner stopped the node"
@@ -88,6 +91,7 @@ class RunningTasks:
         self._held: dict[bytes, str] = {}
         # Tasks that were running during a crash, but are allowed to run again.
         self.suspects: set[bytes] = set()
+        self.with_old_upload_limit: set[bytes] = set()  # see OLD_UPLOADS_MARK
         # A cache of each task's stored bytes. After a rollback it may be too high but never too
         # low, so it is recomputed before a call is refused.
         self._bytes: dict[bytes, int] = {}
@@ -106,7 +110,8 @@ class RunningTasks:
             )
             rows = self._db.rows(
                 "SELECT task_id, deaths, calls, (SELECT count(*) FROM task_calls c"
-                " WHERE c.task_id = r.task_id) FROM tasks_running r WHERE is_running"
+                " WHERE c.task_id = r.task_id AND number >= 0)"
+                " FROM tasks_running r WHERE is_running"
             )
             for task_id, deaths_before, calls_before, calls in rows:
                 deaths = 1 if calls > calls_before else deaths_before + 1
@@ -123,6 +128,10 @@ class RunningTasks:
                 "SELECT task_id FROM task_calls"
                 " EXCEPT SELECT id FROM tasks_received WHERE finished_ms IS NULL"
             )
+            marked = self._db.rows(
+                "SELECT task_id FROM task_calls WHERE number = ?", (OLD_UPLOADS_MARK,)
+            )
+        self.with_old_upload_limit = {task_id for (task_id,) in marked}
         self._to_free = {task_id for (task_id,) in ended}
         self._held = dict(found)
         self.suspects = {task_id for (task_id,) in suspects}
@@ -192,7 +201,7 @@ class RunningTasks:
         self._db.execute(
             "DELETE FROM task_calls WHERE task_id = ? AND number < ?", (task_id, DELETED_AT_ONCE)
         )
-        if self._db.changes() == DELETED_AT_ONCE:
+        if self._db.changes() >= DELETED_AT_ONCE:
             self._to_free.add(task_id)
 
     def drop_recording(self, task_id: bytes) -> None:

@@ -23,6 +23,7 @@ from identity.file_format import HOME_FORMAT
 from sync.storage.database import Database
 from sync.storage.migrations import FORMAT
 from sync.support import RELEASE
+from sync.tasks.running import OLD_UPLOADS_MARK
 from tests.releases import belongings
 from tests.releases.nodes import FIXTURES, RELEASES, ROOT, Node, unpack_home, wait_for
 from tests.releases.programs import OLD
@@ -269,6 +270,10 @@ def test_a_database_of_each_format_keeps_every_row(path, tmp_path):
     after = tables_of(file)
     for row in before["task_calls"] if path.name.startswith("0.") else ():
         row["request_hash"] = b"1" + row["request_hash"]
+    if int(path.name.partition(".")[0]) < 12:
+        mark = {"number": OLD_UPLOADS_MARK, "request_hash": b"", "answer": b""}
+        started = {row["task_id"] for row in before["task_calls"]}
+        before["task_calls"] += [{"task_id": task_id, **mark} for task_id in started]
     for table, rows in before.items():
         if not table.startswith(REWRITTEN):
             kept = [{key: row[key] for key in row if key != "indexed"} for row in rows]

@@ -24,6 +24,9 @@ class EchoNode:
         self.body = b""
         self.started = ""
 
+    def allows_large_uploads(self):
+        return True
+
     def answer(self, function, arguments):
         if function == "task.start":
             self.started = self.answer(FETCH, json.loads(arguments[1]))
@@ -71,3 +74,10 @@ def test_a_request_replays_against_what_an_older_sdk_recorded(fields):
     guest = BodyChunker(lambda _, arguments: arguments[0], 16 << 20)
     sent = guest.answer(FETCH, (json.dumps({**fields, "accept_stored_body": True}),))
     assert Call.of_guest(0, FETCH, (sent,)) == Call.of_guest(0, FETCH, (json.dumps(fields),))
+
+
+@pytest.mark.parametrize("size", [600_000, 2_000_000])
+def test_an_upload_of_an_older_releases_task_is_not_chunked(size):
+    guest = BodyChunker(lambda _, arguments: arguments[0], 16 << 20, lambda: False)
+    request = json.dumps({"url": URL, "body": "x" * size})
+    assert guest.answer(FETCH, (request,)) is request

@@ -105,7 +105,7 @@ async def test_arguments_over_the_limit_are_refused_before_they_leave_the_worker
         await worker.send(Run(LIMITS, "x"))
         done = await worker.receive()
         assert isinstance(done, GuestReturned)
-        assert (done.ok, done.text) == (False, "the arguments exceed 1 MiB")
+        assert (done.ok, done.text) == (False, "arguments over 1 MiB")
 
 
 async def test_memory_ends_at_its_limit(zygote: Zygote, compiled: Compile) -> None:

@@ -424,6 +424,8 @@ class Attempts:
         if attempt.task_id in self._cancelled:
             return messages.Cancelled()
         task = task_run(attempt, self.mesh.me, self.token_of)
+        if task.id in self.running.with_old_upload_limit:
+            task = replace(task, allows_large_uploads=False)
         try:
             ended = await self.supervisor.run_task(task, is_begun=is_begun)
         except AgentBusy as busy:

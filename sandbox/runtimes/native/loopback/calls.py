@@ -27,7 +27,7 @@ from sandbox.pacing.keep_alive import Write
 from sandbox.pacing.rate import settle
 from sandbox.pacing.signal import Signal
 from sandbox.runtimes.native.loopback.downloads import INDEX_HEADERS, BodyPipe
-from sandbox.runtimes.native.loopback.server import WebRequest, WebResponse
+from sandbox.runtimes.native.loopback.server import BODY_BYTES_MAX, WebRequest, WebResponse
 
 JSON_HEADERS: Final = (("content-type", "application/json"),)
 TASK_HEADER: Final = "akshi-task"  # identifies a request's task; never forwarded
@@ -38,6 +38,10 @@ _RANGES: Final = "accept-ranges"  # removed, as Range headers are not forwarded 
 _MARK: Final = "task.random"  # an agent's own requests never produce this call
 _SHOWN: Final = ("task.progress", "task.write", "task.step")  # these may differ between attempts
 _QUICK: Final = (*_SHOWN, "task.history", _MARK)
+# Release 0.4 sent this response without recording it, so replay needs the same text.
+_OLD_UPLOAD_REFUSAL: Final = WebResponse(
+    400, (("content-type", "text/plain"),), b"a request over %d bytes\n" % BODY_BYTES_MAX
+)
 
 
 class OpenCall:
@@ -99,7 +103,7 @@ class HostCalls(ABC):
 
     @abstractmethod
     async def body_store(self) -> BodyStore | None:
-        """Return where to store a large request body, or None if the node has no blob store."""
+        """Return where to store a large request body, or None if the task cannot send one."""
 
     @abstractmethod
     async def start(
@@ -136,8 +140,11 @@ class TaskCalls(HostCalls):
         frames: trio.MemorySendChannel[Frame],
         earlier_calls: Callable[[], Mapping[int, bytes | None]] = dict,
         bodies: BodyStore | None = None,
+        *,
+        allows_large_uploads: bool = True,
     ) -> None:
         self._bodies = bodies
+        self._allows_large_uploads = allows_large_uploads
         self.waiting = 0
         self.active_s = trio.current_time()
         self.has_ended = self.has_diverged = False
@@ -150,7 +157,7 @@ class TaskCalls(HostCalls):
         self._others = trio.Semaphore(STARTED_MAX - 3)
 
     async def body_store(self) -> BodyStore | None:
-        return self._bodies
+        return self._bodies if self._allows_large_uploads else None
 
     async def start(
         self,
@@ -252,8 +259,11 @@ async def web(request: WebRequest, calls: HostCalls, *, is_index: bool = False) 
         "headers": {k: v for k, v in headers.items() if k in INDEX_HEADERS or not is_index},
         "timeout_ms": TIMEOUT_MS_MAX,
     }
-    if len(request.body) > INLINE_BYTES_MAX:
-        call = await _start_upload(fetch, request, calls)
+    store = await calls.body_store() if len(request.body) > INLINE_BYTES_MAX else None
+    if store is not None:
+        call = await _start_upload(fetch, request, calls, store)
+    elif len(request.body) > BODY_BYTES_MAX:
+        return _OLD_UPLOAD_REFUSAL
     else:
         if request.body:
             fetch["body_base64"] = base64.b64encode(request.body).decode()
@@ -282,12 +292,9 @@ async def web(request: WebRequest, calls: HostCalls, *, is_index: bool = False) 
 
 
 async def _start_upload(
-    fetch: dict[str, object], request: WebRequest, calls: HostCalls
+    fetch: dict[str, object], request: WebRequest, calls: HostCalls, store: BodyStore
 ) -> OpenCall:
     """Store the large body of `request`, and start the call `fetch` with a reference to it."""
-    store = await calls.body_store()
-    if store is None:
-        raise ActFailed(FaultCode.INVALID, f"the body exceeds {INLINE_BYTES_MAX} bytes")
     try:
         with closing(store.writer()) as writer:
             for start in range(0, len(request.body), READ_BYTES):

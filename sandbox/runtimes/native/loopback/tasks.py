@@ -76,7 +76,12 @@ class ProgramTask:
         self.waits = waits
         self.on_resume: Callable[[], None] = lambda: None  # called when `is_resting` ends
         self._frames, self.frames = trio.open_memory_channel[Frame](math.inf)  # bounded by `calls`
-        self.calls = TaskCalls(self._frames, assignment.earlier_calls, assignment.bodies)
+        self.calls = TaskCalls(
+            self._frames,
+            assignment.earlier_calls,
+            assignment.bodies,
+            allows_large_uploads=assignment.allows_large_uploads,
+        )
         self.cancelled = trio.Event()
         self.is_taken = self.is_killed = self.is_marked = self.is_resting = self.blocks = False
         self.carried: list[OpenCall] = []
