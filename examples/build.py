@@ -249,7 +249,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     elif LOCK.read_text() != lock:
         differing.append(str(LOCK.relative_to(ROOT)))
     for path in differing:
-        print(f"not as committed: {path}; remedy: python -m examples.build", file=sys.stderr)
+        print(f"{path} differs from a fresh build; run python -m examples.build", file=sys.stderr)
     return 1 if differing else 0
 
 
