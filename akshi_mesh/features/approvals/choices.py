@@ -29,6 +29,8 @@ FREE_MAX: Final = 8  # free arguments per rule
 FOLDER_CHARS_MAX: Final = 200
 WHERE_CHARS_MAX: Final = 2_000  # the user has to read the rule
 _THEN: Final = "Untrusted text can then make the agent"
+# Rules ignore `destinations.TEXT_ARGUMENTS`, including any that the approved call did not have.
+_ADDED_TEXT: Final = "It can also add a text argument, such as a note, date or location."
 _EDITS: Final = "htmlbody newstr newstring newtext notes oldstr oldstring oldtext"
 _SETTINGS: Final = "allday count dryrun encoding limit maxresults offset pagesize timezone"
 _TIMES: Final = (
@@ -282,12 +284,12 @@ def _of_tool(rules: Sequence[ToolLine], texts: Iterable[str]) -> ChoiceDescripti
     if first.folder:
         cost = (
             f"{_THEN} do this to any file in or below that folder, except hidden files."
-            " One call can combine it with other folders that this tool may use."
+            f" One call can combine it with other folders that this tool may use. {_ADDED_TEXT}"
         )
         return ChoiceDescription("folder", f"For the folder {readable(first.folder)}", free, cost)
     if first.place == DEFAULT or first.where == "{}":
         server = readable(first.scope.removeprefix("call-tool ").partition("/")[0])
-        cost = f"{_THEN} do this, and send {server} anything that it has read."
+        cost = f"{_THEN} do this, and send {server} anything that it has read. {_ADDED_TEXT}"
         return ChoiceDescription("destination", "For calls without a recipient or file", free, cost)
     if first.where:
         bound = json.loads(first.where)
@@ -304,7 +306,7 @@ def _of_tool(rules: Sequence[ToolLine], texts: Iterable[str]) -> ChoiceDescripti
         cost = f"{_THEN} do this to that file."
     else:
         cost = f"{_THEN} send anything that it has read to that destination."
-    return ChoiceDescription("destination", f"For {readable(title)}", free, cost)
+    return ChoiceDescription("destination", f"For {readable(title)}", free, f"{cost} {_ADDED_TEXT}")
 
 
 def _binding_text(name: str, value: object) -> str:

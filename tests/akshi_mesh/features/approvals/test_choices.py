@@ -188,6 +188,11 @@ def test_each_choice_says_what_it_leaves_free_and_gives_up(file):
     assert file.choices(info_of("net/send", {"to": "ann", "body": "x"}))[0].free == ("body",)
 
 
+def test_a_choice_says_that_text_arguments_can_be_added(file):
+    *narrow, _ = file.choices(info_of("files/edit", EDIT))
+    assert ["location" in rule.gives_up for rule in narrow] == [True, True]
+
+
 @pytest.mark.parametrize(
     ("target", "arguments", "wants"),
     [
