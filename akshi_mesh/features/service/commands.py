@@ -36,15 +36,15 @@ UNIT: Final = """\
 # To remove it: akshi-node service remove
 [Unit]
 Description=Akshi mesh node
-StartLimitIntervalSec=300
-StartLimitBurst=5
+# Keep restarting, because the cause of a crash, such as a full disk, can last a while.
+StartLimitIntervalSec=0
 
 [Service]
 Type=notify
 ExecStart={command}
 ExecReload=/bin/kill -HUP $MAINPID
 Restart=on-failure
-RestartSec=2
+RestartSec=5
 # Restarting does not fix an invalid configuration or a refused start.
 RestartPreventExitStatus=2 3
 KillMode=mixed

@@ -170,10 +170,13 @@ def test_service_keeps_the_address_and_the_paths_of_the_shell(
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("AKSHI_PASSPHRASE_FILE", "100% $ecret")
     monkeypatch.setenv("MODEL_KEY", "not for the unit")
+    monkeypatch.setenv("TZ", "Asia/Tokyo")
     assert main(["service", "install", "--listen", "0.0.0.0:4820", "--home", str(home.path)]) == 0
     assert 'listen = "0.0.0.0:4820"' in home.config_path.read_text()
     unit = commands.unit_path(home).read_text()
     assert f'\nEnvironment="AKSHI_PASSPHRASE_FILE={tmp_path}/100%% $ecret"\n' in unit
+    assert '\nEnvironment="TZ=Asia/Tokyo"\n' in unit
+    assert "\nStartLimitIntervalSec=0\n" in unit  # systemd must never stop restarting the node
     assert "\nOOMPolicy=continue\n" in unit
     assert '"--await-address"' in unit
     assert "not for the unit" not in unit
