@@ -187,6 +187,22 @@ async def test_a_rule_for_a_tag_is_offered_only_for_a_fleet_that_this_node_knows
         assert 'name="tag" value="ci"' in (await browser.ask("/agents/clerk")).text
 
 
+@pytest.mark.parametrize(
+    ("hint", "is_shown"),
+    [
+        ("akshi-node join --accept", True),
+        ("if they are all yours: akshi-node join --accept", True),
+        ("add --accept", False),  # a form has no flags
+    ],
+)
+async def test_a_hint_with_a_flag_is_shown_only_with_its_command(hint, is_shown):
+    async with serving(node({mcp.add: BadRequest("not today", hint=hint)})) as browser:
+        await browser.log_in()
+        form = {"csrf": await browser.csrf("/tasks"), "agent": "clerk", "name": "web"}
+        reply = await browser.ask("/tools/new", form=form | {"recipe": "https://a.org/mcp"})
+    assert ("--accept" in reply.text) is is_shown
+
+
 async def test_an_upload_ends_with_the_first_refusal_of_the_node():
     api = node({agents.upload: BadRequest("the file is larger than 34 MiB")})
     async with serving(api) as browser:
