@@ -16,7 +16,11 @@ READ_BYTES: Final = 96 << 10  # per host call, which then takes the node about a
 WRITE_BYTES: Final = 240 << 10  # larger than a read, because each write is audited
 READ_URL: Final = "http://blobs.akshi.internal/response/"
 WRITE_URL: Final = "http://blobs.akshi.internal/request/"
-TOO_LARGE: Final = f"over {BYTES_MAX >> 20} MiB, the limit for an HTTP body; transfer it in parts"
+# Guests such as `a2a_server.py` see the word "bytes" as the sign that a retry would fail too.
+TOO_LARGE: Final = (
+    f"over {BYTES_MAX >> 20} MiB ({BYTES_MAX} bytes), the limit for an HTTP body; "
+    "transfer it in parts"
+)
 
 _REFERENCE: Final = re.compile(r"(bafkrei[a-z2-7]{52})/([1-9][0-9]{0,7})")
 

@@ -128,9 +128,13 @@ class Forgetful:
     asked: Counter[str] = field(default_factory=Counter)
     got: Event = field(default_factory=Event)
     over: Event = field(default_factory=Event)
+    has_oversized_task: bool = False
 
     def answer(self, method: str) -> Json:
         self.asked[method] += 1
+        if self.has_oversized_task:
+            task = {"id": "1", "status": {"state": "TASK_STATE_WORKING"}}
+            return {"task": task} if method == "SendMessage" else {**task, "more": "x" * (33 << 20)}
         if method == "SendMessage":
             self.got.set()
             self.over.wait(world.WAIT_S)
@@ -180,10 +184,12 @@ def forgetful() -> Iterator[Forgetful]:
         server.url = f"http://127.0.0.1:{listening.server_port}"
         thread = Thread(target=listening.serve_forever)
         thread.start()
-        yield server
-        server.over.set()
-        listening.shutdown()
-        thread.join()
+        try:
+            yield server
+        finally:
+            server.over.set()
+            listening.shutdown()
+            thread.join()
 
 
 @pytest.fixture(scope="module")
@@ -252,6 +258,19 @@ def test_a_card_sends_no_agent_to_another_host() -> None:
             ended = node.ask("self/server", "hello")
     assert "not-allowed: the card of" in ended["why"], ended
     assert not victim.asked
+
+
+def test_an_oversized_task_fails_without_being_fetched_again():
+    with world.directory() as parent, forgetful() as server:
+        server.has_oversized_task = True
+        node = world.node(parent, "ada", server_agent("server", server.url))
+        with world.running(node):
+            client = node.process.client
+            task = client.call(task_operations.send, "self/server", "hello")
+            while task["state"] in {"TASK_STATE_SUBMITTED", "TASK_STATE_WORKING"}:
+                task = client.call(task_operations.wait, task["id"], wait_s=1)
+                assert server.asked["GetTask"] <= 1
+    assert "32 MiB" in task["why"]
 
 
 @pytest.mark.parametrize("arrived", [True, False])
