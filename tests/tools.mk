@@ -149,7 +149,7 @@ model: $(DEV)
 
 .PHONY: tool-chains
 test-recipes: tool-chains
-night: $(AGENTS) ripgrep  # for the real coding agents
+night: tools  # otherwise the stories with coding agents, MCP servers and ntfy are skipped
 
 # The tests run these in the wider jail. The package of PostgreSQL also makes a cluster, which none uses.
 tool-chains:

@@ -241,6 +241,7 @@ def test_a_flooding_peer_neither_grows_memory_nor_stalls_others():
     assert "too many open streams" in reasons
     assert "beyond the flow-control window" in reasons
     assert max(resident_mb) - resident_mb[0] < 50
+    assert len(echo_s) > 3, "another peer must be served during the flood, not only around it"
 
 
 if __name__ == "__main__":

@@ -142,7 +142,7 @@ def test_devices_converge_and_a_removed_key_never_returns(seed):
     simulate(seed)
 
 
-@pytest.mark.slow("night")
+@pytest.mark.job("night")
 def test_devices_converge_for_many_more_seeds():
     for seed in range(10, 300):
         print("seed", seed)
