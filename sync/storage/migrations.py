@@ -191,8 +191,8 @@ STEPS: Final[tuple[Callable[["Database"], None], ...]] = (
     _assistant_memory,
 )
 FORMAT: Final = len(STEPS)
-# Later steps only add tables, so readers open this format without migrating it. A node of the older
-# release may still be running, and would reject a migrated database.
+# Later steps only add tables and rows, so readers open this format without migrating it. A node of
+# the older release may still be running, and would reject a migrated database.
 READABLE: Final = 9
 
 
