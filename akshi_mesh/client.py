@@ -526,7 +526,11 @@ class _Requests:
         )
 
     async def with_retries(self, act: Callable[[], Coroutine[Any, Any, ResultT]]) -> ResultT:
-        """Call `act`, retrying until the timeout if the connection to the node was lost."""
+        """Call `act`, and retry while the node is unreachable, for up to this client's timeout.
+
+        There is no retry if the node has never responded, so that a wrong address fails
+        immediately.
+        """
         # `missed_s` is the start of the current outage. It stays at -inf for a node that has never
         # responded, so a wrong address fails immediately.
         missed_s = -math.inf

@@ -253,7 +253,7 @@ class Waits(Protocol):
 
     @property
     def is_crowded(self) -> bool:
-        """Whether any API call is queued because the client has reached its concurrency limit."""
+        """Return whether an API call is waiting because the client is at its concurrency limit."""
 
     def place(self) -> AbstractAsyncContextManager[Any]:
         """Return a context manager that limits concurrent API calls. Enter it once per call."""

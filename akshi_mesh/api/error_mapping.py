@@ -23,7 +23,7 @@ from sync.errors import DatabaseDamaged, OutboxFull, StoreError, SubmitRefused, 
 
 
 def as_control_error(error: AkshiError | OperatorError) -> ControlError:
-    """Return `error` as the `ControlError` with its exit code and HTTP status."""
+    """Convert `error` to the `ControlError` that determines its exit code and HTTP status."""
     kind: type[ControlError]
     match error:
         case ControlError():

@@ -52,10 +52,11 @@ def strangers(users: Iterable[int]) -> list[str]:
 
 
 def users_at(lines: Iterable[str], host: str, port: int, *, from_port: int = 0) -> set[int]:
-    """Return the uids that listen on an address, or accepted a connection from `from_port` on it.
+    """Return the uids that own the server sockets at `host` and `port`.
 
-    `lines` are rows of /proc/net/tcp. Both kinds of socket count: a listener may close after it
-    accepts, and a connection has no owner until it is accepted.
+    `lines` are rows of /proc/net/tcp. The result covers listening sockets, and the accepted
+    connection from the client port `from_port`. Both are needed, because a listener may close after
+    it accepts, and a connection has no owner until it is accepted.
     """
     wanted = _plain(ip_address(host))
     hexadecimal = f":{port:04X} "

@@ -28,8 +28,8 @@ def lacks_of(agent: "AgentInfo") -> list[Lack]:
 def readiness(agent: "AgentInfo") -> str:
     """Return the status to display for an agent.
 
-    This is its state, unless a prerequisite is missing (such as "no-model") or several tasks in a
-    row have failed (`FAILING`).
+    If a prerequisite is missing, the status names it, as in "no-model". If the agent is ready but
+    several tasks in a row have failed, the status is `FAILING`. Otherwise it is `agent["state"]`.
     """
     if lacks := lacks_of(agent):
         return lacks[0]["state"]

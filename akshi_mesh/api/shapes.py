@@ -67,12 +67,13 @@ class AgentInfo(TypedDict):
     Attributes:
         why: Why the agent is not running. `hint` suggests a fix.
         schedule: The agent's schedule, or an empty string.
-        early_call: The first Python import that makes a host call, if any. That import and all
-            later ones cannot be done in advance, so every task runs them again.
-        defaults: The release whose defaults the agent uses, such as "0.1".
-        lacks: Missing prerequisites. The agent still runs, but accepts no pool tasks.
+        early_call: The first Python import that calls a node function, if any. Imports normally
+            run once, in advance, but this import and all later ones must run again for every task.
+        defaults: The release whose default settings the agent uses, such as "0.1".
+        lacks: Missing prerequisites. The agent still runs, but accepts no tasks that are
+            addressed to a pool of nodes.
         failed_in_row: The number of consecutive failed tasks.
-        reading: The indexing progress of a documents agent.
+        reading: How far the built-in `documents` agent is with indexing its files.
         tier: The isolation tier.
     """
 

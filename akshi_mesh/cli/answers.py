@@ -86,9 +86,10 @@ def data_of(task: Mapping[str, Any]) -> str:
 
 
 def require_folder(folder: Path | None) -> None:
-    """Raise UsageError if files could not be saved in `folder`, which need not exist yet.
+    """Raise UsageError if the `--save` directory `folder` cannot be created or written to.
 
-    This only checks on a terminal. A script's task is always sent, as its result may have no files.
+    The check only runs in an interactive terminal. In a script, the task should be sent regardless,
+    because its result may contain no files to save.
     """
     if folder is None or not (sys.stdin.isatty() and sys.stdout.isatty()):
         return
@@ -202,9 +203,10 @@ def _has(path: Path, data: bytes) -> bool:
 
 
 def ends_without_answer(turns: Sequence[Mapping[str, Any]]) -> list[str]:
-    """Return a failure note, or an empty string, for each conversation message in `turns`.
+    """Return one string per conversation message in `turns`, describing its task's failure.
 
-    The last message of each unsuccessful task gets a note with the task's ID, state and reason.
+    For the last message of a task that ended without completing, the string gives the task's ID,
+    state and reason. For every other message, it is empty.
     """
     last = {turn["task_id"]: turn for turn in turns}
 

@@ -30,8 +30,9 @@ class _LazySecrets:
 def proxy_of_node(session: Session, *, without: str) -> Iterator[None]:
     """Make this CLI command connect through the HTTP proxy in the node's configuration.
 
-    If the proxy needs a password, the command can only read it while the node is stopped. Otherwise
-    the command fails with the hint "stop the node, or `without`".
+    The proxy's password, if any, can only be read while the node is stopped. If the node is
+    running, Refused is raised. `without` describes how to do without the proxy, and completes that
+    error's hint: "stop the node, or ...".
     """
     structlog.configure(logger_factory=structlog.ReturnLoggerFactory())  # a command has no log
     config = session.last_config()

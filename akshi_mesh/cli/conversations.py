@@ -15,7 +15,7 @@ Device = Annotated[
 
 
 def require_name(conversation: str | None) -> str:
-    """Return the conversation name that `--device` requires. Raise UsageError if it is missing."""
+    """Return `conversation`, or raise UsageError because `--device` needs a conversation name."""
     if not conversation:
         hint = "akshi-node task conversations --all"
         raise UsageError("--device needs the name of a conversation", hint=hint)

@@ -49,7 +49,10 @@ def derived_command(
     *,
     name: str | None = None,
 ) -> None:
-    """Register a command for `operation`. `show` prints the result, and must handle --json."""
+    """Add a CLI command to `app` that calls the API `operation`, with the same parameters.
+
+    `show(session, result, arguments)` prints the result, and must handle --json itself.
+    """
     notes = {key: _note_of(parameter) for key, parameter in operation.parameters.items()}
     typed = {key: note for key, note in notes.items() if not isinstance(note, ApiOnly)}
 

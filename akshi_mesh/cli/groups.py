@@ -24,8 +24,8 @@ class CommandGroup(click.Group):
     """A click group that lists its commands in registration order.
 
     Attributes:
-        headings: The command names under each help heading. Other commands are listed last. Quote
-            the commands of a subgroup: ``'models add'``.
+        headings: Maps each help heading to a space-separated string of its command names. A
+            subgroup's command needs quotes, as in ``'models add'``. Other commands are listed last.
         instead: The command to suggest when the user types an unknown command that is not similar
             to any in this group.
     """

@@ -52,7 +52,8 @@ class StartOptions:
     def keep(self, *, is_watched: bool) -> None:
         """Save `--listen` and `--peer` to runtime.toml, if the user asked for that.
 
-        Call this after the node has started with them.
+        Call this after the node has started with those options. If nothing is to be saved and
+        `is_watched` is true, warn when a non-local `--listen` address applies to this start only.
         """
         if not (self.keeps_listen or self.keeps_peers):
             if is_watched and self.listen is not None:
@@ -93,7 +94,9 @@ def note_other_config(session: Session) -> None:
 
 
 def keep(session: Session, *, listen: str | None, peers: tuple[str, ...] = ()) -> None:
-    """Write `listen` and `peers` to [mesh], updating the address of any existing peer.
+    """Save `listen` and `peers` in the [mesh] section of runtime.toml.
+
+    If a peer is already listed, only its address is updated.
 
     Raises:
         UsageError: The file could not be written, and is unchanged.

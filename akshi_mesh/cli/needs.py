@@ -20,10 +20,10 @@ _FILES = str(Capability.FILESYSTEM)
 
 @dataclass(frozen=True, slots=True)
 class Needs:
-    """The combined capabilities of a set of agents, and their largest daily budget.
+    """The capabilities and budget that a set of agents needs to run another sender's tasks.
 
-    `repositories` lists their workspaces. Anyone who can send a task to such an agent can read the
-    whole repository.
+    `daily` is the largest of the agents' daily budgets. `repositories` lists the git repositories
+    that they work on. Anyone who can send a task to such an agent can read its whole repository.
     """
 
     agents: str = ""
@@ -34,10 +34,10 @@ class Needs:
     def asked(
         self, spend: str | None, whose: str = "the other node"
     ) -> tuple[list[str], str | None]:
-        """Prompt the user to grant each capability that the agents need for another sender's tasks.
+        """Ask the user which of the needed capabilities to grant to another node or client.
 
-        `whose` names that sender in the prompts. Return the granted capabilities and the daily
-        budget. The user is only asked for a budget if `spend` is None.
+        `whose` is how the prompts refer to that node or client. Return the granted capabilities and
+        the daily budget. The user is only asked for a budget if `spend` is None.
         """
         start = f"For tasks from {whose}, may {self.agents}"
         caps = [cap for cap in self.capabilities if click.confirm(f"{start} use {cap}?", err=True)]
@@ -97,7 +97,11 @@ class Needs:
 def rights_of_own_device(
     session: Session, allow: Sequence[str], caps: Sequence[str], spend: str | None
 ) -> tuple[list[str], list[str], str | None]:
-    """Return the permissions, capabilities and daily budget that let a node use all agents."""
+    """Return the (permissions, capabilities, daily budget) for another of the owner's devices.
+
+    The device may send tasks to all agents, in addition to the permissions in `allow`. Defaults are
+    used if `caps` or `spend` is empty. A summary is printed for the user.
+    """
     daily = needs_of(session, ["a2a:*"]).daily
     spend = spend or (daily and f"{daily}/day")
     caps = [*caps] or caps_of_own_device(pays=bool(spend))

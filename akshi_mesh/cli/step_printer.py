@@ -57,10 +57,10 @@ class StepPrinter:
         self._seen = task.get("step_count", 0)
 
     def show(self, task: TaskInfo) -> None:
-        """Print the task's steps that started or finished since the last call.
+        """Print the task's progress steps that started or finished since the last call.
 
-        Steps beyond `task["step_count"]` are left for later, to stay in order with the streamed
-        text.
+        Steps that are newer than the `task` snapshot are left for a later call, so that they stay
+        in order with the task's streamed text.
         """
         count = task.get("step_count", 0)
         self.has_steps = bool(count)

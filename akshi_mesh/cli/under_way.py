@@ -7,9 +7,9 @@ from akshi_mesh.cli import output
 
 
 def note_under_way(ask: Callable[[], str]) -> None:
-    """Print the unfinished actions that must end before a node or agent stops, if any.
+    """Tell the user which in-flight calls a stopping node or agent is waiting for, if any.
 
-    `ask` fetches their description from the node.
+    `ask` fetches a description of those calls from the node.
     """
     from akshi_mesh.api.errors import NotFound
 

@@ -75,9 +75,15 @@ class KeptDefaults:
         )
 
     def _of_names(self, written: _Written, approved: set[_Key], *, may_lack: bool) -> _Releases:
-        """Map agents, model routes and tokens to the older release whose defaults they keep.
+        """Return the older release whose default settings each agent, model route or token keeps.
 
-        This applies to those without an explicit `defaults` setting. `_of_keys` handles the others.
+        The result is keyed by (kind, name), and applies to items without a `defaults` setting.
+
+        Args:
+            written: Maps each configured item to its `defaults` setting, or to None.
+            approved: The agents whose code was approved after the upgrade.
+            may_lack: Whether the configuration may be incomplete, so that records of items missing
+                from it must be kept.
         """
         rows = {key: defaults for key, defaults in self._releases.items() if key == _item_of(key)}
         rows.pop(_UNREAD, None)
@@ -88,10 +94,11 @@ class KeptDefaults:
         return dict.fromkeys(found, release)
 
     def _of_keys(self, written: _Written, approved: set[_Key], *, may_lack: bool) -> _Releases:
-        """Map each `defaults` setting written under release 0.3 to the defaults it meant then.
+        """Return the items whose `defaults` setting must be interpreted as release 0.3 did.
 
-        Release 0.3 interpreted the values "0.1" and "0.2" differently. A setting keeps that meaning
-        until it is edited.
+        In release 0.3, the values "0.1" and "0.2" selected different defaults than they do now. The
+        result maps each such item to the defaults that it had then, which it keeps until the
+        setting is edited. See `_of_names` for the arguments.
         """
         rows = {key: defaults for key, defaults in self._releases.items() if key != _item_of(key)}
         is_first = _UNREAD in self._releases

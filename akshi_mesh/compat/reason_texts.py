@@ -180,7 +180,10 @@ def missing_trust_in(why: str, sender: str) -> MissingTrust | None:
 
 
 def fleet_line_in(why: str) -> str:
-    """Extract the `FLEET --tag TAG` arguments from the `trust add` hint in an error text."""
+    """Return `FLEET --tag TAG` from the `trust add` command that the error text `why` suggests.
+
+    Return "" if the text suggests no such command.
+    """
     found = _FLEET_LINE.search(why[-_END_CHARS_MAX:])
     return found[1] if found else ""
 

@@ -246,7 +246,8 @@ def _read_agent(
 def _with_defaults(spec: AgentSpec, limits: Section, chosen: DefaultLimits) -> AgentSpec:
     """Return `spec` with a default for each resource limit that is not set in `limits`.
 
-    The defaults in `chosen` take precedence over the built-in ones for this kind of agent.
+    `limits` is the agent's [agents.limits] table. `chosen` is its `default_limits` table, which
+    takes precedence over the built-in defaults for this kind of agent.
     """
     memory_mb = spec.memory_mb
     wall_clock_s = spec.wall_clock_s
@@ -396,7 +397,7 @@ def _note_missing_sections(section: Section, granted: frozenset[Capability]) -> 
 
 @dataclass(frozen=True, slots=True)
 class EndpointTable:
-    """One endpoint to which an agent may send requests, written as a table."""
+    """An entry in an agent's HTTP allowlist, in its TOML table form rather than as a string."""
 
     GONE: ClassVar[Mapping[str, str]] = {
         "domain": "write host",
@@ -491,7 +492,10 @@ def _read_endpoints(
 
 
 def blocked_endpoints(rules: Sequence[EndpointRule]) -> list[tuple[EndpointRule, str]]:
-    """Return each rule that has no effect without `private`, and why its host is not public."""
+    """Return (rule, reason) for each HTTP allowlist rule whose host is blocked as non-public.
+
+    Hosts such as loopback addresses can only be reached if a rule for them has the `private` flag.
+    """
     blocked = []
     for rule in rules:
         if any(other.is_private and other.covers_host(rule.host) for other in (rule, *rules)):
@@ -566,7 +570,10 @@ _NO_MONEY: Final = Money.parse("0USD")  # placeholder for an amount reported as 
 
 
 def _read_spend(section: Section, granted: frozenset[Capability]) -> SpendPolicy | None:
-    """Parse an agent's budget. Return None if it is missing, or reported as invalid."""
+    """Parse an agent's budget from [agents.spend], or return None if that table is missing.
+
+    If the table is invalid, report the error and return None.
+    """
     spend = section.table("spend")
     if "spend" not in section:
         if Capability.SPEND in granted:

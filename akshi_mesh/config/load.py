@@ -88,7 +88,10 @@ def _check_minimum(root: Section, config: Config) -> None:
 
 
 def _read_sections(root: Section) -> dict[type, object]:
-    """Parse the sections that features declare, keyed by dataclass."""
+    """Parse the top-level sections that belong to features, such as [dashboard].
+
+    Each parsed section is a dataclass instance, and is keyed by its class in the result.
+    """
     found = {}
     for feature in each("config"):
         for name, shape in feature.SECTIONS.items():
@@ -99,7 +102,10 @@ def _read_sections(root: Section) -> dict[type, object]:
 
 
 def _read_agent_sections(root: Section) -> dict[type, dict[str, object]]:
-    """Parse the sections that features declare under [[agents]], keyed by dataclass and agent."""
+    """Parse the sections within each [[agents]] table that belong to features.
+
+    Return {section's dataclass: {agent name: parsed section}}.
+    """
     found: dict[type, dict[str, object]] = {}
     agents = root.tables("agents", limit=AGENTS_MAX)
     for feature in each("config"):
@@ -170,10 +176,10 @@ class DiskFiles:
 
 
 def placed(written: str, *, base: Path) -> str:
-    """Make the path `written` absolute, relative to `base`, without resolving its last component.
+    """Convert `written`, a path from the configuration, to an absolute path based at `base`.
 
-    Agents see the last part as the name of the directory, so a symbolic link keeps its name.
-    Links in the parts before it are resolved once, here.
+    Symlinks are resolved in all components but the last. The last one is kept because agents see it
+    as the name of the directory.
     """
     is_in_home = written == "~" or written.startswith("~/")
     path = base / Path(written).expanduser() if is_in_home else base / written

@@ -280,7 +280,7 @@ class _Scan:
         self._value(path)
 
     def _key(self) -> list[str]:
-        """Read a dotted key and the blanks after it."""
+        """Consume a TOML key such as ``a.b`` and any trailing whitespace, and return its parts."""
         parts: list[str] = []
         while True:
             self._skip(_SPACE.match)

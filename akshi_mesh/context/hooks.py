@@ -79,7 +79,7 @@ class Encoder(Protocol):
 
 
 async def _ask_nobody(_peer: bytes) -> None:
-    """Do nothing. This is the default hook if the feature that lists peers' agents is absent."""
+    """Do nothing. This is the default for `ask_for_agents`, which fetches a peer's agent list."""
 
 
 async def _has_no_workspace(_key: bytes) -> bool:
@@ -146,9 +146,10 @@ class MemberFinder(Protocol):
         """
 
     def is_no_member(self, key: bytes, /) -> bool:
-        """Return whether the fleet's membership server has reported that `key` is not a member.
+        """Return whether the node `key` is known not to belong to any fleet that this node trusts.
 
-        The result is False if the key could still be trusted through another fleet.
+        This is only known if this node trusts no fleet but its own, and an earlier lookup found no
+        such member in that fleet.
         """
 
     def broker_login(self, url: BrokerUrl, /) -> str:
@@ -291,7 +292,7 @@ class NodeHooks:
         self.last_seen_ms: Hook[[bytes], int | None] = Hook(lambda _peer: None)
 
     def _add_pool_hooks(self) -> None:
-        """Add the hooks that pools use to find out which members can accept a task."""
+        """Add the hooks for pools, which assign each task to one of the nodes with a given tag."""
         # Each feature adds a check for missing prerequisites. `lacks_of` combines their results.
         self.needs: list[Callable[[AgentSpec], Iterable[Lack]]] = []
         self.lacks_of: Hook[[str], Sequence[Lack]] = Hook(lambda _agent: ())

@@ -161,7 +161,10 @@ class NodeContext(ABC):
 
     @abstractmethod
     def find_agent(self, name: str) -> str | None:
-        """Resolve ``bob/reader`` to ``did:key:…/reader``."""
+        """Replace the node name in an agent's address with its DID, or return None if unknown.
+
+        For example, ``bob/reader`` becomes ``did:key:…/reader``.
+        """
 
     @abstractmethod
     def reached_at(self) -> tuple[Address, ...]:

@@ -96,7 +96,11 @@ class TrustedNodes(Protocol):
     def is_trusted(self, public_key: bytes) -> bool: ...
 
     def may_dial(self, public_key: bytes) -> bool:
-        """Return whether a node is trusted, or could be a fleet member that is not yet verified."""
+        """Return whether this node may open a connection to the node `public_key`.
+
+        That node must either be trusted, or be able to prove membership in a trusted fleet once it
+        is connected.
+        """
 
     def name_of(self, public_key: bytes) -> str:
         """Return a node's display name: its local name, else `NAME@FLEET`, else its DID."""
@@ -204,10 +208,10 @@ def as_grantee(trust: TrustedNodes, me: Did) -> str:
 
 
 def own_grantees(trust: TrustedNodes) -> list[str]:
-    """Return a `FLEET --tag TAG` string for each of this node's fleet tags, and finally for `*`.
+    """Return the `trust add` arguments with which another node can trust this fleet member.
 
-    Another node can pass any of them to `trust add` to trust this node. The list is empty if this
-    node is not in a fleet.
+    There is one `FLEET --tag TAG` string for each of this node's tags, followed by one for the
+    wildcard tag `*`. The list is empty if this node is not in a fleet.
     """
     if (own := own_membership(trust)) is None:
         return []

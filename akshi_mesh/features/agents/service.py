@@ -86,7 +86,10 @@ class CapabilityAllowance:
 
 
 def allowance(spec: AgentSpec, capability: Capability) -> CapabilityAllowance | None:
-    """Return the rules of `spec` for a capability, or None if it is not granted."""
+    """Return the targets, approval rule and rate limit that an agent has for `capability`.
+
+    Return None if the agent was not granted that capability.
+    """
     if capability not in spec.capabilities:
         return None
     rate = spec.rates.get(capability)
@@ -215,7 +218,7 @@ class ApprovedComponents:
         return None if found is None else os.fsdecode(found)
 
     def _note_runtime(self, agent: str) -> None:
-        """Write an audit record the first time that a new Python runtime or SDK is used."""
+        """Store the hash of the Python runtime and SDK, and write an audit record if it changed."""
         digest = shared_digest()
         before = [stored for (stored,) in self.database.rows("SELECT digest FROM python_runtimes")]
         if before == [digest]:
@@ -313,7 +316,10 @@ class StoppedAgents:
         await self.approve_code(self._spec(name), cid)
 
     async def approve_code(self, spec: AgentSpec, cid: str) -> None:
-        """Approve the code of `spec`, which must match `cid`. The agent need not be added yet."""
+        """Approve the code of the agent `spec`, even if that agent is not in runtime.toml yet.
+
+        Raises ModuleRefused unless the code on disk has the content ID `cid`.
+        """
         import trio  # loaded late: commands that only read files need no event loop
 
         name = spec.name
@@ -594,7 +600,10 @@ class AgentService(StoppedAgents):
 
 
 def build_offline(node: "StoppedNode") -> StoppedAgents:
-    """Build the service for a stopped node. See `running/host.py` for a running node."""
+    """Create the service that manages agents while the node is stopped.
+
+    For a running node, the service is created in `running/host.py`.
+    """
     from akshi_mesh.compat.kept_defaults import KeptDefaults
     from akshi_mesh.features.agents.changes.local import EditedNode
 

@@ -48,7 +48,8 @@ class Attention:
     def hold(self, row: Approval) -> bool:
         """Delay the notification for an approval request, because a user can see it in a chat.
 
-        Return False if the request is already delayed, too old or not pending.
+        Return whether a delay was started. None is started if the request is no longer pending, was
+        already delayed, or is older than the maximum delay.
         """
         now_ms = self.local.now_ms()
         held_ms = min(HELD_MS_MAX, (row.expires_ms - row.asked_ms) // 2)

@@ -70,11 +70,11 @@ _WORD: Final = re.compile(r"[A-Z]?[a-z]+|[A-Z]+|[0-9]+")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PendingToolCall:
-    """A tool call that awaits approval, from which allow rules are built.
+    """An MCP tool call that awaits approval. It builds the "always allow" rules to offer for it.
 
     Attributes:
-        values: The strings in the call that may be destinations. They include the names of any
-            arguments that the tool does not declare.
+        values: The strings in the call that may say where data goes, such as recipients. They
+            include the names of any arguments that the tool does not declare.
         has_link: Whether a text argument contains a link that the user did not type.
 
     >>> PendingToolCall(scope="call-tool c/add", arguments={"minutes": 60}).choices()
@@ -135,9 +135,10 @@ class PendingToolCall:
         return self._covering(ToolLine(self.scope, free, where=where), leaves)
 
     def _covering(self, line: ToolLine, leaves: Sequence[ArgumentLeaf]) -> Lines:
-        """Return allow rules that cover this tool call, starting with the rule `line`.
+        """Return the allow rule `line`, plus a second rule if `line` does not match this tool call.
 
-        If a link in the call's text keeps `line` from matching, a rule for the exact call is added.
+        The second rule allows only this exact call. It is needed if, for example, a text argument
+        contains a link. `leaves` are the call's individual argument values.
         """
         values, texts = destinations.values_and_texts(leaves)
         if not self.has_link:  # the user typed any links in the text arguments
@@ -159,11 +160,12 @@ class PendingToolCall:
         return str(line), str(ToolLine(self.scope, digest=bindings.digest_of(self.arguments)))
 
     def _edit_paths(self, leaves: Sequence[ArgumentLeaf]) -> tuple[KeyPath, ...]:
-        """Return the paths of the tool arguments that hold an edit's old or new text.
+        """Return the key paths of the arguments that hold an editing tool's old or new text.
 
-        An allow rule may leave these unrestricted, but only if the MCP server has no network access
-        and another argument identifies what is edited. Names such as `search` only count next to a
-        replacement argument, because alone they may select what the tool deletes.
+        An allow rule may accept any value for these arguments. The result is empty if the MCP
+        server has network access, or if no other argument identifies what is edited. An argument
+        such as `search` is only included if the call also has a replacement argument, because on
+        its own it might select what the tool deletes.
         """
         tool_words = _WORD.findall(self.scope.partition("/")[2])
         if self.has_network or not _RELOCATING_VERBS.isdisjoint(map(str.lower, tool_words)):

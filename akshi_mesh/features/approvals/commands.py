@@ -79,7 +79,11 @@ def list_approvals(
 
 
 def _note_unbound_rules(session: Session, agent: str | None) -> None:
-    """Warn about "always allow" rules that permit more tool calls than the user approved."""
+    """Warn about "always allow" rules whose values are not tied to specific tool arguments.
+
+    If a tool has several such rules, their values are accepted in any argument and in any
+    combination, which may be more than the user intended.
+    """
     from sandbox.rules.tool_lines import unbound_warnings
 
     with suppress(UsageError):  # an invalid configuration must not hide pending requests

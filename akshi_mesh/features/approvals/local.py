@@ -114,7 +114,7 @@ class ApprovalStore:
     def save(self, approval: Approval, *, asker: str = "") -> None:
         """Insert or replace the row for `approval`.
 
-        `asker` overrides the agent's name as the key for per-agent limits.
+        `asker` names the quota that the request counts against, by default that of its agent.
         """
         subject = approval.subject
         self._database.execute(
@@ -190,7 +190,10 @@ class ApprovalStore:
         )
 
     def close_unreadable(self, now_ms: int) -> None:
-        """Close expired rows that cannot be decoded, or they would stay open forever."""
+        """Mark every expired row as closed, without decoding it.
+
+        Normal expiry skips rows that cannot be decoded, so they would otherwise stay open forever.
+        """
         self._database.execute(
             "UPDATE approvals SET is_open = 0 WHERE is_open AND expires_ms <= ?", (now_ms,)
         )
@@ -261,7 +264,10 @@ class ApprovalStore:
         )
 
     def check(self) -> list[str]:
-        """Return one line for every row that cannot be decoded or contradicts its columns."""
+        """Return an error message for each corrupt row in the table of approval requests.
+
+        A row is corrupt if its request cannot be decoded, or disagrees with its ID or state column.
+        """
         problems: list[str] = []
         if not self._database.has_table("approvals"):
             return problems
@@ -318,7 +324,11 @@ class LocalApprovals:
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Expire requests, advance the queue and report consumed approvals, until cancelled."""
+        """Maintain the approval requests in the background, until cancelled.
+
+        This closes expired requests, wakes calls that were queued to request approval, and notifies
+        listeners of approvals that have been used.
+        """
         task_status.started()
         while True:
             try:
@@ -650,8 +660,8 @@ class LocalApprovals:
     def _asker(self, subject: Subject) -> str:
         """Return the name of the quota that an approval request counts against.
 
-        An agent has a separate quota for tasks from peers and API clients, so that those cannot
-        hold up tasks from the node's owner.
+        Each agent has one quota for its owner's tasks and another for tasks from peers and API
+        clients, so that other senders cannot block the owner. Deployments have a quota per sender.
         """
         if subject.is_deployment:
             return _DEPLOYER + subject.originator

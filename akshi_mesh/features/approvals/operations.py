@@ -135,8 +135,8 @@ class ApprovalAnswered(TypedDict):
 class AlwaysRule:
     """An "always allow" rule, which lets an agent make a certain kind of call without approval.
 
-    The fields from `lines` on are only set for rules in [agents.labels], which cover calls made
-    after a task has read untrusted or private data.
+    `lines`, `kind`, `title`, `free` and `gives_up` are only set for rules in [agents.labels]. Such
+    rules cover calls that are made after a task has read untrusted or private data.
 
     Attributes:
         before: The current line in the configuration file, or empty.
@@ -274,10 +274,12 @@ def is_about(
 ) -> bool:
     """Return whether a task in `task_ids` may be waiting for the approval request `info`.
 
-    The request may belong to a subtask whose ID only a remote node knows. So while the task waits
-    for a subtask, every request from work that was delegated on this node's behalf matches.
-    `wait_reason` is the task's code for what it waits for. If that is None, the task's status text,
-    `why`, is used instead.
+    This is true if the request comes from one of those tasks. It could also come from a subtask on
+    another node, whose ID is not known here. So if the task is waiting for a subtask, any request
+    from delegated work that originated on this node matches too.
+
+    `wait_reason` is the code for what the task is waiting for. Older nodes do not report it, in
+    which case the task's status text, `why`, is parsed instead.
     """
     is_for_us = bool(info["chain"]) and info.get("names", {}).get(info["originator"]) == "self"
     if info["task_id"] in task_ids or not is_for_us:

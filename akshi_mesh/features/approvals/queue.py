@@ -87,8 +87,8 @@ class QuestionQueue:
     def next_of(self, asker: str, room: int, *, now_ms: int) -> list[tuple[bytes, str]]:
         """Return (nonce, capability) for the next queued calls that may request approval.
 
-        `room` is how many more approval requests the requester `asker` may open. Calls that were
-        recently told to proceed count against it.
+        `room` is how many more approval requests the requester `asker` may open. It is reduced by
+        the number of calls that were recently woken but have not left the queue yet.
         """
         called = self._database.value(
             "SELECT count(*) FROM approvals_queue WHERE asker = ? AND called_ms > ?",

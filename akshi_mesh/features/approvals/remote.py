@@ -174,11 +174,14 @@ class RemoteApproval:
 
 @dataclass(eq=False, repr=False)
 class RemoteApprovals:
-    """Stores peers' approval requests, and delivers this node's answers.
+    """Stores the approval requests that peers sent to this node, and delivers this node's votes.
 
-    `send` sends an envelope to a peer, and `me` is this node's DID. A peer's requests are only
-    visible while it `is_trusted`. `settled_ms` is the clock used to delete old requests. `is_own`
-    returns whether an id belongs to a local request.
+    Attributes:
+        me: This node's DID.
+        send: Sends a signed message to a peer.
+        is_trusted: Returns whether a peer is trusted. Requests from other peers are hidden.
+        is_own: Returns whether an ID belongs to one of this node's own approval requests.
+        settled_ms: The clock for deleting old requests. It follows clock jumps only after a delay.
     """
 
     database: Database
@@ -416,7 +419,7 @@ class RemoteApprovals:
             listener()
 
     def _change(self, sql: str, params: tuple[object, ...]) -> None:
-        """Run a statement, and drop the rows that it changes from the cache."""
+        """Execute a SQL statement that modifies rows, and evict those rows from the cache."""
         for peer, id in self.database.rows(f"{sql} RETURNING peer, id", params):
             self._cache.pop((peer, id), None)
 

@@ -34,8 +34,9 @@ LABELS: Final = "labels"  # used instead of a capability for rules in [agents.la
 def rule_of(info: ApprovalInfo, *, has_network: bool = True) -> tuple[str, str]:
     """Return the default "always allow" rule for an approval request, as (kind, entries).
 
-    The kind is LABELS if data-flow labels caused the request, and otherwise the capability. The
-    entries are separated by newlines.
+    If approval is needed because the task read untrusted or private data, `kind` is LABELS and
+    `entries` holds newline-separated rules for [agents.labels]. Otherwise `kind` is the name of the
+    call's capability, and `entries` is the result of `scope_of`.
 
     Raises:
         Denied: No rule can describe the call's destination.

@@ -347,7 +347,10 @@ def _closed_first(info: ApprovalInfo) -> tuple[bool, int]:
 
 @dataclass(eq=False, repr=False)
 class ApprovalService:
-    """The approvals service. `local` holds this node's requests, and `remote` those from peers."""
+    """Manages a running node's approval requests, and exchanges requests and votes with peers.
+
+    `local` holds this node's own requests, and `remote` holds the requests from peers.
+    """
 
     database: Database
     audit: AuditPort
@@ -449,7 +452,7 @@ class ApprovalService:
         self.tell_new_operators()
 
     def tell_new_operators(self) -> None:
-        """Send the open requests to newly added operators."""
+        """Send the open approval requests to the nodes that became voters since the last call."""
         before = self._told
         self._told = set(self.operators.all())
         for operator in self._told - before:
@@ -579,10 +582,11 @@ class ApprovalService:
                 await changed.wait()
 
     async def waiting(self) -> AsyncGenerator[Waiting]:
-        """Yield each pending approval request that this node has not answered.
+        """Yield a notification for each pending approval request that this node has not voted on.
 
-        A request is yielded again when it is answered or closes, and when the delay of its
-        notification changes.
+        The notification is yielded again, with `is_open` false, once the request is answered or
+        closed. It is also yielded again when `is_held` changes, which delays the notification while
+        a user can see the request in a chat.
         """
         share = LoopShare()
         reported = dict[tuple[str, str], Waiting]()

@@ -33,7 +33,8 @@ _Word = Annotated[str, Utf8Length(1, 48)]
 class CallRecord(Record):
     """The audit record of an agent's host call, reduced to the fields that a chat displays.
 
-    `place` is the call's number within its task, plus 1.
+    `place` is the audit record's `number` (the call's position within its task) plus 1, so that it
+    is never negative.
     """
 
     BYTES_MAX: ClassVar = 336

@@ -49,9 +49,9 @@ File = tuple[str, bytes]
 
 
 class Tile(NamedTuple):
-    """A tile of the audit log's Merkle tree: `width` consecutive hashes or entries at `level`.
+    """A block of up to 256 consecutive hashes from one level of the audit log's Merkle tree.
 
-    The first one has the index `number` * 256.
+    The block has `width` hashes, starting at index `number` * 256 of `level`.
     """
 
     level: int
@@ -77,7 +77,7 @@ def tiles_of(size: int) -> Iterator[Tile]:
 
 
 def entry_bundle(entries: Sequence[bytes]) -> bytes:
-    """Concatenate the entries, each prefixed with its length."""
+    """Concatenate audit log entries for export, each prefixed with its big-endian length."""
     return b"".join(len(entry).to_bytes(LENGTH_BYTES, "big") + entry for entry in entries)
 
 
@@ -141,7 +141,7 @@ def note_exported(note: bytes, path: Path) -> None:
 
 
 def proof(reader: AuditReader, seq: int, size: int) -> dict[str, object]:
-    """Return record `seq` with its inclusion proof in the tree of `size` records.
+    """Return audit record `seq` with its Merkle inclusion proof for the first `size` records.
 
     Raises:
         UsageError: there is no such record among the first `size`.

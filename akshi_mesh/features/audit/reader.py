@@ -52,7 +52,10 @@ class LogChanged(CommandFailed):
 
 
 def origin_of(public_key: bytes) -> str:
-    """Return the name that identifies a node's audit log, and its key, in signed checkpoints."""
+    """Return the name of a node's audit log, which is derived from the node's `public_key`.
+
+    Signed checkpoints use it both as the log's origin and as the name of the signing key.
+    """
     return SignedFormat.NOTE.value.decode() + str(Did(public_key)).removeprefix(_DID)
 
 
@@ -188,9 +191,9 @@ def tree_root(stored: Hashes, size: int) -> bytes:
 
 
 def range_root(stored: Hashes, low: int, high: int) -> bytes:
-    """Return the hash of the subtree over the leaves from `low` up to `high`.
+    """Return the Merkle root of the leaves from index `low` up to, but excluding, `high`.
 
-    `low` must be a multiple of the smallest power of two that covers the range.
+    `low` must be a multiple of the smallest power of two that is at least `high - low`.
     """
     size = high - low
     # Only subtrees whose size is a power of two can be computed directly from stored hashes. Split
@@ -295,7 +298,10 @@ class AuditReader:
 
     @property
     def dropped_through(self) -> int:
-        """The number of the last record that was removed along with its leaf hash, or 0."""
+        """The sequence number of the last audit record that was deleted entirely, or 0.
+
+        Unlike a pruned record, such a record has lost its Merkle leaf hash as well as its content.
+        """
         if not self.database.has_table("audit_dropped"):
             return 0  # the database comes from a release without this table
         return self.database.value("SELECT through FROM audit_dropped") or 0
@@ -342,12 +348,15 @@ class AuditReader:
         return found[::-1]
 
     def rows(self, first: int, last: int) -> Iterator[tuple[int, bytes, bytes, bytes]]:
-        """Yield (number, leaf, salt, record) for the records `first` to `last`."""
+        """Yield the raw rows of the audit records numbered `first` to `last`, inclusive.
+
+        Each row is (sequence number, Merkle leaf hash, salt, encoded record).
+        """
         sql = "SELECT seq, leaf, salt, record FROM audit WHERE seq BETWEEN ? AND ? ORDER BY seq"
         yield from self.database.execute(sql, (first, last))
 
     def kept(self, first: int, last: int) -> Iterator[StoredRecord]:
-        """Yield the records `first` to `last`."""
+        """Yield the decoded audit records with sequence numbers `first` to `last`, inclusive."""
         for seq, leaf, salt, data in self.rows(first, last):
             record = AuditRecord.from_cbor(data) if data else None
             yield StoredRecord(seq, leaf, salt + data, record)

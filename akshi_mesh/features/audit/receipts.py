@@ -206,7 +206,7 @@ class ReceiptStore(TaskObserver):
         return len(rows) == ROWS_A_TURN
 
     def prune(self, before_ms: int) -> None:
-        """Delete rows that are older than `before_ms` or exceed the limits."""
+        """Delete receipts older than `before_ms`, and the oldest ones if the table is too large."""
         with self.database.transaction():
             count, self._bytes = self.database.rows(
                 f"SELECT count(*), coalesce(sum({_SIZE}), 0) FROM audit_receipts"  # noqa: S608
@@ -323,9 +323,9 @@ class ReceiptStore(TaskObserver):
         return True
 
     def _make_room(self, written: int) -> None:
-        """Count `written` new bytes, and delete the oldest receipts while over BYTES_MAX.
+        """Add `written` bytes to the total, and delete the oldest receipts while over BYTES_MAX.
 
-        This runs on every write, or a peer could fill the disk between daily prunes.
+        Call this on every write. Otherwise a peer could fill the disk before the daily cleanup.
         """
         self._bytes += written
         while self._bytes > BYTES_MAX:

@@ -151,7 +151,7 @@ class ReceiptPage:
 
     @classmethod
     def from_cbor(cls, data: bytes, *, after: bytes = b"") -> Self:
-        """Decode the page after the task id `after`.
+        """Decode a peer's response to a request for the receipt rows after the task ID `after`.
 
         Raises:
             Malformed: the page is malformed or out of order.
@@ -249,7 +249,10 @@ def _lacks(ours: HeldReceipts) -> str:
 
 
 def _worst_first(finding: ReceiptFinding) -> tuple[bool, int, bytes]:
-    """Sort key that puts contradictions first, so a peer cannot bury them with backdated tasks."""
+    """Return a sort key that orders findings with contradictions first, and then by age.
+
+    Sorting by age alone would let a peer push contradictions out of a report by backdating tasks.
+    """
     return finding.verdict != CONTRADICTS, finding.at_ms, finding.task_id
 
 

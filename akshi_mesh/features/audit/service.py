@@ -308,7 +308,9 @@ class Retention:
         return self.settled_ms() - self.days * DAY_MS
 
     def turn(self) -> bool:
-        """Prune some of the old records, and return True if there may be more.
+        """Delete the contents of one batch of expired audit records.
+
+        Return True if more may remain.
 
         Raises:
             StoreError, AuditUnavailable: the node cannot write to its disk, and nothing was pruned.
@@ -336,10 +338,10 @@ class Retention:
         return has_more or through < self._due_through
 
     def _read_on(self, reader: AuditReader) -> bool:
-        """Scan the next batch for expired records. Return True if there may be more.
+        """Scan the next batch of audit records to find the last one that has expired.
 
-        A record dated in the future counts as being as old as the next record with a plausible
-        time.
+        Return True if the scan should continue. A record that is dated in the future, because the
+        clock was wrong, expires together with the next record that has a plausible time.
         """
         now_ms = self.settled_ms()
         before_ms = self.before_ms
@@ -445,7 +447,7 @@ def _whole_ids(task_ids: Sequence[str]) -> list[bytes]:
 
 
 def build(node: NodeContext) -> tuple[AuditService, ReceiptStore]:
-    """Build a running node's audit service, and the receipt store that the engine writes to."""
+    """Create a running node's audit service, and its store of signed task results and receipts."""
 
     def peer_of(who: str) -> bytes | None:
         peer = node.trust.find(who)

@@ -59,11 +59,11 @@ class BlobBodyWriter:
 
 @dataclass(frozen=True, slots=True)
 class TaskBodies:
-    """The stored HTTP bodies of one task. Implements `BodyStore`.
+    """Stores one task's HTTP request and response bodies as blobs. Implements `BodyStore`.
 
     Attributes:
-        account_of: returns the account whose quota a task's blobs count against.
-        unfinished: the body that each guest is writing, by task ID. All tasks share this.
+        account_of: returns the name of the storage quota that a task's blobs count against.
+        unfinished: the partly written body of each task, by task ID. All instances share this dict.
     """
 
     store: BlobStore

@@ -67,7 +67,10 @@ class _Fetches:
 
 @dataclass(eq=False, repr=False)
 class _Unsent:
-    """Messages for one peer that are waiting for link capacity. The dicts are ordered sets."""
+    """Blob transfer messages for one peer that are waiting for space in its send queue.
+
+    The dicts are used as ordered sets.
+    """
 
     requests: dict[BlobPiece, None] = field(default_factory=dict)
     to_serve: dict[BlobPiece, None] = field(default_factory=dict)  # the peer's requests
@@ -76,12 +79,12 @@ class _Unsent:
 
 @dataclass(eq=False, repr=False)
 class BlobExchange:
-    """Transfers blobs between this node and its peers.
+    """Transfers blobs, the large attachments of tasks, between this node and its peers.
 
     Attributes:
-        send: sends a message to a peer; returns False if its link is full or down.
-        deliver: passes a peer's envelope to the engine.
-        has_windows: returns whether a peer accepts several requests at a time.
+        send: sends a message to a peer; returns False if it is disconnected or its queue is full.
+        deliver: passes a peer's task message on for processing.
+        has_windows: returns whether a peer accepts several chunk requests at a time.
     """
 
     store: BlobStore
@@ -261,7 +264,7 @@ class BlobExchange:
         self.link_room(peer)
 
     def link_room(self, peer: bytes) -> None:
-        """Send queued messages to `peer` until its link is full, requests first."""
+        """Send `peer` pending chunk requests, then responses, until its send queue is full."""
         unsent = self._unsent.get(peer)
         if unsent is None:
             return

@@ -229,11 +229,11 @@ class BlobStore:
         return number in self._fresh and self._fresh[number] > trio.current_time()
 
     def keep(self, number: int) -> None:
-        """Pin the blob for FRESH_S seconds, even if no task refers to it."""
+        """Protect a blob from deletion for FRESH_S seconds, even if no task refers to it."""
         self._fresh[number] = trio.current_time() + FRESH_S
 
     def release(self, number: int) -> None:
-        """Unpin the blob, so that only task references keep it alive."""
+        """End the protection from `keep`, so that the blob can be deleted once unreferenced."""
         self._fresh.pop(number, None)
 
     async def sweep(self) -> None:

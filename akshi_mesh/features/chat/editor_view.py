@@ -31,7 +31,7 @@ class EditorView:
             self._chunk("agent_message_chunk", self._guard.write(text))
 
     def pause(self) -> None:
-        """Send buffered text to the editor, and finish the progress step that it is showing."""
+        """Flush buffered text to the editor, and mark the current progress step as finished."""
         self._chunk("agent_message_chunk", self._guard.flush())
         self._end_step()
 

@@ -49,7 +49,7 @@ class ChatTurn:
         self._steps = StepPrinter(session, self._clear_line)
 
     def follow(self) -> None:
-        """Show a task's progress until it ends or asks a question, then print what it sent.
+        """Show a task's progress until it ends or asks a question, then print its response.
 
         Raises:
             EOFError: the user pressed Ctrl-D at an approval prompt.

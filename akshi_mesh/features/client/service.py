@@ -164,7 +164,7 @@ class ClientService:
     async def run(
         self, api: Api, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Wait until there is a client, then serve `api` until cancelled."""
+        """Wait until at least one API client is registered, then serve `api` until cancelled."""
         task_status.started()
         await self._wanted.wait()
         try:
@@ -240,7 +240,10 @@ class ClientService:
 
     @contextmanager
     def serving(self, client: str, request: trio.CancelScope) -> Iterator[None]:
-        """Within this block, cancel `request` if the token is revoked, replaced or expires."""
+        """Wrap the handling of a request from `client`, which runs in the cancel scope `request`.
+
+        The request is cancelled if the client's token is revoked, is replaced or expires.
+        """
         self._requests[request] = client
         token_hash = self._token_hash(client)
         try:
@@ -283,7 +286,10 @@ class ClientService:
         return any(caller.may_send_to(target) for caller in self._valid())
 
     def agents(self, caller: Caller) -> list[str]:
-        """Return the agents that `caller` may use, without expanding wildcards for other nodes."""
+        """Return the addresses of the agents that `caller` may send tasks to.
+
+        Remote agents are only listed if a permission names them exactly, without a wildcard.
+        """
         here = [f"self/{name}" for name in self._agents if caller.may_send_to(f"{self._me}/{name}")]
         rights = sorted(right.scope or "" for right in caller.agents or ())
         remote = [
@@ -450,7 +456,7 @@ class ClientService:
         return str(cap)
 
     def _reindex(self) -> None:
-        """Rebuild the token index after a change, and start the gateway if it is needed."""
+        """Rebuild the index of clients by token hash, and start the server if a client exists."""
         self._callers = {
             client.token_hash: (client, self._caller(client)) for client in self._clients.values()
         }

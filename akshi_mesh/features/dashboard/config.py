@@ -52,7 +52,11 @@ class DashboardConfig(ListenerConfig):
             )
 
     def uses(self, host: str) -> bool:
-        """Return whether `host` is the dashboard's host name, or could be a generated one."""
+        """Return whether the dashboard may be served under the host name `host`.
+
+        This includes every name of the form `akshi-*.localhost`, since the node generates such
+        names.
+        """
         if host.startswith("akshi-") and host.endswith(".localhost"):
             return True
         if self.public_url is not None:

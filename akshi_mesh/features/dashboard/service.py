@@ -188,7 +188,7 @@ class DashboardService:
 
 
 def build(node: NodeContext) -> DashboardService:
-    """Construct the service of a running node."""
+    """Create the dashboard service, and register its hooks and background task with `node`."""
     pairings = Pairings(node.database, node.audit, urgent=node.reserve.urgent)
 
     async def serve(
@@ -221,7 +221,7 @@ def build(node: NodeContext) -> DashboardService:
 
 
 def build_offline(node: StoppedNode) -> DashboardService:
-    """Construct the service of a stopped node, which only lists and removes browsers."""
+    """Create the dashboard service for a stopped node. It can only list and unpair browsers."""
     pairings = Pairings(node.database, node.audit)
     return DashboardService(
         DashboardConfig(), starts=False, serve=trio.sleep_forever, pairings=pairings

@@ -28,11 +28,12 @@ class DeployCeiling(Record):
     """A permission to deploy agents to this node without approval, up to certain limits.
 
     Attributes:
-        key, tag: who has the permission. This is a peer (`key` only), a fleet's members with a
-            tag (both), or the peers that were given a tag locally (`tag` only).
+        key, tag: who has the permission. With only `key`, it is that peer. With both, it is the
+            members of the fleet `key` that have `tag`. With only `tag`, it is the peers to which
+            this node's owner gave that tag.
         agents: allowed agent names, with `*` as a wildcard.
-        caps: capabilities in `agents allow` syntax. `filesystem` and `mcp` grant nothing: they only
-            let an agent keep the directories and servers that the owner gave it.
+        caps: capabilities in `agents allow` syntax. `filesystem` and `mcp` grant nothing new: they
+            only let an agent keep the directories and servers that the owner gave it.
         daily: the combined daily budget of all agents deployed under this permission.
         limits: resource limits, such as ``wall_clock_s=300``.
         may_read_errors: whether the deploying node may read the errors of those agents.

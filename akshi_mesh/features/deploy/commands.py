@@ -57,7 +57,9 @@ def status(session: Session, agent: Annotated[str | None, Argument("AGENT")] = N
 
 @output.ignoring_closed_pipes()
 def follow(session: Session, agent: str, wait_s: float) -> None:
-    """Print a deployment's progress until only approvals and offline nodes remain.
+    """Print the progress of an agent's deployment to other nodes, for up to `wait_s` seconds.
+
+    Return early once every node has finished, is offline or is waiting for its owner's approval.
 
     Raises:
         CommandFailed: the rollout was stopped, or it failed or was refused on a node.

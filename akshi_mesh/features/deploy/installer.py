@@ -64,7 +64,10 @@ class _Declined(Refused):
 
 @dataclass(frozen=True, slots=True)
 class _Plan:
-    """A reviewed deployment. `text` is its approval request, and `act` applies the change."""
+    """A deployment that has been reviewed but not yet applied.
+
+    `text` describes it to the owner in an approval request. Calling `act` applies it.
+    """
 
     found: Review
     summary: str
@@ -298,7 +301,10 @@ class OrderInstaller:
         )
 
     async def _callers(self, agent: str) -> list[str]:
-        """List the permissions and settings that still refer to `agent`, if it was removed."""
+        """Describe the permissions and settings that still refer to a removed agent named `agent`.
+
+        Return an empty list if that agent currently exists, or never existed.
+        """
         if agent in self.node.agents or not await self.node.call(agents.approved, agent):
             return []
         return [ref.what for ref in await self.node.call(agents.references, agent, purge=True)]
@@ -338,7 +344,11 @@ class OrderInstaller:
         await self._end(row, OrderState.REMOVED, "")
 
     async def _end(self, row: HeldOrder, state: OrderState, source: str) -> None:
-        """Record what a deployment installed or removed, even if a newer request has arrived."""
+        """Record that the deployment request `row` has finished in `state`.
+
+        `source` is the path of the installed code. The installed package and path are stored even
+        if a newer request has since replaced `row`.
+        """
         current = self.orders.rows[row.place]
         digest = row.order.digest
         if state == OrderState.REMOVED:

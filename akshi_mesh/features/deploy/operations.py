@@ -22,12 +22,13 @@ class DeployTarget:
     """The state of a deployment on one node.
 
     Attributes:
-        state: `absent` (deploys when back online), `next` (after the first nodes), `sent`,
-            `busy`, `fetching`, `waiting` (for approval), `installing`, `running`, `stopped`,
-            `removed`, `failed` (the version did not start), `refused`, or `untouched`.
+        state: `absent` (offline; deploys on reconnection), `next` (waits for the canary nodes),
+            `sent`, `busy`, `fetching`, `waiting` (for approval), `installing`, `running`,
+            `stopped`, `removed`, `failed` (the version did not start), `refused`, or `untouched`
+            (the rollout left this node unchanged).
         version: the version that the node last reported; `wanted` is the one it should have.
-        hint: a command to run on that node: to approve, to let this node use the agent, or to
-            delete a removed agent's data.
+        hint: a command to run on that node, for example to approve the deployment, to let this node
+            use the agent, or to delete a removed agent's data.
         is_unable: the agent is `running`, but its model, secret, directory or server is missing;
             `why` says which.
     """

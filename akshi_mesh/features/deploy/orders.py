@@ -27,15 +27,16 @@ Place = tuple[bytes, str]  # (sender, agent name)
 
 @dataclass(frozen=True, slots=True)
 class HeldOrder(Record):
-    """A peer's latest request to deploy an agent here, and what its requests have installed.
+    """A peer's latest request to deploy one agent here, with the current state of that deployment.
 
     Attributes:
-        why: the reason shown to the sender; `cause` is the detailed one for the owner.
-        approved: the hash of the approved request text.
+        why: the reason for `state` that is reported to the sender.
+        cause: a more detailed reason, for this node's owner.
+        approved: the hash of the description that the owner approved.
         source: the path of the installed code; empty if it was removed.
         kept: the digests of the last two installed packages.
-        holder, daily: the holder of the deploy permission that was used, and the agent's daily
-            budget, which counts against that permission's limit.
+        holder: the key of the deploy permission that was used.
+        daily: the agent's daily budget, which counts against that permission's budget limit.
         earlier, earlier_until_ms: the previous daily budget, and when it stops counting against the
             limit (a day after it was changed).
     """
@@ -63,15 +64,18 @@ class HeldOrder(Record):
         return not self.state.is_final and self.state != OrderState.BUSY
 
     def counted(self, now_ms: int) -> Money | None:
-        """Return how much of the sender's daily budget limit this deployed agent takes up."""
+        """Return how much of its sender's daily budget limit this deployed agent uses.
+
+        For a day after the budget changes, this is the larger of the old and the new budget.
+        """
         both = (self.daily, self.earlier if now_ms < self.earlier_until_ms else None)
         return max(filter(None, both), key=lambda budget: budget.micro, default=None)
 
     def with_budget(self, daily: Money | None, *, now_ms: int) -> "HeldOrder":
-        """Return a copy with a new daily budget.
+        """Return a copy in which the deployed agent has the daily budget `daily`.
 
-        The old budget still counts for a day. Otherwise the sender could spend it again by
-        redeploying the agent under a new name.
+        The old budget counts against the sender's limit for another day. Otherwise the sender could
+        spend it twice by redeploying the agent under a new name.
         """
         if self.daily in (None, daily):
             return replace(self, daily=daily)

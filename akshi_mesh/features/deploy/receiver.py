@@ -132,7 +132,11 @@ class DeployReceiver:
                 interruption.request()
 
     def account_of(self, peer: bytes) -> tuple[bool, bytes]:
-        """Return (whether `peer` has a deploy permission, key of the node whose quota it uses)."""
+        """Identify the quota that deployment requests from `peer` count against.
+
+        Return (True, `peer`) if the peer has a deploy permission. Otherwise return False and the
+        key of the node whose quota the peer shares, which may be the peer itself.
+        """
         return (True, peer) if self.rights.of(peer) else (False, self.sponsor_of(peer))
 
     def _begin(self, peer: bytes, order: DeployOrder, row: HeldOrder | None) -> None:

@@ -31,7 +31,7 @@ NAMED_MAX: Final = 8  # callers listed in an approval request
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReviewContext:
-    """The local state that a package is reviewed against.
+    """The facts about this node that decide whether a peer's deployment needs approval.
 
     Attributes:
         sender: the sender's DID.
@@ -146,9 +146,10 @@ def _beyond(ceiling: DeployCeiling, after: AgentWishes, others: Sequence[Money])
 
 
 def _private(seen: PackagePreview, around: ReviewContext, *, new: Sequence[str]) -> Iterator[str]:
-    """Yield the reasons to require approval for a deployment that no deploy permission can waive.
+    """Yield reasons why a deployment needs approval regardless of the sender's deploy permissions.
 
-    `new` lists the capabilities that the sender's code did not have before.
+    The reasons reveal local state, so only the owner sees them. `new` lists the capabilities that
+    the sender's code did not have before.
     """
     if seen.deployer != around.sender:
         if seen.source:

@@ -62,8 +62,8 @@ class RolloutTarget(Record):
         ordered: the release number in the latest deployment request to the node. NO_ORDER if there
             is no request, or WITHDRAWAL if the node was asked to cancel an unfinished deployment.
         serial: the sequence number of the latest request.
-        floor: a lower bound for the next serial. Only a user command raises it, so a sender that
-            was restored from a backup never downgrades a target automatically.
+        floor: the next request's serial must be greater than this. Only user commands raise it, so
+            restoring this node from a backup never downgrades the target automatically.
         report: the node's latest status report, which may be for an earlier request.
     """
 
@@ -219,7 +219,10 @@ class Rollout:
         ]
 
     def forget(self, peers: Sequence[bytes], tags: Collection[str]) -> Changed:
-        """Return records that stop deploying to `tags`, and exclude `peers` from all other tags."""
+        """Return the updated tag records for no longer deploying the agent to `tags` and `peers`.
+
+        The nodes in `peers` are excluded from all remaining tags, so that they are not added again.
+        """
         return [
             RolloutTag(self.agent, tag)
             if tag in tags
@@ -282,10 +285,11 @@ class Rollout:
     def step(
         self, *, is_there: Callable[[bytes], bool], is_slow: Callable[[bytes], bool]
     ) -> Changed:
-        """Advance the rollout, and return the changed records. Apply them and repeat until empty.
+        """Advance the rollout by one step, and return the changed records.
 
-        Only nodes that are online (`is_there`) get deployment requests. A new release goes to a few
-        canary nodes first, but a canary that `is_slow` does not hold up the others.
+        The caller should apply the records and call this again, until the result is empty. Only
+        nodes for which `is_there` is true (they are online) get deployment requests. A new release
+        goes to a few canary nodes first. If `is_slow` is true for a canary, another node is tried.
         """
         changed: Changed = []
         trying: dict[int, list[RolloutTarget]] = {}

@@ -44,13 +44,13 @@ Place = tuple[str, bytes]  # (agent name, node key)
 
 @dataclass(eq=False, repr=False)
 class DeploySender:
-    """Sends this node's deployments to their targets. A `LinkObserver`.
+    """Deploys agents from this node to other nodes. Implements `LinkObserver`.
 
     Attributes:
-        folder: stores the packages of the releases.
+        folder: the directory that stores the packages being deployed.
         is_there: returns whether a node is connected and supports deployments.
-        need: requests a link to a node.
-        dialled: the nodes with pending work, whose links should stay open.
+        need: asks for a connection to a node to be opened.
+        dialled: the nodes with unfinished deployments, whose connections should stay open.
     """
 
     database: Database
@@ -328,7 +328,10 @@ class DeploySender:
         return order is not None and self.is_there(peer) and self.send(peer, order)
 
     def _path_of(self, peer: bytes, request: PackagePiece) -> Path | None:
-        """Return the path of the package that `peer` requests, if it is being deployed there."""
+        """Return the path of the package that `peer` wants to download.
+
+        Return None unless an unfinished deployment to `peer` uses that package.
+        """
         rollout = self.rollouts.get(request.agent)
         target = rollout.targets.get(peer) if rollout else None
         if rollout is None or target is None or target.is_finished:

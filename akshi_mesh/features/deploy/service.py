@@ -130,7 +130,10 @@ class DeployService(StoppedDeploy):
         ]
 
     def _tags(self, agent: str, to: Sequence[str]) -> list[str]:
-        """Return the tags in `to`, or all of the deployment's tags if `to` is empty."""
+        """Return the node tags given as `@TAG` in `to`.
+
+        If `to` is empty, return all tags that `agent` is deployed to.
+        """
         return _tags_in(to) if to else list(self.sender.rollout(agent).tags)
 
     def received(self) -> list[ReceivedOrder]:
@@ -187,7 +190,11 @@ class DeployService(StoppedDeploy):
         return names
 
     async def _targets(self, agent: str, to: Sequence[str]) -> dict[bytes, str]:
-        """Return the deployment's targets that match `to`, even if they are no longer trusted."""
+        """Return {key: name} for the nodes that `agent` was deployed to and that match `to`.
+
+        `to` lists node names, DIDs and `@TAG`s; if it is empty, all nodes match. A node's name
+        matches even if that node is no longer trusted.
+        """
         known = {peer: target.name for peer, target in self.sender.rollout(agent).targets.items()}
         found = {peer: name for peer, name in known.items() if not to or name in to}
         for who in (who for who in to if who not in found.values()):
@@ -214,12 +221,16 @@ def _tags_in(to: Sequence[str]) -> list[str]:
 
 
 def _deployer(node: NodeContext, peer: bytes) -> str:
-    """Return the arguments that identify this node in a command run on `peer`."""
+    """Return how the owner of `peer` should refer to this node in a command such as `trust add`.
+
+    This is this node's DID, or `FLEET --tag TAG` if this node is in a fleet and has no trust entry
+    for `peer`.
+    """
     return str(node.did) if node.trust.has_entry(peer) else as_grantee(node.trust, node.did)
 
 
 def build(node: NodeContext) -> DeployService:
-    """Construct the service of a running node."""
+    """Create the deploy service, and register its message handler and tasks with `node`."""
 
     def send(peer: bytes, message: DeployMessage) -> bool:
         return node.links.send(peer, DEPLOY, pack(message))
@@ -306,5 +317,5 @@ def _receiver(
 
 
 def build_offline(node: "StoppedNode") -> StoppedDeploy:
-    """Construct the service of a stopped node."""
+    """Create the service that manages deploy permissions while the node is stopped."""
     return StoppedDeploy(DeployRights(node.database, node.audit, home_hooks().trusted_nodes(node)))

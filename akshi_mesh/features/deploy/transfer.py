@@ -116,7 +116,7 @@ class PackageFetcher:
         await trio.Path(part).replace(path)
 
     def take(self, peer: bytes, piece: PackagePiece) -> None:
-        """Buffer a chunk if it is the next expected one; otherwise ignore it."""
+        """Buffer a package chunk from `peer` if it is the next one expected, or else ignore it."""
         window = self._windows.get(peer)
         if window is None or piece.data is None or window.missing <= 0:
             return

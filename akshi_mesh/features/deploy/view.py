@@ -24,11 +24,11 @@ _OVER: Final = frozenset({"running", "stopped", "removed", "failed", "refused", 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DeploymentViews:
-    """Converts rollouts to the `Deployment` values that operations return.
+    """Converts the internal state of rollouts to the `Deployment` objects that the API returns.
 
     Attributes:
-        me: returns the arguments that identify this node in `trust add` on a peer.
-        too_old: returns an error if a peer's release does not support deployments.
+        me: given a peer, returns how to refer to this node in a `trust add` command on that peer.
+        too_old: returns an error if a peer's software is too old to support deployments.
         state_there: returns the state of an agent on a peer, if this node has newer information
             than the peer's last deployment report; otherwise an empty string.
     """

@@ -82,7 +82,11 @@ class GroupContacts:
 
 
 def dialable(contact: DeviceContact, *, hostnames: bool, loopback: bool) -> Iterator[Address]:
-    """Yield the addresses in `contact` that are safe to dial."""
+    """Yield the addresses in another device's `contact` record that are safe to connect to.
+
+    Link-local, multicast, unspecified and reserved IP addresses are skipped. Host names are only
+    included if `hostnames` is true, and loopback addresses only if `loopback` is true.
+    """
     for text in contact.addresses:
         with suppress(MalformedAddress):
             address = Address.parse(text)

@@ -45,7 +45,10 @@ class Import:
 
     @property
     def interface(self) -> str | None:
-        """The name of the imported Akshi interface, or None if no node provides this import."""
+        """The short name of the node's host interface that this import refers to, such as `task`.
+
+        None if the import is not an interface that nodes provide.
+        """
         bare = self.name.removeprefix(PREFIX).removesuffix(SUFFIX)
         known = bare == "types" or bare in _INTERFACES
         return bare if known and self.name == f"{PREFIX}{bare}{SUFFIX}" else None

@@ -186,11 +186,11 @@ def make_environment(folder: Path, requirements: Requirements) -> None:
 
 @contextmanager
 def _checking_python(folder: Path, version: str) -> Iterator[None]:
-    """Report if the project in `folder` does not support Python `version`.
+    """Wrap a library installation, and report if the project does not support Python `version`.
 
-    Many projects run on more versions than they declare, so this is only a warning unless the
-    installation in the block fails. The version is then the likely cause: a lock file, for example,
-    has no hashes for the wheels of unsupported versions.
+    Many projects run on more versions than they declare, so a mismatch is only a warning if the
+    `with` block succeeds. If the block raises UsageError, the mismatch is reported as the cause.
+    For example, a lock file has no wheel hashes for unsupported Python versions.
     """
     supported = required_python(folder)
     if not supported or supported.contains(version, prereleases=True):

@@ -50,7 +50,8 @@ class LockFile:
     def choose(self, holds: Callable[[Marker | None], bool]) -> Self:
         """Return a copy of this lock file with a single pinned version per library.
 
-        The newest version whose environment marker satisfies `holds` is preferred.
+        `holds` evaluates an environment marker. The newest version whose marker is true is chosen,
+        or the newest of all if no marker is true.
         """
         ranked = sorted(self.pins, key=lambda pin: (holds(pin.marker), pin.version or Version("0")))
         return replace(self, pins=tuple({pin.name: pin for pin in ranked}.values()))

@@ -197,12 +197,12 @@ def read_text(path: Path) -> str:
 
 
 def _read_inside(folder: Path, path: Path) -> str:
-    """Read a file of the project in `folder`, detecting its encoding as pip does.
+    """Read the file `path` of the project in `folder`, detecting its encoding as pip does.
 
     Raises:
-        UsageError: the file is binary, or is a symlink that leads out of `folder`. pip could leak
-            an outside file's lines to the package index. Only the top-level requirements.txt may
-            link out, and only to another requirements.txt.
+        UsageError: the file is binary, or is a symlink to a file outside `folder`, whose lines pip
+            could leak to the package index. As an exception, the top-level requirements.txt may be
+            a symlink to another file named requirements.txt.
     """
     data = read_file(path, bytes_max=SOURCE_BYTES_MAX)
     real = path.resolve()
@@ -224,7 +224,7 @@ def default_index() -> str:
 
 
 def _pip_parser() -> Any:
-    """Return pip's requirements file parser, which is the only definition of the format."""
+    """Import pip's internal parser for requirements files, a format with no other specification."""
     return import_module("pip._internal.req.req_file")
 
 

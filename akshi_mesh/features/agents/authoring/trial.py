@@ -229,9 +229,9 @@ class ProgramTrial:
         return None
 
     async def _finish(self, program: Program) -> int | str:
-        """Give the agent an empty task by closing its stdin, so that any lazy imports run.
+        """Close the agent's stdin so that it runs an empty task, which triggers lazy imports.
 
-        Return an error message if it then fails because a library is missing, and 0 otherwise.
+        Return an error message if the agent then fails because a library is missing, or else 0.
         """
         await program.stdin.aclose()
         with trio.move_on_after(LAST_S):

@@ -69,9 +69,10 @@ def write_change(node: EditedNode, edit: ConfigEdit, name: str, change: Assistan
 
 
 def write_new_settings(edit: ConfigEdit, name: str) -> None:
-    """Write the settings that a newly created assistant starts with, such as the local time zone.
+    """Write the initial settings of a new assistant, such as the local time zone, to `edit`.
 
-    They are not the defaults, so that existing assistants keep their behavior.
+    They are written explicitly because making them the defaults would change how existing
+    assistants behave.
     """
     agent = edit.agent(name)
     edit.set((*agent, "timezone"), LOCAL)

@@ -95,7 +95,12 @@ def from_builtin(
 
 
 def name_for(node: EditedNode, path: str, name: str | None, *, inherits: bool, once: bool) -> str:
-    """Choose and validate the name of a new agent whose code is at `path`. Raises UsageError."""
+    """Choose and validate the name of a new agent whose code is at `path`. Raises UsageError.
+
+    `name` defaults to the file's stem, or to its directory's name if the stem is `agent`. With
+    `once`, the default is always the stem, and a `path` that another agent uses is refused.
+    `inherits` allows the new agent to take over the data of an earlier agent with this name.
+    """
     source = _source(path)
     name = name or (source.parent.name if source.stem == "agent" and not once else source.stem)
     for spec in node.last_config().agents if once else ():

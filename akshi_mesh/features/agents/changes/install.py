@@ -301,7 +301,11 @@ def _switch(
     back: AgentVersion | None,
     deployer: str = "",
 ) -> None:
-    """Save the configuration `edit` and start the agent, reverting to version `back` on failure."""
+    """Switch the agent `name` to the code with content ID `cid`, by saving `edit` and starting it.
+
+    On failure, revert to the previous version, `back`, which is None for a new agent. `deployer` is
+    the node that sent the new code, if any.
+    """
     spec = next(spec for spec in edit.check().agents if spec.name == name)
     new = AgentVersion(spec.path, cid, spec.version, spec.description)
     change = VersionChange(new, back, deployer)

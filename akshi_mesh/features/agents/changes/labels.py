@@ -127,7 +127,10 @@ def clear(agents: "StoppedAgents", spec: AgentSpec) -> Done:
 
 
 def of_task(agents: "StoppedAgents", task_id: bytes) -> LabelledTask | None:
-    """Return a task's stored data-flow label, with the calls that led to it."""
+    """Return the untrusted and private sources that a task has read, and the calls that read them.
+
+    Return None if no such data-flow label is stored for the task.
+    """
     if (found := LabelStore(agents.components.database).of_task(task_id)) is None:
         return None
     provenance = (

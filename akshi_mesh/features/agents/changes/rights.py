@@ -147,9 +147,9 @@ def deny(
 
 
 def _keep_denials(records: AgentRecords, name: str, rights: set[str]) -> None:
-    """Record that the owner revoked `rights`, so that a deployment cannot grant them again.
+    """Record that the owner revoked `rights`, so that a remote deployment cannot grant them again.
 
-    Nothing is recorded for an agent that is known not to have been deployed by another node.
+    Do nothing if the agent `name` was installed locally rather than deployed by another node.
     """
     with suppress(RecordUnreadable):
         if not records.deployer(name)[0]:
@@ -172,7 +172,9 @@ def _remove_capability(edit: ConfigEdit, agent: KeyPath, capability: Capability)
 def _remove_target(
     edit: ConfigEdit, key_path: KeyPath, capability: Capability, target: str, *, cwd: Path
 ) -> None:
-    """Remove the allowlist entries that match `target`. A bare host removes all of its rules.
+    """Remove `target`, such as a host or directory, from the allowlist at `key_path` in `edit`.
+
+    If `target` is only a host name, all HTTP rules for that host are removed.
 
     Raises:
         UsageError: no entry matches, or a broader entry would still allow the target.

@@ -277,7 +277,10 @@ def write_allowed(
     cid: str,
     native: NativeStart | None = None,
 ) -> InstalledAgent:
-    """Add the agent with the `allowed` permissions, and report what it still needs."""
+    """Add the agent at `source` to the node, with the permissions in `allowed`.
+
+    Then print any setup that the agent still needs, such as a model or an MCP server.
+    """
     name = choices.name
     budget = choices.budget
     rights = from_here(session, _texts(allowed))

@@ -70,7 +70,10 @@ def asked_budget(session: Session) -> str | None:
 
 
 def note_blocked_endpoints(name: str, rights: Sequence[str]) -> None:
-    """Warn about newly granted HTTP endpoints that need `private` and do not have it."""
+    """Warn about HTTP permissions in `rights` that have no effect because the host is not public.
+
+    Such a permission needs the `private` flag, so also print the command that adds the flag.
+    """
     from akshi_mesh.config.agents import blocked_endpoints
     from sandbox.rules.endpoint import EndpointRule
 
@@ -107,10 +110,10 @@ def _currency(edit: ConfigEdit) -> str | None:
 
 
 def offer_to_devices(session: Session, name: str) -> None:
-    """Offer to give the owner's other devices a daily allowance for using the agent `name`.
+    """Offer to grant the owner's other devices a daily budget for using the agent `name`.
 
-    Only devices without an allowance are considered. The agent cannot make paid calls for their
-    tasks until they have one.
+    Devices that already have a budget are skipped. Without one, the agent cannot make paid calls
+    while it runs a task from that device.
     """
     from akshi_mesh.cli.needs import needs_of
     from identity.files import load_trust

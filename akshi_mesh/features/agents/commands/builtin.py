@@ -32,9 +32,9 @@ from sandbox.runtimes.python.source import MAIN_NAMES
 def is_builtin(word: str, choices: Choices) -> bool:
     """Return whether `word`, the argument of `agents add`, names a built-in agent and not a path.
 
-    A local directory with the same name, such as `documents`, takes precedence only if it appears
-    to contain an agent. It may instead hold files for the built-in agent to read. Those can look
-    like programs, because some file systems mark every file as executable.
+    If a local directory has the same name, such as `documents`, it takes precedence only if it
+    appears to contain an agent. A directory that the user passes to `--allow filesystem:DIR` is
+    assumed to hold data, even if its files are marked as executable.
     """
     path = Path(word)
     if word not in BUILTINS or not path.is_dir():

@@ -154,7 +154,10 @@ def reload(
 
 
 def _load(session: Session, agent: str, cid: str | None) -> None:
-    """Reload an agent. With `cid`, approve that code, even if the node is stopped."""
+    """Reload an agent's code, first approving the version with content ID `cid` if it is given.
+
+    If the node is stopped, `cid` is required, and that version runs when the node next starts.
+    """
     from akshi_mesh.client import NoNode
     from akshi_mesh.features.agents.authoring.compiling import noting_compilation
 
@@ -268,7 +271,7 @@ def _refuse_copy_env(choices: "Choices") -> None:
 def _add_other(
     session: Session, file: str, choices: "Choices", command: str | None
 ) -> operations.InstalledAgent:
-    """Add a package, built-in agent, file or project, for `agents add` without --workspace."""
+    """Run `agents add` for anything but a coding agent: a package, built-in, file or project."""
     from akshi_mesh.errors import UsageError
     from akshi_mesh.features.agents.commands import packages
 

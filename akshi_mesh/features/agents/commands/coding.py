@@ -269,7 +269,11 @@ def _routes(session: Session, model: str | None) -> list[str]:
 
 
 def _with_indexes(start: NativeStart, folder: Path, indexes: Indexes) -> NativeStart:
-    """Return a coding agent's `start` settings, extended so that it can install from `indexes`."""
+    """Return a coding agent's `start` settings, with access to the package indexes in `indexes`.
+
+    This adds the environment variables, readable toolchain paths and allow rules that the agent
+    needs to install packages.
+    """
     program = Path(ProgramFolder(folder).program(start.command[0]))
     toolchains = toolchain_environment(indexes.toolchains, program)
     return replace(

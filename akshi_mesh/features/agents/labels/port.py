@@ -108,9 +108,10 @@ class LabelAdapter:
         return Label.of(source, is_outside=bool(others - {self.node.me}), is_private=bool(others))
 
     def use_config(self, config: Config) -> None:
-        """Delete the journal and database labels of agents whose data-flow labels are turned off.
+        """Delete the stored data-flow labels of agents for which `config` disables label tracking.
 
-        Their writes are not tracked, so the stored labels would become stale.
+        This affects the labels on their journals and databases, which would become stale because
+        writes are no longer tracked.
         """
         with suppress(StorageUnavailable):  # retried at the next reload or start
             self._store.forget({spec.name for spec in config.agents if spec.labels is None})
@@ -153,7 +154,12 @@ class LabelAdapter:
     def _carried(
         self, message: str | None, task_id: bytes, peer: bytes, agent: str, rules: LabelRules
     ) -> Label:
-        """Return the data-flow label of a task message written by `agent` on the node `peer`."""
+        """Return the untrusted and private sources (the label) of a message from another agent.
+
+        The message was written by `agent` on the node `peer`. For a local subtask, its stored label
+        is used. Otherwise the label is derived from the flags in `message`, to the extent that
+        `rules` trust that node.
+        """
         bits = bits_in(message or "{}")
         node = self.node.name_of(peer)
         if bits is None:

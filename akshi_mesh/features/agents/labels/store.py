@@ -135,9 +135,10 @@ class LabelStore:
             self._put(agent, store, new)
 
     def clear(self, agent: str, stores: Iterable[str] = (JOURNAL, DATABASE)) -> None:
-        """Mark an agent's stored data as containing nothing untrusted or private.
+        """Reset an agent's data-flow labels, so that its stored data counts as trusted and public.
 
-        This applies to `stores`, such as its journal, and to every other store that has a label.
+        This resets the label of each store named in `stores`, such as `journal`, and all other
+        labels that the agent's stores have.
         """
         with self._db.transaction():
             for store in {*stores, *self.of_stores(agent)}:

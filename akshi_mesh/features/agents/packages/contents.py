@@ -55,7 +55,7 @@ class Contents:
     left_out: tuple[str, ...] = ()
 
     def own(self) -> Iterator[tuple[str, bytes]]:
-        """Return the files that are not part of a library."""
+        """Yield (path, contents) for each of the agent's own files, excluding bundled libraries."""
         return (item for item in self.files.items() if not item[0].startswith(f"{LIBRARIES}/"))
 
 
@@ -163,7 +163,10 @@ def manifest_of(
 
 
 def not_packed(spec: AgentSpec, written: Mapping[str, Any]) -> tuple[str, ...]:
-    """Describe the agent's settings that its package does not carry."""
+    """Describe the agent's settings that cannot be included in its package.
+
+    `written` is the agent's table in runtime.toml.
+    """
     found = [_NOT_PACKED.get(key, key) for key in written if key not in _PACKED]
     if "on_journal" in written.get("schedule", {}):
         found.append("its schedule, which is triggered by a local journal")

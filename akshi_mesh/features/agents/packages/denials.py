@@ -29,9 +29,10 @@ def spelled(rights: Iterable[str]) -> set[str]:
 
 
 def is_spelled(right: str) -> bool:
-    """Return whether `right` is a permission that can be recorded as revoked by the owner.
+    """Return whether the permission `right` can be put on an agent's list of revoked permissions.
 
-    Unknown capabilities and `filesystem` cannot. Raises MalformedInput for a malformed target.
+    That list keeps deployments from granting them again. Unknown capabilities and `filesystem` are
+    never listed. Raises MalformedInput if the permission's target is malformed.
     """
     is_known = right == BUDGET or right.partition(":")[0] in set(Capability)
     return is_known and bool(spelled([right]))

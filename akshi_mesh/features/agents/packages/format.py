@@ -175,7 +175,7 @@ class AgentPackage:
 
 
 def listed(files: Mapping[str, bytes]) -> tuple[PackedFile, ...]:
-    """Return the entries of a manifest for these files."""
+    """Return a manifest entry (path, size and SHA-256) for each of `files`, sorted by path."""
     return tuple(
         PackedFile(path, len(files[path]), hashlib.sha256(files[path]).digest())
         for path in sorted(files)

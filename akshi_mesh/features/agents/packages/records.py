@@ -201,7 +201,7 @@ class AgentRecords:
     # --- rows -------------------------------------------------------------------------------------
 
     def _read(self, agent: str, kind: Kind) -> Any:
-        """Return a record's validated value, or None if there is no record."""
+        """Read and validate an agent's record of type `kind`, or return None if it has none."""
         data: str | bytes | None = self._row(agent, kind)
         file = None
         try:
@@ -227,9 +227,10 @@ class AgentRecords:
         return found
 
     def _write(self, agent: str, kind: Kind, value: object) -> None:
-        """Store an agent's record of type `kind`.
+        """Store `value` as an agent's record of type `kind`.
 
-        None also gets a database row, which overrides any record file left by release 0.2.
+        A `value` of None is stored too. Otherwise `_read` would fall back to the file in which
+        release 0.2 kept this record.
         """
         row = (agent, kind, json.dumps(value))
         with self._database.transaction(fsync=True):

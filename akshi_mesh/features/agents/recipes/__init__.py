@@ -35,10 +35,10 @@ class CodingRecipe:
 
     Attributes:
         packages: the npm package for each CPU architecture (as in `uname -m`), or for "any".
-        pinned: exact versions of dependencies that the package only specifies as a range.
+        pinned: exact versions to install of dependencies for which the package allows a range.
         node: the minimum major version of Node.js for `program`; 0 for a binary.
         program: the path of the executable within the package.
-        executables: glob patterns of files that the package would otherwise chmod itself.
+        executables: glob patterns of the package's files to make executable on installation.
         tools: required system programs, mapped to the system package that provides each.
         home: templates for the agent's settings files. `$models_url` is filled in on installation,
             and the other placeholders inside the sandbox.

@@ -161,7 +161,7 @@ class Attempts:
         self.supervisor.on_room = self._note_free_slot
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Recover results left by a crash, then run new tasks until cancelled."""
+        """Recover task results saved before a crash, then run tasks until cancelled."""
         with contextlib.closing(self.databases):
             await self._recover_results()
             self._hold_unsafe_tasks()
@@ -183,9 +183,10 @@ class Attempts:
         return len(self._ongoing)
 
     def _note_start(self, attempt: StartAttempt) -> None:
-        """Mark a task as running in the transaction that dispatches it, which saves a commit.
+        """Mark a task as running, within the database transaction that dispatches it.
 
-        This is skipped if no worker is ready, or if any task is suspected of crashing the node.
+        This saves a separate commit later. It is skipped if the agent is not ready, or if any task
+        was running during an earlier node crash and may have caused it.
         """
         if self.supervisor.is_ready(attempt.agent) and not self.running.suspects:
             self.running.began(attempt.task_id)
@@ -297,7 +298,10 @@ class Attempts:
             self.mesh.after_commit(effects)
 
     async def _attempt_in_span(self, attempt: StartAttempt) -> None:
-        """Run the task within its sender's trace, hiding the trace context from the agent."""
+        """Run a task attempt in a tracing span that continues the sender's distributed trace.
+
+        The `traceparent` is removed from the task's message, so that the agent does not see it.
+        """
         message, traceparent = messages.split_traceparent(attempt.message)
         CURRENT.set(SpanContext.read(traceparent) if traceparent else None)
         if not traceparent and not self.tracer.is_on:
@@ -454,9 +458,10 @@ def without_secrets(
 ) -> messages.Outcome:
     """Redact secrets from a task's `outcome`, so that it can be signed and stored.
 
-    `is_owners` means that the node's owner sent the task. The owner sees source lines in
-    tracebacks, and has separate redaction rules. Those rules never change whether the task counts
-    as completed, because the agent can observe that and could use it to confirm a guessed secret.
+    `is_owners` means that the node's owner sent the task. The owner's redaction rules then apply,
+    and source lines are kept in tracebacks. Whether the task counts as completed is always decided
+    by the rules for other senders. The agent can observe that state, and could otherwise use it to
+    confirm a guessed secret.
     """
     if not is_owners and isinstance(outcome, messages.Failed):
         outcome = replace(outcome, why=_without_source(outcome.why))
@@ -515,7 +520,10 @@ def _log_unsaved(attempt: StartAttempt, error: StoreError | ActFailed) -> None:
 def task_run(
     attempt: StartAttempt, me: bytes, token_of: Callable[[str], bytes] = lambda _: b""
 ) -> ports.TaskRun:
-    """Convert `attempt` to the task that the sandbox runs. `me` is this node's public key."""
+    """Build the sandbox's description of the task that `attempt` starts.
+
+    `me` is this node's public key. `token_of` returns the token hash of an API client.
+    """
     peer = str(Did(attempt.peer))
     chain = attempt.chain
     sender = chain[-1] if chain else peer
@@ -581,7 +589,11 @@ class DeadlockCheck:
             self._waiting.pop(wait, None)
 
     def would_deadlock(self, agent: str, targets: Collection[str]) -> bool:
-        """Return whether `agent` would deadlock by waiting for the first of `targets` to finish."""
+        """Return whether it would deadlock for a task of `agent` to wait for a subtask to finish.
+
+        `targets` names the agents that run the subtasks. The wait ends when any one subtask
+        finishes, so it only deadlocks if all of these agents are blocked on `agent`.
+        """
         if self._count(agent) + 1 < self._slots(agent):
             return False
         return bool(targets) and all(self._reaches(target, agent) for target in targets)
@@ -910,8 +922,9 @@ def _entries(
 ) -> Iterator[tuple[str, str | None]]:
     """Yield each journal entry after the cursor `after` as JSON, with the cursor to resume from.
 
-    The task's own uncommitted entries come last. Their number is fixed when the reader first
-    reaches them, so that a task that keeps writing while it reads still gets to the end.
+    Entries that the task `task_id` has written but not committed come last. They are counted once,
+    when reading reaches them, and later ones are left out. Otherwise a task that writes while it
+    reads would never reach the end.
     """
     if place := _STAGED_CURSOR.fullmatch(after):
         done, end = map(int, place.groups())

@@ -88,13 +88,13 @@ class AgentHost:
         zygote: the process that forks workers.
         start_zygote: starts the zygote if it is not running.
         refusal: the reason why no agent may start on this machine, or None.
-        secrets: finds secrets in results and recordings.
+        secrets: detects and redacts secrets in task results and in recorded task runs.
         permissions: limits what a task may use.
         search: finds journal entries.
         approvals: requests approval from the user.
         note_past: writes an audit record, ignoring failures.
         on_added: called when an agent is added or its permissions change.
-        kept: tracks the agents that keep an earlier release's defaults.
+        kept: tracks which agents still use the default settings of an earlier release.
     """
 
     def __init__(
@@ -209,7 +209,7 @@ class AgentHost:
     ) -> Ports:
         """Build the interfaces ("ports") through which the sandbox uses the node's services.
 
-        Optional features add their own later.
+        Optional features add further ports to the returned object later.
         """
         node = self._node
         tracer = Tracer()

@@ -95,7 +95,10 @@ class CancelRequests:
                 )
 
     async def _send(self, task: TaskView) -> None:
-        """Send the HTTP request that cancels `task` on a remote server, if its agent still may."""
+        """Send the HTTP request that an agent registered for cancelling `task` on a remote server.
+
+        Do nothing if the agent's current permissions no longer allow that request.
+        """
         sql = "SELECT request FROM task_cancel_requests WHERE task_id = ?"
         stored = self.database.value(sql, (task.id,))
         spec = self.agents.get(task.agent)
@@ -121,8 +124,9 @@ class CancelRequests:
     def _may_ask(self, spec: AgentSpec) -> bool:
         """Return whether the node may send an HTTP cancel request on this agent's behalf.
 
-        The agent must be a proxy for a remote server (`url`) and must not be stopped. Its HTTP
-        requests must need approval only at high risk, or never.
+        The agent must be a proxy for a remote server (it has a `url`), and must not be stopped. Its
+        approval rule for HTTP requests must be "high" (only high-risk ones need approval) or
+        "never".
         """
         when = spec.approval.get(Capability.HTTP_FETCH, RULE_DEFAULT).when
         return bool(spec.url) and when in {"high", "never"} and not self.is_stopped(spec.name)
@@ -136,7 +140,7 @@ def _was_given_up(task: TaskView) -> bool:
 
 
 def attach(node: NodeContext) -> None:
-    """Set up the service that sends agents' registered HTTP requests when a task is cancelled."""
+    """Register the service that forwards task cancellations to remote servers with `node`."""
 
     def is_stopped(agent: str) -> bool:
         states = {info["name"]: info["state"] for info in node.status()["agents"]}

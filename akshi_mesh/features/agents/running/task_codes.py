@@ -57,7 +57,11 @@ class TaskCodes:
         self._used = Signal()
 
     def change(self, agent: AgentSpec, image: Image | None, *, waiting: Collection[bytes]) -> None:
-        """Record an agent's new code, and pin its started tasks to the previous code."""
+        """Record `image` as an agent's new code. Tasks that have started keep the previous code.
+
+        `waiting` holds the IDs of tasks that are waiting for a worker. They get the new code unless
+        they have already made a host call.
+        """
         code = image.code_id if isinstance(image, WasmImage | PythonImage) else ""
         try:
             before = self._code_of(agent.name)
