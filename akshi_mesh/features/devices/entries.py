@@ -69,7 +69,11 @@ class GroupEntries:
         self.state.save()
 
     def write(self, device: GroupDevice, *, is_announced: bool = False) -> None:
-        """Give a member the permissions of its role. Raises IdentityError for an unusable key."""
+        """Add or update the trust entry of a device group member, with the permissions of its role.
+
+        With `is_announced`, also notify the owner that the device was added. Raises IdentityError
+        if the device's key is unusable.
+        """
         key = device.key
         name = self._local_name(device)
         store = self.trust.store.add(key, petname=name)
@@ -92,7 +96,10 @@ class GroupEntries:
             self.announce(f"{sponsor} added {name} to your devices")
 
     def refuse_removed(self, before: TrustStore, after: TrustStore) -> None:
-        """Raise TrustRefused if a change to the trust store would bring back a removed key."""
+        """Raise TrustRefused if a trust store change would trust a removed device again.
+
+        `before` and `after` are the trust store without and with the change.
+        """
         for key in self.state.removed:
             if after.get(key) and not before.get(key):
                 raise TrustRefused(

@@ -37,7 +37,11 @@ class GroupListing:
     node: NodeContext
 
     def devices(self) -> dict[bytes, GroupDeviceInfo]:
-        """Return the members, then the devices that have left, were dropped or have yet to join."""
+        """Return the owner's devices by public key, or {} if this node is not in a device group.
+
+        Current members come first. They are followed by devices that have left, devices that have
+        yet to join, and devices that lost their membership when another device was removed.
+        """
         group = self.state.group
         members = self.state.members()
         if group is None or not members:

@@ -120,7 +120,12 @@ class DevicesService:
     # --- adding -----------------------------------------------------------------------------------
 
     def check_add(self, name: str, *, paired: bool) -> GroupIdentity:
-        """Raise an error with a hint unless this node can add a device called `name`."""
+        """Check that this node can add a device called `name` to the owner's device group.
+
+        `paired` means that the device is already a trusted peer with that name. Return the DIDs of
+        this node and of its group, if it has one. Otherwise, raise an error that says why the
+        device cannot be added.
+        """
         node = self._node
         GroupDevice(node.me, name, DeviceRole.FULL, node.me, 0)  # validates the name
         members = self._state.members()
@@ -207,7 +212,7 @@ class DevicesService:
     # --- joining ----------------------------------------------------------------------------------
 
     def check_join(self, group_id: bytes) -> None:
-        """Raise Denied if this node is a member of another group."""
+        """Raise Denied if this node already belongs to a device group other than `group_id`."""
         if self._state.members() and self._require_group().id != group_id:
             raise Denied("this node is in another device group", hint="akshi-node devices leave")
 
@@ -351,7 +356,7 @@ def _largest_budget(node: NodeContext) -> DailySpend | None:
 
 
 def build(node: NodeContext) -> DevicesService:
-    """Construct the service of a running node."""
+    """Create the device group service, and register its handlers, hooks and tasks with `node`."""
     service = DevicesService(node)
     node.router.on_message[DEVICES] = service.exchange.receive
     node.observers.append(service.exchange)

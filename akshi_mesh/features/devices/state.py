@@ -89,7 +89,7 @@ class GroupState:
         self.budget = self._saved.budget
 
     def members(self) -> dict[bytes, GroupDevice]:
-        """Return the group's members, or nothing if this node is not one of them."""
+        """Return the device group's members by public key, or {} if this node is not a member."""
         members = self.group.members() if self.group else {}
         return members if self._me in members else {}
 

@@ -44,7 +44,9 @@ class _Asked:
 
 
 class DirectoryExchange:
-    """Queries peers for their agents and serves their queries. A `LinkObserver`.
+    """Asks peers which agents they offer, and answers the same query from peers.
+
+    Implements `LinkObserver`.
 
     Args:
         send: queues a message body for a peer, and returns False if it cannot.
@@ -88,7 +90,11 @@ class DirectoryExchange:
         return answer.agents, SILENT if asked.is_silent else CUT if answer.has_more else ""
 
     def health_of(self, peer: bytes) -> Mapping[str, AgentHealth]:
-        """Return the agent health that `peer` recently reported on its current link, by agent."""
+        """Return {agent name: health} as last reported by `peer`.
+
+        Return {} if the report is more than HEALTH_S seconds old, or came over an earlier
+        connection.
+        """
         asked = self._asked.get(peer)
         answer = self._answers.get(peer)
         if asked is None or answer is None or trio.current_time() - asked.answered_s > HEALTH_S:

@@ -90,7 +90,11 @@ class AgentProfiles:
         self.run = self._background.run
 
     async def of(self, is_wanted: Callable[[str], bool]) -> dict[str, Profile]:
-        """Return the profiles of the wanted agents, by name; this takes at most WAIT_S."""
+        """Return {name: profile} for each local agent whose name `is_wanted` accepts.
+
+        Stale profiles are reloaded. If that takes more than WAIT_S seconds, the cached ones are
+        used.
+        """
         readings = [self._reading(spec) for name, spec in self._agents.items() if is_wanted(name)]
         for reading in readings:
             if reading.stale_s <= trio.current_time() and self._background.is_running:
@@ -108,7 +112,7 @@ class AgentProfiles:
         return {name: profile for name, profile in found.items() if is_wanted(name)}
 
     def keep_card(self, agent: str, card: Profile) -> None:
-        """Store the agent card that the server behind `agent` published."""
+        """Store `card`, the A2A agent card published by the server that implements `agent`."""
         if agent not in self._agents:
             return
         reading = self._reading(self._agents[agent])
@@ -162,7 +166,10 @@ class AgentProfiles:
         return when in {"high", "never"} and not self._is_stopped(spec.name)
 
     async def _fetch_card(self, spec: AgentSpec) -> Profile | None:
-        """Return the profile in the card of the server at `spec.url`, or None."""
+        """Fetch the A2A agent card from the server at `spec.url`, and return it as a `Profile`.
+
+        Return None if the request is refused, or the server has no valid card.
+        """
         origin = Url.parse(spec.url).origin
         self._note(spec.name, origin)
         for address in card_urls(spec.url):
@@ -191,7 +198,11 @@ class AgentProfiles:
 
 
 def _server_of(spec: AgentSpec) -> str:
-    """Return a cache key that distinguishes this agent from earlier ones with the same name."""
+    """Return a string that identifies an agent's server: its URL, or its source, command and port.
+
+    It is stored with the agent's card, so that a new agent with the same name does not inherit the
+    card.
+    """
     return spec.url or json.dumps([spec.source, spec.command, spec.a2a_port])
 
 

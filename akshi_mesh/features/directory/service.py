@@ -135,7 +135,10 @@ class DirectoryService:
         return [self._named(found)] if found else []
 
     def _named(self, member: Member) -> Member:
-        """Return `member` renamed to the name that this node uses to address it."""
+        """Return `member` with its local name: `self` for this node, or its name in the trust file.
+
+        A node that is not in the trust file is returned unchanged.
+        """
         if member.key == self.me:
             return member._replace(name="self")
         if self.trust.store.is_on_file(member.key):
@@ -216,7 +219,7 @@ class DirectoryService:
 
 
 def build(node: NodeContext) -> DirectoryService:
-    """Construct the service of a running node."""
+    """Create the directory service, and register its handler, hooks and tasks with `node`."""
 
     def health() -> dict[str, AgentHealth]:
         is_draining = node.hooks.is_draining()

@@ -25,7 +25,10 @@ KEPT_MS: Final = 366 * DAY_MS
 
 @dataclass(eq=False, repr=False)
 class Sightings:
-    """Tracks when each peer was last connected. `release_of` returns a peer's release."""
+    """Tracks when each peer was last connected.
+
+    `release_of` returns the software version that a peer runs, or None if it is unknown.
+    """
 
     database: Database
     release_of: Callable[[bytes], str | None]
@@ -34,7 +37,7 @@ class Sightings:
     _unstored: dict[bytes, int] = field(default_factory=dict)
 
     def added_to(self, machine: Machine) -> Machine:
-        """Return `machine` with its release, and the time when it was last seen."""
+        """Return a copy of `machine` with its software version and last-seen time filled in."""
         key = Did.parse(machine.did).public_key
         return replace(machine, release=self.release_of(key) or "", seen_ms=self.seen_ms(key))
 

@@ -39,7 +39,11 @@ class _Answer:
 
 
 async def ask_all(members: Sequence[Member], ask: Ask, *, within_s: float) -> list[Machine]:
-    """Query all members. Those that are not done after `within_s` are marked `unasked`."""
+    """Call `ask` concurrently to get the status and agents of each node in `members`.
+
+    Return one `Machine` per member, in order. A member whose query has not finished after
+    `within_s` seconds gets a placeholder that marks it as not yet queried.
+    """
     found: dict[bytes, Machine] = {}
     waiting = deque(members)
 
@@ -64,7 +68,10 @@ def unasked(member: Member) -> Machine:
 
 
 class MachineSurvey:
-    """Queries nodes in the background while `run` runs, and caches their latest responses."""
+    """Asks nodes for their status and agents in the background, and caches their responses.
+
+    Queries are only made while the `run` method is running.
+    """
 
     def __init__(self, ask: Ask) -> None:
         self._ask = ask

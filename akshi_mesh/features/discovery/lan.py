@@ -29,7 +29,10 @@ MEMORY_BYTES_MAX: Final = 512 << 20  # address space; other hosts can fill a 10,
 
 
 class FoundPlace(TypedDict):
-    """An unverified multicast DNS response for a node name."""
+    """A node's addresses, port and mesh network name, as announced over multicast DNS.
+
+    Any machine on the LAN can send an announcement, so the contents are unverified.
+    """
 
     hosts: list[str]
     port: int
@@ -60,7 +63,11 @@ def answer_of(found: ServiceInfo | None) -> FoundPlace | None:
 
 
 def main(node_pid: int) -> None:
-    """Serve lookups for the parent process `node_pid` until stdin closes."""
+    """Run the multicast DNS helper process for the node whose PID is `node_pid`.
+
+    The first JSON line on stdin is the node's own announcement, or null. Each later line is a name
+    to look up, and the result is printed as JSON. Return when stdin closes.
+    """
     confine.die_with(node_pid)
     confine.lower_priority()
     resource.setrlimit(resource.RLIMIT_AS, (MEMORY_BYTES_MAX, MEMORY_BYTES_MAX))

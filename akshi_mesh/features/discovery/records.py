@@ -282,10 +282,10 @@ class AddressRecords:
             self._pass_on(author, peer)
 
     def _follows(self, issued_ms: int, before: _Kept) -> bool:
-        """Return whether a record issued at `issued_ms` supersedes `before`.
+        """Return whether an address record issued at `issued_ms` replaces the stored `before`.
 
-        The issue time acts as a sequence number. A stored record dated in the future came from a
-        wrong clock, so any record replaces it.
+        The new record must be at least GAP_MS newer. However, a stored record that is dated in the
+        future came from a wrong clock, so any record replaces it.
         """
         is_ahead = before.issued_ms > self._wall_ms() + SKEW_MS
         return is_ahead or issued_ms >= before.issued_ms + GAP_MS
@@ -387,7 +387,10 @@ class AddressRecords:
     # --- peers ------------------------------------------------------------------------------------
 
     def _trusts(self, peer: bytes) -> bool:
-        """Return whether `peer` is listed in the trust file, rather than just holding a grant."""
+        """Return whether `peer` has a valid entry in the trust file.
+
+        A peer that only has temporary access through a signed grant does not count.
+        """
         return self._trust.store.get(peer) is not None and self._trust.lookup(peer) is not None
 
     def _peers(self) -> Iterator[bytes]:

@@ -48,7 +48,7 @@ log = structlog.get_logger()
 
 
 class Suggest(Protocol):
-    """Passes the address of a peer to the address book."""
+    """A callback that adds a discovered address for `peer` to the node's address book."""
 
     def __call__(self, peer: bytes, address: Address | None, /, *, source: str) -> None: ...
 

@@ -57,7 +57,10 @@ class _Reader:
 
 @dataclass(eq=False, repr=False)
 class ReadingService:
-    """Drives document indexing. Start it with ``await nursery.start(service.run)``."""
+    """Sends indexing tasks to `documents` agents whenever their files change.
+
+    Start it with ``await nursery.start(service.run)``.
+    """
 
     mesh: SyncEngine
     _: KW_ONLY
@@ -86,7 +89,7 @@ class ReadingService:
         raise AssertionError("unreachable: the nursery ends only by raising")
 
     def change(self) -> None:
-        """Rescan immediately, because the configuration has changed."""
+        """Rescan the document directories immediately. Call this after a configuration reload."""
         self._changed.notify()
         for reader in self._readers.values():
             reader.changed.notify()
@@ -154,7 +157,10 @@ class ReadingService:
         return True
 
     def _send(self, spec: AgentSpec, seconds: float) -> bytes:
-        """Submit the next indexing task, cancelling any that a node shutdown interrupted."""
+        """Ask the agent `spec` to index its documents for about `seconds`. Return the task ID.
+
+        Earlier indexing tasks that are still paused after a node shutdown are cancelled first.
+        """
         has_folders = Capability.FILESYSTEM in spec.capabilities and bool(spec.filesystem_allowed)
         model = self.model() if Capability.INFERENCE in spec.capabilities else ""
         metadata = {"reading": {"seconds": seconds, "model": model, "has_folders": has_folders}}
@@ -190,7 +196,7 @@ def _failed(name: str, reader: _Reader, why: str) -> bool:
 
 
 def build(node: NodeContext) -> ReadingService:
-    """Construct the service of a running node."""
+    """Create the document indexing service, and register its hooks and task with `node`."""
     service = ReadingService(
         node.mesh,
         agents=node.agents.values,

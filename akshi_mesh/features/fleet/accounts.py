@@ -151,8 +151,8 @@ class BrokerAccounts:
     def system_jwt(self, now_s: int, *, revoked: Mapping[bytes, int] | None = None) -> str:
         """Return the signed JWT of the NATS system account.
 
-        `revoked` maps revoked login keys to their expiry times. This JWT revokes only the keys that
-        belong to NATS leaf nodes.
+        `revoked` maps the fleet's revoked login keys to their expiry times. Only the keys of NATS
+        leaf nodes are copied into this JWT's revocation list.
         """
         nats: dict[str, Any] = {"type": "account", "limits": _UNLIMITED | {"conn": -1, "leaf": -1}}
         sites = {nkey(key, USER): end for key, end in (revoked or {}).items() if end == SITE_END_S}
@@ -177,7 +177,7 @@ class BrokerAccounts:
     def account_jwt(
         self, revoked: Mapping[bytes, int], now_s: int, *, muted: Iterable[bytes] = ()
     ) -> str:
-        """Return the fleet account JWT.
+        """Return the signed JWT of the NATS account that the fleet's members log in to.
 
         Args:
             revoked: maps each revoked login key to the expiry of its last JWT.

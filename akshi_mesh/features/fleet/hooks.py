@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 def fill(hooks: HomeHooks) -> None:
-    """Register the fleet hooks."""
+    """Register a hook that closes all open fleet invitations when a backup is restored."""
     hooks.on_restore.append(_end_open_lines)
 
 

@@ -104,7 +104,11 @@ class FleetHost:
         self._enrolment = enrolment
 
     def login_at(self, url: BrokerUrl) -> str:
-        """Return this node's credentials for a fleet broker, or "" for any other broker."""
+        """Return this node's NATS credentials for the broker at `url`.
+
+        Return "" if that broker is not one of the fleet's, or the fleet issued no credentials for
+        it.
+        """
         enrolment = self.enrolment
         if enrolment is None or url not in enrolment.contact.brokers:
             return ""
@@ -114,7 +118,10 @@ class FleetHost:
         return credentials(enrolment.jwt, key) if enrolment.jwt else ""
 
     def note(self, code: str, subject: bytes, **facts: str) -> None:
-        """Write an audit record, omitting empty fields."""
+        """Audit the fleet event `code`, which concerns the public key `subject`.
+
+        The non-empty values in `facts` are added to the audit record.
+        """
         given = [(name, value) for name, value in facts.items() if value]
         self.audit().note(AuditEvent.TRUST, subject=str(Did(subject)), code=code, facts=given)
 

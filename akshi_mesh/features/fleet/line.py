@@ -43,7 +43,7 @@ class RegistrarContact(Record):
 
     @property
     def is_local(self) -> bool:
-        """Whether every address and broker is on loopback."""
+        """Whether all of the registrar's addresses and brokers are loopback addresses."""
         return all(
             address.is_local for address in (*self.addresses, *(u.address for u in self.brokers))
         )
@@ -91,7 +91,12 @@ class Proposal(Record):
 
 @dataclass(frozen=True, slots=True)
 class FleetInvitation(Record):
-    """An invitation to join a fleet. `account` and `signature` form its broker credentials."""
+    """An invitation to join a fleet.
+
+    If the fleet runs its own NATS broker, `account` is the public key of its NATS account and
+    `signature` is the signature of a user JWT. The joining node rebuilds that JWT from them to log
+    in to the broker.
+    """
 
     BYTES_MAX: ClassVar = BYTES_MAX
 

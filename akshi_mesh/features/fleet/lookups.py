@@ -105,7 +105,10 @@ class MemberLookups:
         return None
 
     def require_registrar(self, who: str) -> None:
-        """Raise PeerSilent or Denied if the last registrar lookup for `who` failed."""
+        """Raise an error if the last attempt to look up the fleet member `who` failed.
+
+        The error is Denied if the fleet's registrar refused the lookup, and otherwise PeerSilent.
+        """
         question = self._questions.get(("", self._bare(who)))
         if self._host.enrolment is not None and question and (failure := question.failure):
             why = f"could not look up the name {who[:80]!r}: {failure}"
@@ -114,10 +117,10 @@ class MemberLookups:
             )
 
     def is_no_member(self, key: bytes) -> bool:
-        """Return whether the node `key` is known not to belong to any trusted fleet.
+        """Return True if the node `key` is known not to be in any fleet that this node trusts.
 
-        This is only known if this node trusts no fleet but its own, and a cached lookup shows that
-        its fleet has no such member.
+        This node can only look up members of its own fleet. So the result is True only if it trusts
+        no other fleet, and a cached lookup of `key` found no member.
         """
         enrolment = self._host.enrolment
         question = self._questions.get(("", str(Did(key))))

@@ -194,7 +194,11 @@ class MemberList:
 
 
 def end_open_lines(database: Database, now_ms: int) -> None:
-    """Close all invitations after a restore, because they may have been used since the backup."""
+    """Close all open fleet invitations, and revoke their broker logins.
+
+    Call this after restoring a backup, because the invitations may have been used since it was
+    made.
+    """
     database.create(TABLES)
     with database.transaction():
         database.execute(

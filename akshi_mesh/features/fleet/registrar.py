@@ -142,8 +142,10 @@ class Registrar:
     def _take_own_tag(self, given: str) -> None:
         """Add the tag `registrar` to this node's own fleet membership.
 
-        `given` holds the space-separated tags of the invitation being created. Raises BadRequest if
-        another node has the tag `registrar`, or could get it from this or any open invitation.
+        This is needed when a new invitation proposes permissions for that tag. `given` holds the
+        space-separated tags that the new invitation gives to joining nodes. Raises BadRequest if
+        another node has the tag `registrar`, or could get it from the new invitation or an open
+        one.
         """
         me = self._host.me
         lines = (line.tags for line in self.member_list.lines() if line.state == "open")
@@ -276,9 +278,10 @@ class Registrar:
         return row
 
     def _check_login(self, request: RegistrarRequest, row: MemberRow | None) -> None:
-        """Raise Denied if the broker login key in `request` is not the requesting node's own.
+        """Raise Denied if the broker login key in `request` is missing or is not the requester's.
 
-        Otherwise, revoking that node would lock the key's real owner out of the broker.
+        `row` is the requester's existing membership, if any. If a node could claim someone else's
+        login key, revoking that node would lock the key's real owner out of the broker.
         """
         login = request.login
         holder = row or self.member_list.with_login(login)

@@ -113,7 +113,12 @@ def _takes_no_connection(failure: BaseException) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class BrokerLogin:
-    """NATS credentials (`text`) for the fleet's brokers, and the public key of their `holder`."""
+    """Credentials for a fleet's NATS brokers.
+
+    Attributes:
+        holder: the public key of the node or invitation that they were issued to.
+        text: the contents of the NATS credentials file.
+    """
 
     holder: bytes
     text: str

@@ -257,7 +257,10 @@ class FleetService:
         )
 
     async def _wait_broker(self, *, within_s: float) -> str:
-        """Wait for the broker to receive the revocations. Return an error message, or ""."""
+        """Wait up to `within_s` seconds for the fleet's revocations to reach its NATS broker.
+
+        Return an error message on failure or timeout, and otherwise "".
+        """
         with trio.move_on_after(within_s):
             if (broker := self.broker) is None:
                 return ""
@@ -349,7 +352,7 @@ class FleetService:
 
 
 def build(node: "NodeContext") -> FleetService:
-    """Construct the service of a running node."""
+    """Create the fleet service, and register its hooks and background tasks with `node`."""
     host = FleetHost(
         home=node.home,
         database=node.database,
@@ -381,7 +384,10 @@ def build(node: "NodeContext") -> FleetService:
 
 
 def build_offline(node: "StoppedNode") -> FleetService:
-    """Build the service for a stopped node. The key and secrets are only unlocked on demand."""
+    """Create the fleet service for a stopped node.
+
+    The node's private key and secrets are only unlocked when they are first needed.
+    """
     from akshi_mesh.cli import passphrase
     from identity.files import load_key_asking
 

@@ -115,7 +115,11 @@ def site_urls(host: FleetHost, name: str) -> tuple[BrokerUrl, ...]:
 
 
 def keep_hub_open(host: FleetHost, hub_urls: Sequence[BrokerUrl]) -> None:
-    """Restore the leaf node port in a regenerated broker configuration, if any sites exist."""
+    """Add the leaf node listener back to the fleet's regenerated NATS server configurations.
+
+    `hub_urls` are the URLs of those servers. Do nothing unless the fleet has sites, which are NATS
+    leaf nodes that connect to these servers.
+    """
     if (ports := _stored_ports(host)) is not None:
         fits = len(ports) == len(server_config.pair_urls(hub_urls))
         _open_hub(host, server_config.leaf_ports(hub_urls, ports if fits else ports[:1]))

@@ -146,7 +146,11 @@ class JailPorts:
 
     @contextmanager
     def _audited(self, peer: bytes, target: JailPort) -> Iterator[None]:
-        """Write one audit record for each period in which a device uses a port."""
+        """Mark the port `target` as in use by `peer` for the duration of the `with` block.
+
+        An audit record is written on entry, unless `peer` is already using the port. Overlapping
+        connections therefore share one record.
+        """
         use = (peer, target)
         if use not in self._in_use:
             note_forward(self._node, target, "to", peer)

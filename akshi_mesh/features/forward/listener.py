@@ -75,7 +75,11 @@ class ForwardedPort:
         self._repeat_at = 0.0
 
     async def run(self) -> None:
-        """Forward until cancelled. The first event is `listening` or `interrupted`."""
+        """Accept and forward connections until cancelled.
+
+        The first status update on `events` is `listening` if the port in the jail is reachable, and
+        otherwise `interrupted`.
+        """
         with self.scope, self._reports, ExitStack() as opened:
             for listener in self._listeners:
                 opened.enter_context(listener)

@@ -25,7 +25,11 @@ class PeerPort:
     target: JailPort
 
     async def hold(self, on_ready: Callable[[], None]) -> NoReturn:
-        """Keep the jail running. `on_ready` is called once the port is known to be open."""
+        """Ask the peer to keep the agent's jail running, until this call is cancelled.
+
+        `on_ready` is called once the peer confirms that the port is open. Raises StreamRefused if
+        it does not confirm, or StreamReset if the jail exits.
+        """
         stream = await self.streams.open(self.peer, jail_ports.HOLD_SERVICE, asdict(self.target))
         async with stream:
             confirmation = b""
@@ -38,7 +42,11 @@ class PeerPort:
         raise StreamReset(NOT_RUNNING)
 
     async def carry(self, connected: trio.socket.SocketType, screen: Screen) -> None:
-        """Forward one connection until it ends."""
+        """Relay data between the local socket `connected` and the peer's port, until one closes.
+
+        Data from the socket first goes through `screen`, which returns the bytes to forward, or
+        raises OSError to abort the connection.
+        """
         stream = await self.streams.open(self.peer, jail_ports.CONNECT_SERVICE, asdict(self.target))
         await splice(stream, connected, screen=screen)
         if stream.failure and stream.failure != CLOSED:

@@ -59,7 +59,10 @@ PREFIX_DIGITS_MIN: Final = 4
 
 @dataclass(frozen=True, slots=True)
 class StoredGrant:
-    """One grant with its state, for `grant list`."""
+    """A stored permission grant, as shown by `akshi-node grant list`.
+
+    `side` says whether this node issued the grant, holds it, or was shown it by a peer.
+    """
 
     side: Side
     grant: Grant
@@ -108,7 +111,7 @@ class GrantStore:
     # --- reading ----------------------------------------------------------------------------------
 
     def of(self, holder: bytes, store: TrustStore, now_ms: int) -> Grant | None:
-        """Return the grant that `holder` presented, if it is still valid."""
+        """Return the valid grant that the peer `holder` presented to this node, or None."""
         grant = self.shown.get(holder)
         if grant is None or self.why_not(grant, store, now_ms) is not None:
             return None
@@ -135,22 +138,25 @@ class GrantStore:
                 yield grant
 
     def knows(self, key: bytes) -> bool:
-        """Return whether `key` is in the delegation chain of an issued or presented grant.
+        """Return whether `key` appears in any grant that this node issued or a peer presented.
 
-        The negated Ed25519 public key also matches, because the same owner can sign with it.
+        A grant's whole delegation chain is searched. The negation of the Ed25519 point `key` also
+        matches, because whoever can sign for one key can sign for the other.
         """
         both = {key, twin(key)}
         return any(not both.isdisjoint(grant.keys) for grant in self._all())
 
     def was_given(self, key: bytes) -> bool:
-        """Return whether `key` is the original recipient of an issued or presented grant.
+        """Return whether `key` received a grant directly from its issuer, without delegation.
 
-        The negated Ed25519 public key also matches, because the same owner can sign with it.
+        This checks the grants that this node issued, and those that peers presented to it. The
+        negation of the Ed25519 point `key` also matches, because whoever can sign for one key can
+        sign for the other.
         """
         return any(grant.links[0].holder in {key, twin(key)} for grant in self._all())
 
     def held_of(self, issuer: bytes, now_ms: int) -> Grant | None:
-        """Return the unexpired grant to present to `issuer`, or None."""
+        """Return the unexpired grant that gives this node access to `issuer`, or None."""
         grant = self._sides["held"].get(issuer)
         return None if grant is None or grant.is_over(now_ms) else grant
 
@@ -185,7 +191,10 @@ class GrantStore:
     def look(
         self, chain: bytes, holder: bytes, store: TrustStore, *, now_ms: int, high_ms: int
     ) -> Grant:
-        """Verify a grant that `holder` presents, without storing it.
+        """Decode and verify the grant `chain` that the peer `holder` presents, without storing it.
+
+        `high_ms` is the latest time that this node has ever recorded. Expiry is checked against it,
+        so that setting the clock back cannot revive a grant.
 
         Raises TrustRefused if the grant is not valid, or any error from `open_grant`.
         """
@@ -265,9 +274,10 @@ class GrantStore:
         return bool(links)
 
     def withdraw_origin(self, key: bytes) -> bool:
-        """Revoke every delegation chain that includes `key`, starting from its original grant.
+        """Revoke each original grant that was issued or later delegated to `key`.
 
-        Return False if no chain includes `key`.
+        This also revokes everything that was delegated from those grants, even to other nodes.
+        Return False if no grant involves `key`.
         """
         both = {key, twin(key)}
         links = [grant.links[0] for grant in self._all() if not both.isdisjoint(grant.keys)]
@@ -326,7 +336,7 @@ def _name(side: Side, grant: Grant) -> bytes:
 
 
 class Effects(Protocol):
-    """A listener for changed grants."""
+    """Callbacks that update the node's peer connections when a grant is added or ends."""
 
     def shown(self, holder: bytes, *, is_new: bool) -> None: ...
 
@@ -421,9 +431,10 @@ class GrantService(StoredGrants):
         return grant.raw if grant else b""
 
     def expects(self, _peer: bytes) -> bool:
-        """Return whether an unknown peer might present a valid grant for this node.
+        """Return whether to let an unknown peer connect, because it might present a valid grant.
 
-        This is true while any such grant is valid, because it could be delegated to any key.
+        This is True for every peer while any grant of access to this node is valid, because the
+        grant could have been delegated to any key.
         """
         return any(self.store.honoured(self.trust.store, self.trust.now_ms()))
 
@@ -584,7 +595,7 @@ def open_store(node: "NodeContext | StoppedNode", *, me: bytes = b"") -> GrantSt
 def build(
     node: "NodeContext", store: GrantStore, *, effects: Callable[[], Effects]
 ) -> GrantService:
-    """Construct the service of a running node."""
+    """Create the grant service for a running node, and let grant holders connect to `node`."""
     service = GrantService(
         store,
         node.trust,

@@ -29,7 +29,11 @@ _NO_REGION: Final = {"", "global", "not_available"}
 
 
 class CountedPrompts:
-    """Provider-reported token counts of an agent's recent requests, per request format."""
+    """Remembers how many input tokens a model provider counted in an agent's recent requests.
+
+    The counts are used to tighten the token estimate for a later request that extends an earlier
+    one. They are kept separately for each API format.
+    """
 
     def __init__(self) -> None:
         self._tokens: dict[tuple[str, bytes], int] = {}
@@ -42,10 +46,10 @@ class CountedPrompts:
             del self._tokens[next(iter(self._tokens))]
 
     def excess(self, form: str, size: RequestSize) -> int:
-        """Return by how many tokens the estimate `size.tokens_max` is known to be too high.
+        """Return how many tokens can safely be subtracted from the estimate `size.tokens_max`.
 
-        This uses the provider's counts for earlier requests in the format `form` that are a prefix
-        of this one.
+        If the request extends an earlier one in the same API format, `form`, this is the difference
+        between the earlier request's estimate and the provider's actual count. Otherwise it is 0.
         """
         found = (most - self._tokens.get((form, digest), most) for digest, most in size.prefixes)
         return max((0, *found))

@@ -108,7 +108,7 @@ class PeerAccount:
 
 
 class _OwnPermissions:
-    """Supplies the permissions for a model request, from a client's scope or a peer's account."""
+    """Looks up the permissions that apply to a model request from an API client or a peer."""
 
     def __init__(self) -> None:
         self.peers: dict[bytes, PeerAccount] = {}  # by the task ID of each prompt in progress
@@ -217,10 +217,11 @@ class ModelClients:
             del self._permissions.peers[task.id]
 
     def budget_of_peer(self, agent: str) -> SpendPolicy | None:
-        """Return the spending policy for `agent`, a pseudo-agent that runs a peer's prompts.
+        """Return the spending policy for a peer that is calling one of this node's models.
 
-        Return None unless that peer has a budget and a prompt in progress. The policy only sets the
-        currency and has no limit, because the peer's budget is enforced through its permissions.
+        `agent` is the pseudo-agent name under which the peer's prompts run. Return None unless that
+        peer has a budget and a prompt in progress. The policy only sets the currency and has no
+        limit, because the peer's budget is enforced through its permissions.
         """
         for peer in self._permissions.peers.values():
             if agent == f"{CLIENT}{peer.name}" and (currency := peer.currency):
@@ -278,9 +279,9 @@ class ModelClients:
                 self._write(context.audit_writer.close)
 
     async def _answer(self, context: AgentContext, task: TaskRun, call: Call) -> Answer:
-        """Handle a model call under the same rules as an agent's.
+        """Run a model call for an API client or peer, with the same checks as a call from an agent.
 
-        Its cost is accounted for even if the call is cancelled.
+        If this is cancelled, the call is aborted, but its cost is still accounted for.
         """
         attempt = Attempt(context, task)
         answer: Answer | None = None

@@ -321,10 +321,10 @@ AGENT_SECTIONS: Final = {"route_profile": RouteProfile}
 def with_kept_defaults(
     config: Config, kept: Callable[[str, str, Defaults | None], Defaults | None]
 ) -> Config:
-    """Return `config` with each model's `defaults` set to the release whose defaults it uses.
+    """Return `config` with each model's `defaults` set to the release whose default settings apply.
 
     A model that was configured before an upgrade can keep the older release's default settings.
-    `kept` looks up that release for a model.
+    `kept(kind, name, explicit_defaults)` returns that release, or None for the current one.
     """
     router = config.section(RouterConfig)
     routes = tuple(

@@ -39,7 +39,11 @@ _SAID_LINES_MAX: Final = 3
 
 
 def set_up(session: Session, model: str | None) -> None:
-    """Set up `model` for embeddings. It defaults to the configured model, then to DEFAULT."""
+    """Install and test a local embedding model, and configure the node to use it.
+
+    `model` is a directory or a Hugging Face model name. If it is None, use the configured model, or
+    else DEFAULT. A running node is restarted if its configuration changed.
+    """
     session.require_home()
     path = config_file(session.last_config(), session.home).absolute()
     written = ConfigEdit(path).get(KEY)

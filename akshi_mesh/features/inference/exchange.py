@@ -266,12 +266,19 @@ class Exchange:
                         pass
 
     def _may_resend(self, connection: HttpConnection) -> bool:
-        """Return whether a request failed on a stale connection, and cannot have been billed."""
+        """Return whether a request that failed on `connection` is safe to send again.
+
+        It is if the pooled connection may have gone stale, and the request cannot have been billed:
+        either the connection closed before the request was sent, or the model is local and free.
+        """
         is_free = self._spec.is_local and self._spec.price is None
         return connection.may_be_stale and (is_free or connection.was_closed_before_request())
 
     async def _written(self, body: Table) -> bytes:
-        """Serialize the final request body. Raises _OverReservation if it is too large."""
+        """Serialize the request body for the model provider.
+
+        Raises _OverReservation if the request may have more input tokens than were budgeted for.
+        """
         context = self._context
         route = self._context.route
         passage = self._context.passage
@@ -344,7 +351,11 @@ class Exchange:
             await self._relay(line, data, redactor)
 
     async def _relay(self, line: Line, request: bytes, redactor: Redactor) -> None:
-        """Send a request that the helper process built, and have the helper decode the response."""
+        """Send the provider the `request` that the helper process built, and read the response.
+
+        The response is passed to the helper process over `line` for decoding. If the helper fails,
+        the response is decoded in this process instead.
+        """
         keep, kept = trio.open_memory_channel[bytes](math.inf)  # bounded by the response size limit
         counts = TokenCounts()
         async with (

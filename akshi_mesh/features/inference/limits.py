@@ -50,7 +50,9 @@ def route_for(
     counted: CountedPrompts | None = None,
     percent: int = USUAL_PERCENT,
 ) -> Route:
-    """Return the route for `prompt`, with its token limit and maximum cost. Raises ActFailed.
+    """Work out the output token limit and maximum cost of sending `prompt` to the model `spec`.
+
+    Return them in a `Route`. Raises ActFailed if the prompt cannot be sent to this model.
 
     Args:
         spec: the configured route.

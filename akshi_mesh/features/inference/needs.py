@@ -41,7 +41,8 @@ class ModelNeeds:
 
     Attributes:
         missing_secrets: yields a route's secrets that are unset or revoked.
-        is_watched: returns whether to probe the ports of local model servers.
+        is_watched: returns whether this node trusts a fleet. Only then are local model servers
+            probed to see if they are running.
     """
 
     router: Router

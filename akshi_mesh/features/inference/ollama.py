@@ -25,7 +25,10 @@ _THIS_MACHINE: Final = {"", "localhost", "127.0.0.1", "0.0.0.0", "::"}  # noqa: 
 
 
 def unused_host(value: str) -> str | None:
-    """Return a notice if this value of OLLAMA_HOST is not the address that `models add` uses."""
+    """Return a warning that OLLAMA_HOST, which is set to `value`, is ignored by `models add`.
+
+    Return None if `value` is empty or is Ollama's default address, which `models add` uses anyway.
+    """
     value = value.strip().strip("\"'")
     if not value:
         return None

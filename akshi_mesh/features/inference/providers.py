@@ -104,8 +104,8 @@ def sees_images(model: str) -> bool:
 def usual_dialect(provider: ProviderName, url: Url, model: str) -> tuple[Dialect, bool]:
     """Return the default API format ("dialect") for a model, and whether it is only a guess.
 
-    Many servers are OpenAI- or Anthropic-compatible, so for those two providers the host decides,
-    and failing that the model name.
+    Many third-party servers imitate the OpenAI or Anthropic API. So for those two providers, the
+    dialect is chosen by the host in `url`. If the host is unknown, it is guessed from `model`.
     """
     if is_for_vectors(model):
         return "plain", False

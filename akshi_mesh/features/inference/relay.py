@@ -48,7 +48,10 @@ class PassedExchange:
 
 
 class AnswerRelay:
-    """Relays one response, and stores its token counts and assembled body in `received`."""
+    """Relays a provider's response to a caller whose request was forwarded untranslated.
+
+    The token counts and the complete response body are stored in `received`.
+    """
 
     def __init__(self, passage: PassedExchange, route: str, received: PartialAnswer) -> None:
         head = {"id": f"akshi-{secrets.token_hex(12)}", "created": wall_ms() // 1_000}
@@ -197,9 +200,13 @@ class AnswerRelay:
 
 
 def _written(value: Json) -> str:
-    """Serialize `value`. It may contain lone surrogates, which `PassedExchange.clean` repairs."""
+    """Serialize `value` as compact JSON.
+
+    The result may contain unpaired UTF-16 surrogates, so pass it through `PassedExchange.clean`
+    before encoding it as UTF-8.
+    """
     return json.dumps(value, ensure_ascii=False, separators=(",", ":"))
 
 
 def _ignore(_text: str) -> None:
-    """Discard the text, because the caller uses the return value of `TextStream.feed`."""
+    """Do nothing. This is the `TextStream` callback for callers that only use `feed`'s result."""

@@ -123,9 +123,10 @@ class Breaker:
         self.last_failure: ActFailed | None = None
 
     def is_open(self, now_s: float) -> bool:
-        """Return whether the circuit breaker blocks requests.
+        """Return whether the circuit breaker blocks a request made at `now_s`.
 
-        One probe is allowed after a delay.
+        After the breaker trips, it lets one trial request through every PAUSE_S seconds. A result
+        of False uses up that trial.
         """
         if self._failures < FAILURES_MAX:
             return False
@@ -144,7 +145,10 @@ class Breaker:
         return self._failures >= FAILURES_MAX
 
     def end_trial(self) -> None:
-        """Let the circuit breaker allow the next request, because its probe did not fail."""
+        """Let the next request through the circuit breaker without waiting for another pause.
+
+        Call this when a trial request has ended without a failure that counts against the provider.
+        """
         self._open_until = 0.0
 
     def succeeded(self) -> None:
@@ -573,10 +577,10 @@ class _Attempts:
             await trio.sleep(pause_s)
 
     def _retry_context(self, refusal: ErrorBody) -> PromptContext | None:
-        """Return the context for retrying a request that the provider rejected, or None.
+        """Return the context for retrying a request that the provider rejected, or None to give up.
 
-        The retry has a lower token limit, or replaces a passed-through request with one that the
-        node builds.
+        The retry either has a lower token limit or, if the caller's original API request was
+        forwarded unchanged, uses a request that this node builds from the parsed prompt.
         """
         context = self._context
         passage = self._context.passage
@@ -639,14 +643,21 @@ class _Attempts:
         return ModelRefused(code, why, facts)
 
     def _lacks_path(self, refusal: ErrorBody) -> bool:
-        """Return whether a Responses API request was passed to a server without that endpoint."""
+        """Return whether the error `refusal` means that the server lacks OpenAI's Responses API.
+
+        This is only True if a caller's Responses API request was forwarded to the server unchanged.
+        """
         passage = self._context.passage
         facts = refusal.facts
         is_responses = passage is not None and passage.request.api == RESPONSES
         return is_responses and facts.status in NO_SUCH_PATH and not facts.code
 
     async def _report_failure(self, what: str, words: str) -> str:
-        """Record and log a failure for the owner, and return `words` with secrets redacted."""
+        """Log a failed model request, and store it as the model's last error for the owner to see.
+
+        `what` describes the failure, and `words` is the provider's error message. Return `words`,
+        truncated and with secrets redacted.
+        """
         try:
             # Truncate after redacting, so that no partial secret remains.
             words = (await self._clean(words))[:WORDS_CHARS_MAX]

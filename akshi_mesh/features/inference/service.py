@@ -102,7 +102,7 @@ async def _open_stream(
 
 
 def build(node: "NodeContext") -> InferenceService:
-    """Construct the service of a running node."""
+    """Create the inference service, and register its model router, hooks and tasks with `node`."""
     hidden = (str(node.home.security), str(node.home.database_path))
     router = Router(RouterSpec(), node.secrets, SideProcess(hidden))
     router.open_stream = partial(_open_stream, node)
@@ -154,7 +154,10 @@ def build(node: "NodeContext") -> InferenceService:
 
 
 def build_offline(node: "StoppedNode") -> InferenceService:
-    """Construct the service for a stopped node. Secrets are only unlocked for a request."""
+    """Create the inference service for a stopped node.
+
+    The node's secrets are only unlocked when a request to a model provider needs them.
+    """
 
     def connect() -> SecretsPort:
         # Silence logging, because the command prints errors itself.

@@ -34,14 +34,20 @@ LINE_BYTES_MAX: Final = 4 * BYTES_MAX  # the total size of all frames for one pr
 
 
 def policy(hidden: Sequence[str]) -> JailPolicy:
-    """Return the jail policy for the helper process."""
+    """Return the jail policy for the helper process that translates model providers' API formats.
+
+    `hidden` lists the paths that the process must not see.
+    """
     jail = side_policy(f"{__package__}.side.main", library="pydantic_ai", hidden=hidden)
     env = (*jail.env, ("PYDANTIC_AI_NO_VERSION_CHECK", "1"))
     return jail._replace(env=env, memory_bytes=MEMORY_BYTES)
 
 
 class Line:
-    """One prompt's frame channel to and from the helper process."""
+    """A channel that carries the messages for one prompt between the node and its helper process.
+
+    The channels of all prompts are multiplexed over the process's pipes.
+    """
 
     def __init__(self, number: int, out: trio.MemorySendChannel[bytes]) -> None:
         self._number = number
@@ -77,7 +83,9 @@ class SideProcessLost(RequestFailed):
 
 
 class SideProcess:
-    """One helper process shared by all prompts. If it exits, the next prompt restarts it.
+    """Manages the helper process that encodes requests and decodes responses for model providers.
+
+    All prompts share one process. If it exits, the next prompt restarts it.
 
     Args:
         hidden: node paths that must not be visible in the jail.
@@ -178,7 +186,10 @@ class SideProcess:
             yield program
 
     async def _watch(self) -> str:
-        """Ping the process while prompts are open. Return once it stalls or is not needed."""
+        """Ping the helper process regularly while it has prompts in progress.
+
+        Return an error message if it stops responding, or "" once no model or prompt needs it.
+        """
         loaded: set[str] = set()
         while self._dialects or self._lines:
             wanted = set(self._dialects)

@@ -27,9 +27,10 @@ _WORD: Final = re.compile(rb'(?:content|text|thinking|reasoning|arguments)": ?"[
 
 
 class Timeouts:
-    """The timeouts of one request. `scope` is cancelled when any of them expires.
+    """The total and idle timeouts of one request to a model provider.
 
-    Until `begin` is called, the timeout is `start_s`.
+    `scope` is cancelled when a timeout expires. Until `begin` is called, the only deadline is
+    `start_s` seconds after construction.
     """
 
     def __init__(self, spec: RouteSpec, prompt: Prompt, *, start_s: float) -> None:
@@ -42,7 +43,7 @@ class Timeouts:
 
     @property
     def why(self) -> str:
-        """Describes the expired timeout, as a phrase that follows the model's name."""
+        """A message for the expired timeout, such as "did not respond in 60 s (timeout_secs)"."""
         if self._end_s <= self.scope.deadline:
             return f"did not respond in {self._spec.timeout_s:g} s (timeout_secs)"
         return f"did not respond for {self._allowed_s:g} s (silence_secs)"

@@ -240,7 +240,7 @@ class _OneKey:
         return (Injection("key", self.header, self.format.format(self.key)),)
 
     async def leaks(self, agent: str, *texts: bytes, are_sent: bool = True) -> None:
-        """Report no leak, because the node writes the test prompt itself."""
+        """Skip the check for leaked secrets, because the node writes the test prompt itself."""
 
     def are_known_to(self, url: Url) -> bool:
         return True

@@ -33,8 +33,9 @@ class Invitation(Record):
 
     Attributes:
         rights: what the joining node may do on the inviting one.
-        brokers: brokers that also reach the inviting node.
-        neighbours: peers that can relay to it; only set if it has no address or broker.
+        brokers: brokers through which the inviting node can also be reached.
+        neighbours: peers that can relay to the inviting node; only set if it has no address or
+            broker.
         version: the format version; see `version_for`.
         group: the ID of the device group that the joining node is invited to, or empty.
     """

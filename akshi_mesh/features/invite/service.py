@@ -137,8 +137,8 @@ class InviteService:
         reached_at: returns the addresses at which other nodes reach this one.
         dial_once: connects once to a possibly untrusted node; see `Links.dial_once`.
         draw: returns random bytes.
-        ways: this node's brokers and direct peers.
-        hooks: reach the owner's device group.
+        ways: looks up the brokers and peers through which this node can be reached.
+        hooks: used to check and join a device group, if an invitation is for one.
     """
 
     def __init__(
@@ -176,7 +176,11 @@ class InviteService:
         return self._secrets.get(peer, b"")
 
     def expects(self, peer: bytes) -> bool:
-        """Return whether a valid invitation exists that is unused, or that `peer` itself used."""
+        """Return whether to let the untrusted `peer` connect, because it may present an invitation.
+
+        This is True if any valid invitation is still unused, or was used by `peer`, which may be
+        retrying.
+        """
         found = self._rows(
             "WHERE until_ms > ? AND IFNULL(peer, ?2) = ?2", self._trust.now_ms(), peer
         )
@@ -357,10 +361,11 @@ class InviteService:
         anywhere: bool = False,
         as_device: bool = False,
     ) -> Joined:
-        """Prove an invitation's secret to the node that created it, then trust that node.
+        """Use the invitation `line` to pair with the node that created it, and trust that node.
 
-        The inviter only gets access to journals that the invitation lists without `*` and that are
-        new on this node. A node that is already trusted keeps its name and address.
+        The inviter gets access to a journal only if the invitation names it without a wildcard and
+        it does not exist on this node yet. If the inviter is already trusted, it keeps its name,
+        address and existing permissions.
 
         Raises:
             BadRequest: the invitation is corrupt, is for another network, or is this node's own.
@@ -446,7 +451,11 @@ class InviteService:
     async def _show(
         self, invitation: Invitation, brokers: Sequence[BrokerUrl], *, left_out: Sequence[BrokerUrl]
     ) -> str:
-        """Connect to the node that made `invitation`; return the address at which it answers."""
+        """Connect to the node that created `invitation`, and prove knowledge of its secret.
+
+        Return the address at which that node answered. `brokers` may be used to reach it.
+        `left_out` lists the relays that the owner has not agreed to use, for the error message.
+        """
         did = Did(invitation.inviter)
         self._secrets[invitation.inviter] = invitation.secret
         try:
@@ -586,7 +595,7 @@ class InviteService:
 
 
 def build(node: "NodeContext") -> InviteService:
-    """Construct the service of a running node."""
+    """Create the invitation service, and register its hooks with `node`."""
     service = InviteService(
         node.database,
         node.trust,
@@ -648,10 +657,11 @@ def _unreached(
 
 
 def _would_combine(known: Trusted, invitation: _Stored) -> bool:
-    """Return whether merging an invitation into a trust entry would allow more than either does.
+    """Return whether adding an invitation's permissions to the trust entry `known` is unsafe.
 
-    An entry has a single capability scope for all its agents, so merging could give one side's
-    agents the other side's capabilities.
+    A trust entry has one set of capabilities and one budget for all the agents that it allows.
+    After a merge, an agent that only the entry allows could use the invitation's capabilities or
+    budget, or the other way around.
     """
     rights = frozenset(map(Right.parse, invitation.rights.split()))
     spend = DailySpend.parse(invitation.spend) if invitation.spend else None
@@ -661,10 +671,10 @@ def _would_combine(known: Trusted, invitation: _Stored) -> bool:
 
 
 def _would_gain(entry: Trusted, other: Trusted) -> bool:
-    """Return whether merging two trust entries would widen access through `entry`'s permissions.
+    """Return whether merging the trust entry `other` into `entry` would escalate `entry`'s access.
 
-    That happens if `entry` allows an agent or model that `other` does not, and `other` would add
-    capabilities or budget for it.
+    That happens if `entry` allows an agent or model that `other` does not, and `other` has
+    capabilities or a larger budget that would then also apply to that agent or model.
     """
     acts = {right.act for right in entry.rights if not other.covers(right.act, right.glob)}
     if "a2a" in acts and not entry.scope.covers(other.scope):

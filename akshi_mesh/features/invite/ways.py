@@ -36,7 +36,7 @@ class Ways:
         return any(url in relays and relays[url].error is None for url in urls)
 
     async def wait_tried(self, urls: Sequence[BrokerUrl]) -> None:
-        """Wait until each iroh relay among `urls` has answered or failed, or TRIED_S pass."""
+        """Wait up to TRIED_S seconds for each iroh relay in `urls` to connect or fail."""
         with trio.move_on_after(TRIED_S):
             for relay in filter(None, map(self.node.links.brokers.relays.get, urls)):
                 await relay.tried.wait()

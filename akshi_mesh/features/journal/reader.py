@@ -92,7 +92,10 @@ class JournalReader:
         ]
 
     def found(self, journal: str, found: SearchResult) -> EntryPage:
-        """Return the result of a search as a page, with a note about unindexed entries."""
+        """Convert the search result `found` to a page of entries from `journal`.
+
+        The page's notes explain any missing entries, including those that are not indexed yet.
+        """
         notes = self.notes(journal)
         if found.waiting:
             text = (
@@ -127,14 +130,21 @@ class JournalReader:
         return {"ok": report["ok"] and not forks, "findings": [*report["findings"], *forks]}
 
     def checked(self, journal: str | None) -> CheckReport:
-        """Verify each log's signatures and return one finding per log. Raises NotFound."""
+        """Verify the entries in `journal`, or in all journals if it is None.
+
+        The report has one finding for each author's log of entries. Raises NotFound for an unknown
+        journal.
+        """
         check = check_journals(self.database, network=self.network, journal=journal)
         if journal is not None and not check.logs:
             raise NotFound(f"journal {journal!r} not found", hint="akshi-node journal list")
         return {"ok": check.is_sound, "findings": [self._finding(log) for log in check.logs]}
 
     def entry(self, journal: str, seen: ViewedEntry, *, score: float | None = None) -> EntryInfo:
-        """Convert an entry to the JSON output format."""
+        """Convert the stored journal entry `seen` to the form that the API returns.
+
+        `score` is the entry's relevance, if it is a search result.
+        """
         return {
             "id": seen.entry.nonce.hex(),
             "journal": journal,

@@ -33,7 +33,7 @@ class JournalTrimmer:
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Keep each journal within its limit until cancelled."""
+        """Keep deleting entries that exceed each journal's retention limit, until cancelled."""
         task_status.started()
         while True:
             try:

@@ -99,10 +99,10 @@ class JournalService:
         return self.trust.name_of(peer) if self.trust else self.name_of(peer)
 
     def turn_of(self, client: str | None) -> AbstractAsyncContextManager[None]:
-        """Return the lock that an API client holds while reading. The owner needs no lock.
+        """Return a lock that limits the API client `client` to one journal read at a time.
 
-        The event loop's fair sharing does not cover threads, so each client is limited to one read
-        at a time.
+        Reads run in threads, where the event loop cannot share time fairly between clients. For the
+        owner (`client` is None), return a context manager that does nothing.
         """
         return nullcontext() if client is None else self._turns.setdefault(client, trio.Lock())
 
@@ -405,7 +405,11 @@ class JournalService:
         )
 
     def _as_grantee(self, me: Did, peers: Iterable[bytes]) -> str:
-        """Return how the owners of `peers` should refer to this node in `trust add`."""
+        """Return the arguments that identify this node in a `trust add` command on one of `peers`.
+
+        This is the DID `me`, or `FLEET --tag TAG` if this node is a fleet member and has no trust
+        entry for any of `peers`.
+        """
         trust = self.trust
         return str(me) if not trust or any(map(trust.has_entry, peers)) else as_grantee(trust, me)
 
@@ -425,7 +429,7 @@ def quota_warnings(
 
 
 def build(node: "NodeContext", policy: "KeeperPolicy") -> JournalService:
-    """Construct the service of a running node."""
+    """Create the journal service, and register its hooks and background tasks with `node`."""
     from akshi_mesh.features.journal.retention import JournalTrimmer  # loads the engines
 
     def author_name(public_key: bytes) -> str:
@@ -489,7 +493,7 @@ def _build_keepers(node: "NodeContext", policy: "KeeperPolicy") -> "Keepers":
 
 
 def build_offline(node: "StoppedNode") -> JournalService:
-    """Build the service for a stopped node. It does not compute embeddings for new entries."""
+    """Create the journal service for a stopped node. It does not compute embeddings."""
     database = node.database
     cache = node.home.cache_path
     if not database.has_table("journal_names"):

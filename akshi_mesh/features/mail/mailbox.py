@@ -186,7 +186,11 @@ class Mailbox:
     async def _pull(
         self, inbox: str, letters: trio.MemoryReceiveChannel[BrokerMessage], share: LoopShare
     ) -> None:
-        """Fetch batches of mail from the broker, until it ends a fetch or fails to respond."""
+        """Fetch batches of mail from this node's JetStream consumer, and handle each message.
+
+        `letters` receives the messages that the broker sends to the reply subject `inbox`. Return
+        when the broker sends a status message instead of mail, or does not respond in time.
+        """
         subject = f"{self._api}.CONSUMER.MSG.NEXT.{STREAM}.{subject_name(self._me)}"
         asking = json.dumps({"batch": BATCH, "expires": PULL_S * NS}).encode()
         while True:
@@ -209,10 +213,11 @@ class Mailbox:
 
 
 class ReadWatch:
-    """Tracks whether all mail at a broker has been read, for callers that must wait for that.
+    """Tracks whether this node has read all the mail in its mailbox on one broker.
 
     Attributes:
-        is_wanted: whether a caller is waiting for all mail to be read; see `found_empty`.
+        is_wanted: whether a caller of `is_read` is waiting for the mailbox to be checked. Calling
+            `found_empty` clears it.
     """
 
     def __init__(self) -> None:
@@ -221,9 +226,13 @@ class ReadWatch:
         self._slept_s = 0.0
 
     def is_read(self, now_s: float, *, slept_s: float) -> bool:
-        """Return True if the mailbox was recently empty, or waiting for that has timed out.
+        """Return whether the caller may assume that all mail in the mailbox has been read.
 
-        `slept_s` is the machine's total suspended time. A new suspension restarts the wait.
+        This is True if the mailbox was found empty in the last FRESH_S seconds. Otherwise, request
+        a new check, and return False until it succeeds or TIMEOUT_S seconds pass.
+
+        `slept_s` is the total time that the machine has been suspended. If it has grown since the
+        last call, earlier checks are discarded and the timeout restarts.
         """
         has_slept = slept_s - self._slept_s > 1
         self._slept_s = slept_s

@@ -117,9 +117,10 @@ class MailService:
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Let tasks that arrived by mail start once the mailbox is drained, or after HELD_S.
+        """Release the tasks that arrived by mail once all pending mail is read, until cancelled.
 
-        They wait because a later message in the mailbox may cancel them. Runs until cancelled.
+        These tasks are held back because a later message in the mailbox may cancel them. They are
+        held for at most HELD_S seconds.
         """
         task_status.started()
         while True:
@@ -182,7 +183,11 @@ class MailService:
             self._mail.post_all_again()
 
     async def _take(self, message: BrokerMessage, is_last: bool) -> bool:
-        """Pass a mail message to the engine. Return False if it must be redelivered."""
+        """Decrypt a mail message from the broker, and pass its contents to the sync engine.
+
+        Return whether to acknowledge the message, which is False only if it could not be stored.
+        `is_last` means that the mailbox has no more messages.
+        """
         try:
             if (opened := self._open(message)) is not None:
                 await self._hand_over(*opened)
@@ -227,7 +232,7 @@ def _is_past(until_s: float) -> bool:
 
 
 def build(node: NodeContext) -> MailService:
-    """Construct the service of a running node."""
+    """Create the mail service, and register its broker handler and background tasks with `node`."""
     service = MailService(
         node.mesh,
         LetterCipher(node.key, network=node.network),

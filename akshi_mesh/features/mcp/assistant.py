@@ -64,8 +64,9 @@ def entry(url: str, token: str) -> dict[str, Any]:
 def installing(path: Path, program: Assistant) -> Iterator[Callable[[str, str], None]]:
     """Yield a function that writes the node's URL and a token into an assistant's config file.
 
-    The rest of the file, including comments, is preserved. The write is rehearsed before the block
-    runs, because issuing a new token in the block revokes the old one.
+    The rest of the file, including comments, is preserved. The file is checked to be valid and
+    writable before the `with` block runs, because the block issues a new token, which revokes the
+    one in the file.
 
     Raises:
         Refused: the file is not a JSON object, or cannot be written.

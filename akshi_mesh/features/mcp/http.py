@@ -68,7 +68,11 @@ async def over_http(
     *,
     login: Login | None = None,
 ) -> AsyncIterator[ServerLink]:
-    """Open a link to the agent's server at `spec.url`, using the credentials for that URL."""
+    """Yield an HTTP transport to the remote MCP server at `spec.url`.
+
+    Requests carry `agent`'s secrets for that URL, or the OAuth token of `login`. Messages from the
+    server are passed to `session`.
+    """
     link = RemoteServer(secrets, agent, spec, session, login)
     try:
         async with trio.open_nursery() as nursery:
@@ -259,7 +263,11 @@ class RemoteServer:
                     await self._keep(stream)
 
     async def _keep(self, stream: _GetStream) -> None:
-        """Read `stream`, reopening it for as long as calls are pending."""
+        """Read server-initiated MCP messages from the HTTP GET `stream`.
+
+        If the stream ends while requests are pending, reopen it, unless the server does not support
+        it or uses the legacy HTTP+SSE transport.
+        """
         events = ServerEvents()
         while True:
             try:

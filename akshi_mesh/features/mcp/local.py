@@ -33,7 +33,10 @@ def hidden_paths(home: Home) -> list[str]:
 
 
 def trusted_paths(config: str) -> list[str]:
-    """Return the paths of the node's configuration and code, which no server may replace."""
+    """Return the paths of the node's configuration file and Python code.
+
+    A local MCP server must not be able to replace these files, because the node relies on them.
+    """
     return [config, sys.executable, *sys.path]
 
 

@@ -307,10 +307,12 @@ class Pins:
             self.confirm_reads(agent, server, pins)
 
     def confirm_reads(self, agent: str, server: str, pins: Mapping[str, bytes]) -> None:
-        """Mark exactly the tools in `pins` as read-only.
+        """Replace the set of an MCP server's tools that the owner has confirmed as read-only.
+
+        `pins` maps each tool's name to the hash of the definition that the owner reviewed.
 
         Raises:
-            NotFound, Denied: a tool is not pinned with the hash that the user reviewed.
+            NotFound, Denied: a tool is unknown, or its approved definition does not have that hash.
         """
         with self.database.transaction(fsync=True):
             known = {row.tool: row for row in self.rows(agent, server)}

@@ -270,7 +270,10 @@ class McpService:
     # --- host calls ---------------------------------------------------------------------------
 
     def pin_problem(self, agent: str, request: CallTool) -> str | None:
-        """Return the known reason why a tool may not be called, or None."""
+        """Return why `agent` may not call the MCP tool in `request`, or None if no reason is known.
+
+        This checks the configuration and the last tool list, without contacting the server.
+        """
         server = self._servers.get((agent, request.server))
         if server is None or not server.spec.allows(request.tool):
             return f"tool {request.server}/{request.tool} is not allowed for agent {agent}"
@@ -399,9 +402,10 @@ class McpService:
         lost: FaultCode,
         timer: trio.CancelScope | None = None,
     ) -> AnswerT:
-        """Await a request to an MCP server, cancelling it on timeout or once it is not allowed.
+        """Await `call`, which makes a request to an MCP server, and return its result.
 
-        `lost` is the fault code to raise if the request is interrupted.
+        The request is cancelled if it times out, or if `still_allowed` returns a reason to stop. An
+        interrupted request raises ActFailed with the fault code `lost`.
         """
         why = still_allowed()
         if why is not None:
@@ -616,7 +620,7 @@ class _Watch:
 
 
 def build(node: NodeContext) -> McpService:
-    """Construct the service of a running node."""
+    """Create the MCP service, and register it with `node` as the handler of agents' tool calls."""
     service = McpService(
         node.config.agents,
         Pins(node.database, node.audit, me=str(node.did), wall_ms=wall_ms),

@@ -125,7 +125,10 @@ class McpSession:
         return bool(self._waiting)
 
     def pass_over(self) -> None:
-        """Count an unsolicited message, and stop a server that sends too many."""
+        """Count an ignored message from the server, and close the session if there are too many.
+
+        Messages only count against the rate limit while no request is waiting for a response.
+        """
         if not self._waiting and not self._unsolicited.take(trio.current_time()):
             self.lose("was stopped: it sent too many messages without a request")
 
@@ -150,7 +153,10 @@ class McpSession:
     # --- outgoing requests ---------------------------------------------------------------------
 
     async def open(self, link: ServerLink, *, discovers: bool = True) -> None:
-        """Open the session over `link`. If `discovers` is false, go straight to `initialize`.
+        """Perform the MCP handshake over `link`.
+
+        With `discovers`, first ask whether the server supports the newest MCP version. Otherwise,
+        or if it does not, use the `initialize` handshake of older versions.
 
         Raises:
             AkshiError: the server did not respond, or supports no known revision.
@@ -360,10 +366,12 @@ class McpSession:
         return refusal.status in _NO_SESSION or not isinstance(refusal, NotServed)
 
     async def _is_session_error(self, opening: int, refusal: ToolRefused) -> bool:
-        """Return whether a call was rejected because of its session, so that the tool never ran.
+        """Return whether the MCP server rejected a tool call because the session had expired.
 
-        The error text proves nothing, because a tool may have its own sessions. But if `tools/list`
-        gets the same error, it did not come from the tool.
+        If so, the tool did not run. `opening` is the number of the session that the call used. The
+        error text alone is not enough, because a tool may report errors about sessions of its own.
+        So if the HTTP status is inconclusive, send `tools/list` and see whether it gets the same
+        error.
         """
         if refusal.status in _NO_SESSION and (refusal.had_session or opening != self._openings):
             return True

@@ -91,7 +91,10 @@ class ServerSetup:
 
 
 class NodeSetup:
-    """Runs changes to a running node's servers in a worker thread, one at a time."""
+    """Runs functions that add, change or remove a running node's MCP servers.
+
+    The functions block, so they run in a worker thread, one at a time.
+    """
 
     def __init__(self, node: "NodeContext") -> None:
         self._node = node

@@ -160,10 +160,10 @@ async def bounded(answer: object, lost: FaultCode, *, bytes_max: int = RESULT_BY
 
 
 def shown(failure: Exception, clean: Callable[[str], str]) -> str:
-    """Return an untrusted error message as one line.
+    """Format an MCP server's error as one short, escaped line that is safe to display.
 
-    `clean` redacts secrets. The text is truncated again after that, which drops any partial secret
-    that the first truncation left at the end.
+    `clean` redacts secrets. A long message is truncated before redaction, which may cut a secret in
+    two so that it is not recognized. It is therefore truncated further afterward.
     """
     try:
         text = clean(str(failure)[: 3 * READ_CHARS_MAX])[:READ_CHARS_MAX]

@@ -24,7 +24,9 @@ AGENT_TURNS_MAX: Final = 1_000  # at most 64 MB per agent; the oldest are delete
 
 @dataclass(eq=False, repr=False)
 class AssistantStore:
-    """Implements `AssistantPort` on node.db.
+    """Stores assistants' remembered facts and tool call history in the node's database.
+
+    Implements `AssistantPort`.
 
     Attributes:
         received: looks up a task that this node runs.
@@ -81,7 +83,11 @@ class AssistantStore:
             self.database.execute("DELETE FROM tool_history WHERE task_id = ?", (task_id,))
 
     def _conversation(self, task: TaskRun) -> bytes | None:
-        """Return the key of the task's conversation, or None if the sender supplies the history."""
+        """Return the database key of the conversation that `task` belongs to.
+
+        Return None if the task is unknown, or if its sender passed the conversation history with
+        the message instead of having this node store it.
+        """
         received = self.received(task.id)
         if received is None or given_history(received.message) is not None:
             return None

@@ -80,7 +80,9 @@ class MemoryService:
         return fact
 
     def clear(self, agent: str) -> list[StoredFact]:
-        """Delete an agent's facts, and return them. A removed agent also loses its tool history.
+        """Delete all the facts that `agent` remembers, and return them.
+
+        If the agent is no longer configured, also delete its stored tool call history.
 
         Raises:
             NotFound: the agent is unknown and has no facts.
@@ -101,7 +103,7 @@ class MemoryService:
 
 
 def build(node: "NodeContext") -> MemoryService:
-    """Construct the service of a running node."""
+    """Create the memory service, and register the store for assistants' facts with `node`."""
     from akshi_mesh.features.memory.port import AssistantStore
 
     node.database.create(TABLES)
@@ -112,7 +114,7 @@ def build(node: "NodeContext") -> MemoryService:
 
 
 def build_offline(node: "StoppedNode") -> MemoryService:
-    """Construct the service of a stopped node."""
+    """Create the memory service for a stopped node."""
     return MemoryService(
         node.database, node.name_of, lambda: [spec.name for spec in node.config.agents]
     )

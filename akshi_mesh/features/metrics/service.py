@@ -82,7 +82,7 @@ class MetricsService:
 
 
 def build(node: NodeContext) -> MetricsService:
-    """Construct the service of a running node."""
+    """Create the metrics service for a running node."""
     return MetricsService(node.status, node.hooks.spent_today, node.database)
 
 

@@ -209,7 +209,10 @@ def _pack(archive: tarfile.TarFile, home: Home, config: "Config") -> list[str]:
 
 
 def _catch_up(home: Home, copy: Path) -> None:
-    """Let features refresh the copy of node.db with state that changed during the backup."""
+    """Run the `on_backup` hooks, which update `copy`, the backup's copy of the node's database.
+
+    The hooks bring over state that has changed in the live database since the copy was made.
+    """
     from sync.storage.database import Database
 
     if not copy.exists():
@@ -234,10 +237,10 @@ def _code_of_tasks(home: Home, database: "Database") -> list[Path]:
 
 
 def _packages(home: Home, config: "Config") -> list[Path]:
-    """Return the files of the agent packages that this node deployed or runs.
+    """Return the agent package files to back up.
 
-    This includes the JSON records in the package directories (signers, and release 0.2's agent
-    records), even for agents that were removed.
+    These are the packages that this node deployed to others, and those of its configured agents.
+    The JSON metadata in every agent's package directory is included too, even for removed agents.
     """
     folders = (
         home.sent_packages_path,

@@ -304,7 +304,10 @@ def restart(session: Session) -> None:
 
 
 def _busy(home: Home) -> HomeBusy | None:
-    """Return a `HomeBusy` error that names the holder of the home's lock, or None if it is free."""
+    """Return a `HomeBusy` error if a process has locked the node's home directory, or else None.
+
+    The error identifies that process.
+    """
     if LINUX and home.is_held():  # a restarting node has a lock record, but briefly no lock
         return HomeBusy(home.path, home.lock_holder())
     try:
@@ -339,10 +342,12 @@ def _is_command(busy: HomeBusy) -> bool:
 
 
 def _end(busy: HomeBusy, number: signal.Signals) -> bool:
-    """Signal the node that holds the lock, and return whether the signal was sent.
+    """Send the signal `number` to the node process that `busy` reports as holding the home's lock.
+
+    Return whether the signal was sent.
 
     Raises:
-        HomeBusy: The holder is in another container or on another machine, or is not a node.
+        HomeBusy: The process is in another container or on another machine, or is not a node.
     """
     if busy.holder is None:  # the node has the lock, but has not written its pid yet
         return False

@@ -48,7 +48,7 @@ def check_presence(home: Home) -> list[Finding]:
 
 
 class DiskUse:
-    """A home's disk usage, measured on demand in a thread and cached."""
+    """Measures the disk usage of a node's home directory in a thread, and caches the result."""
 
     def __init__(self, home: Home, database: Database) -> None:
         self._home = home

@@ -26,8 +26,8 @@ class NodeEnding:
     Args:
         supervisor: Runs the node's agents.
         interrupt_tasks: Records that the shutdown is planned, so that it does not count as a crash
-            against running tasks. Its argument is True for `stop`.
-        stopping: Arms the watchdog with the number of seconds left for the shutdown.
+            against running tasks. Its argument is True if the owner ran `akshi-node stop`.
+        stopping: Tells the watchdog how many seconds the shutdown may still take.
         stopped_s: How long to wait for killed agents to exit.
     """
 
@@ -83,7 +83,7 @@ class NodeEnding:
         return done
 
     def hurry(self) -> None:
-        """Stop waiting for in-flight calls."""
+        """Cut a graceful shutdown short, so that it stops waiting for agents' in-flight calls."""
         self._until_s = -math.inf
         for scope in self._drains:
             scope.cancel()

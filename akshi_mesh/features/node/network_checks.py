@@ -49,7 +49,11 @@ def listens(status: "NodeStatus") -> str:
 
 
 def locked_out(status: "NodeStatus", config: "Config | None") -> list[str]:
-    """Return the DIDs of peers that must connect to this node but cannot reach it."""
+    """Return the DIDs of peers that have no way to connect with this node.
+
+    These are disconnected peers with no known address, so only they can start a connection. The
+    list is empty if this node has a broker, or listens on a non-loopback address.
+    """
     if not _is_only_here(status) or (config is not None and config.mesh.brokers):
         return []
     away = [peer for peer in status["peers"] if peer["state"] != "linked" and peer["why"]]

@@ -398,9 +398,10 @@ class NodeService:
         return self._supervisor.acts.describe(agent)
 
     def interrupt_tasks(self, *, by_owner: bool) -> None:
-        """Record a planned shutdown, so that running tasks are not blamed for a crash.
+        """Record that this shutdown is planned, so that running tasks do not count as crashed.
 
-        With `by_owner`, they also stay paused until the owner resumes them.
+        With `by_owner`, the tasks also stay paused after the next start, until the owner resumes
+        them.
         """
         try:
             with DiskReserve(self._home.reserve_path).urgent():

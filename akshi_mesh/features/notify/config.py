@@ -36,9 +36,10 @@ class NotifyConfig:
 
     @property
     def is_brief(self) -> bool:
-        """Whether notifications use the short format of release 0.2.
+        """Whether notifications use the short format of release 0.2, without a node name or link.
 
-        They do if that release's defaults apply and `details`, `name` and `events` are unchanged.
+        That format is used if this configuration keeps release 0.2's default settings, and does not
+        customize `details`, `name` or `events`.
         """
         asks_for_more = self.details or self.name or self.events != ("approval",)
         return defaults_of(self.defaults).brief_notices and not asks_for_more
@@ -50,10 +51,10 @@ SECTIONS: Final = {"notify": NotifyConfig}
 def with_kept_defaults(
     config: Config, kept: Callable[[str, str, Defaults | None], Defaults | None]
 ) -> Config:
-    """Return `config` with older [notify] defaults if its webhook predates an upgrade.
+    """If the webhook was set up under an earlier release, apply that release's [notify] defaults.
 
-    `kept` looks up the release whose defaults the webhook keeps. `config` is returned unchanged if
-    there is none, or if [notify] sets `defaults` explicitly.
+    `kept(kind, name, explicit_defaults)` returns that release, or None. Return `config` unchanged
+    if there is no webhook or no such release, or if [notify] sets `defaults`.
     """
     notify = config.section(NotifyConfig)
     release = kept("webhook", "", None) if notify.webhook else None  # 0.3 had no such key

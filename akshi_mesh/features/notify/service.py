@@ -327,7 +327,7 @@ class NotifyService:
 
 
 def build(node: NodeContext) -> NotifyService:
-    """Construct the service of a running node."""
+    """Create the notification service, and register its hooks and background task with `node`."""
 
     def has_private_data(task_id: bytes) -> bool:
         assert node.ports.labels is not None, "a running node has labels"

@@ -30,7 +30,9 @@ class _Outcome(NamedTuple):
 
 @dataclass(eq=False)
 class UnattendedPoller:
-    """Detects the outcomes of unattended tasks. Call `reset` before the first `poll`.
+    """Detects the results of scheduled tasks, and task failures that nobody has seen.
+
+    Call `reset` before the first `poll`.
 
     Attributes:
         tasks: looks up and describes tasks.

@@ -42,7 +42,10 @@ def use_brokers(node: NodeContext) -> None:
 
 
 def iroh_access(node: NodeContext) -> IrohAccess:
-    """Return the node's key, tokens, jail settings and caller filter for iroh relays."""
+    """Collect the settings that `node` needs to use iroh relay servers.
+
+    They include its key, its relay access tokens, and checks for which peers may connect.
+    """
 
     def is_expected(key: bytes) -> bool:
         if node.trust.store.is_revoked(key):

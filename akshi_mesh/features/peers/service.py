@@ -183,7 +183,7 @@ class PeersService:
 
 
 def build(node: NodeContext) -> PeersService:
-    """Construct the service of a running node."""
+    """Create the peers service, register its hooks, and connect `node` to its brokers."""
     service = PeersService(
         node.database,
         node.trust,
@@ -202,8 +202,8 @@ def build(node: NodeContext) -> PeersService:
 
 
 def _bucket(source: str) -> str:
-    """Return the network that `source` is grouped under when pending peers must be evicted.
+    """Return the group of a connection attempt's `source`, for choosing a pending peer to evict.
 
-    All local addresses share one group.
+    The group is the IPv4 address, the IPv6 /48 network, or the relay. It is "" for loopback.
     """
     return site_of(source) or ""

@@ -51,9 +51,10 @@ class _MemberHistory:
 
 
 class Claims:
-    """Tracks capacity queries to pool members, and picks the member for the next task.
+    """Asks a task pool's members about their free capacity, and picks a member for the next task.
 
-    `on_their_way(member, agent)` returns the number of tasks sent but not yet acknowledged.
+    The caller sends the queries that this class creates. `on_their_way(member, agent)` returns the
+    number of tasks that were sent to that agent on that member, but are not yet acknowledged.
     """
 
     def __init__(self, on_their_way: Callable[[bytes, str], int]) -> None:
@@ -89,9 +90,10 @@ class Claims:
         return RoomMessage(agent, self._number)
 
     def answered(self, member: bytes, answer: RoomMessage, now: float) -> bool:
-        """Record a pool member's response to a capacity query, or return False if it is ignored.
+        """Record a pool member's response to a capacity query. Return False if it was ignored.
 
-        A second response to the same query only counts if it changes "full" to "free".
+        Responses to superseded queries are ignored. So is a second response to the same query,
+        unless it reports that a previously full agent now has capacity.
         """
         question = self._questions.get(answer.agent, {}).get(member)
         if question is None or question.number != answer.number or answer.room is None:
@@ -159,7 +161,11 @@ class Claims:
         self._of(member).chosen_s = now
 
     def settled(self, member: bytes, now: float, *, is_refusal: bool) -> None:
-        """Record that `member` accepted or refused a task, so its reported capacity is stale."""
+        """Record that a pool member accepted or refused a task.
+
+        Any free capacity that the member reported is discarded, so that it is queried again. After
+        a refusal, the member is also avoided for a while, with backoff.
+        """
         history = self._of(member)
         history.refusals = history.refusals + 1 if is_refusal else 0
         if is_refusal:

@@ -40,7 +40,7 @@ _REFUSALS: Final = {
 
 @dataclass(eq=False, repr=False)
 class PoolMember:
-    """Reports the free capacity of this node's agents to pool senders.
+    """Reports the free capacity of this node's agents to nodes that send tasks to its pools.
 
     Attributes:
         capacity: returns how many tasks an agent runs concurrently.

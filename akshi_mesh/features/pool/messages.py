@@ -39,7 +39,10 @@ class Room(Record):
 
     @property
     def load(self) -> int:
-        """The score for choosing a member; lower is better. Failing members rank last."""
+        """The number of tasks that the agent has, plus a penalty if its tasks keep failing.
+
+        A pool prefers the member with the lowest load.
+        """
         return min(NUMBER_MAX, self.busy + FAILING_LOAD * (self.standing is Standing.FAILING))
 
     def for_release_0_2(self) -> "Room":

@@ -33,7 +33,9 @@ ALL_CLAIMS_PER_S: Final = 200
 
 
 def offer_subject(tag: str, agent: str, sender: str) -> str:
-    """Return an offer's NATS subject. Dots in the agent name become `~`, as dots split tokens.
+    """Return the NATS subject on which `sender` offers work for `agent` to nodes with `tag`.
+
+    Dots in the agent name are replaced with `~`, because NATS uses dots as separators.
 
     >>> offer_subject("gpu", "clerk.v2", "*")
     'akshi.pool.gpu.clerk~v2.*'

@@ -53,7 +53,9 @@ class _Search:
 
 @dataclass(eq=False, repr=False)
 class Placer:
-    """Assigns this node's queued pool tasks to members. A `LinkObserver`.
+    """Chooses a node for each task that this node sends to a pool (the nodes with a given tag).
+
+    Implements `LinkObserver`.
 
     Attributes:
         linked: the currently connected nodes.
@@ -211,7 +213,11 @@ class Placer:
         return best[0]
 
     def _ask(self, members: list[bytes], agent: str, count: int) -> None:
-        """Keep capacity queries outstanding at enough members to place `count` tasks."""
+        """Ask a random sample of pool `members` how much capacity their `agent` has.
+
+        The sample is sized so that about two members have been asked for each of `count` waiting
+        tasks.
+        """
         now = trio.current_time()
         support = self.mesh.support
         due = [key for key in members if self._claims.is_due(key, agent, now)]

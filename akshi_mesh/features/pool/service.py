@@ -105,7 +105,7 @@ class PoolService:
 
 
 def build(node: NodeContext) -> PoolService:
-    """Construct the service of a running node."""
+    """Create the task pool service, and register its message handler and tasks with `node`."""
 
     def send(peer: bytes, message: RoomMessage) -> None:
         if peer == node.me:

@@ -304,7 +304,11 @@ class ScheduleService:
         return JOURNAL_PAUSE_S
 
     def _start(self, schedule_id: str, new: Mapping[bytes, int], *, done_ms: int) -> None:
-        """Submit a schedule's task and advance the schedule, in the caller's transaction."""
+        """Submit a schedule's task and store the schedule's progress, in the caller's transaction.
+
+        `new` counts the journal entries that triggered the task, per log. `done_ms` is the time
+        from which the next run is computed.
+        """
         schedule = self.schedules[schedule_id]
         now = self.clock()
         text = schedule.text
@@ -362,7 +366,11 @@ class ScheduleService:
         return None if row is None else ScheduleState(*row)
 
     def _begin(self, schedule_id: str) -> ScheduleState:
-        """Initialize a new or changed schedule. Earlier times and entries do not trigger it."""
+        """Store and return the initial state of a new or changed schedule.
+
+        The schedule starts now, so past due times and existing journal entries do not trigger a
+        task.
+        """
         state = ScheduleState(str(self.schedules[schedule_id]), self.settled_ms(), None, None)
         with self.database.transaction():
             self._forget(schedule_id)
@@ -401,10 +409,11 @@ class ScheduleService:
 def clock_of_schedules(
     database: Database, schedules: Mapping[str, ScheduleConfig], clock: Callable[[], Moment]
 ) -> SettledClock:
-    """Return a clock that counts the node's downtime and does not go backward across restarts.
+    """Return the clock that decides when scheduled tasks are due.
 
-    It is seeded from the schedules only, because other stored timestamps may come from a clock that
-    was briefly ahead.
+    It starts at the current time or at the schedules' latest stored time, whichever is later, so it
+    does not go backward across restarts. The node's other stored timestamps are not used, because
+    they may have been written while the system clock was briefly ahead.
     """
     database.create(TABLES)
     done: dict[str, int] = dict(database.rows("SELECT agent, done_ms FROM schedules"))
@@ -418,7 +427,7 @@ def clock_of_schedules(
 
 
 def build(node: NodeContext) -> ScheduleService:
-    """Construct the service of a running node."""
+    """Create the schedule service, and register its hooks and background task with `node`."""
     schedules = schedules_of(node.config)
     service = ScheduleService(
         node.database,

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 def fill(hooks: HomeHooks) -> None:
-    """Register this feature's hooks."""
+    """Register hooks that open a stopped node's secrets, and export the vault for a backup."""
     hooks.portable_secrets.fill(_portable_secrets)
     hooks.secrets.fill(_secrets)
 

@@ -94,7 +94,10 @@ HELD_OFF_MS: Final = 60_000
 
 @lru_cache(maxsize=1_024)
 def is_guessable(value: str) -> bool:
-    """Return whether fewer than 10 ** GUESSES_LOG10_MIN guesses find `value`. Takes 5 to 15 ms."""
+    """Return whether zxcvbn estimates that `value` takes under 10 ** GUESSES_LOG10_MIN guesses.
+
+    This blocks for 5 to 15 ms.
+    """
     from zxcvbn import zxcvbn  # its dictionaries take 70 to 300 ms; most nodes hold no secret
 
     return bool(zxcvbn(value[:JUDGED_CHARS])["guesses_log10"] < GUESSES_LOG10_MIN)
@@ -175,7 +178,7 @@ def all_held(
 
 @dataclass(frozen=True, slots=True)
 class _Value:
-    """A value to redact, the endpoints that it is sent to, and when to stop looking for it."""
+    """A secret value to redact until `until_ms`, and the endpoints that it may be sent to."""
 
     name: str
     value: str
@@ -255,9 +258,11 @@ class KnownSecrets:
         return self._search
 
     def search_for_others(self, passwords: frozenset[str] = frozenset()) -> Search:
-        """Return a matcher for all hard-to-guess secrets, plus those named in `passwords`.
+        """Return a matcher for finding secrets in text that an agent or peer can influence.
 
-        Other guessable values are left out entirely, so not even timing can confirm a guess.
+        It matches all hard-to-guess secrets, plus the guessable ones named in `passwords`. Other
+        guessable secrets are not searched for, because a match, or even its timing, would confirm a
+        guess.
         """
         watches = self.search.watches
         if passwords not in self._for_others:

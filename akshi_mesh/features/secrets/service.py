@@ -69,7 +69,7 @@ class SecretsService:
         self._is_on_a_loop = False  # true on a running node, whose event loop must not block
 
     def start(self) -> None:
-        """Record that the event loop is running, so that slow work must be done in a thread."""
+        """Record that the event loop has started, so that `prepare` runs its work in a thread."""
         self._is_on_a_loop = True
 
     def warnings(self) -> list[str]:
@@ -391,7 +391,7 @@ def _kind(key: str | None) -> KeyKind | None:
 
 
 def build(node: "NodeContext", known: KnownSecrets) -> SecretsService:
-    """Construct the service of a running node."""
+    """Create the secrets service, and register its hooks and background task with `node`."""
 
     def use(config: "Config") -> None:
         known.change(config.secrets, passed_variables(config))
@@ -415,7 +415,7 @@ def build(node: "NodeContext", known: KnownSecrets) -> SecretsService:
 
 
 def build_offline(node: "StoppedNode") -> SecretsService:
-    """Construct the service of a stopped node; this may ask for a passphrase."""
+    """Create the secrets service for a stopped node. This may prompt for a passphrase."""
     known = open_secrets(node.home, node.config)
     node.cleaned.fill(known.cleaned)
     return _service(node, known)

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 
 def fill(hooks: HomeHooks) -> None:
-    """Register this feature's hook."""
+    """Register a hook that halts payments if the node's spending records are lost."""
     hooks.on_loss.append(_halt)
 
 

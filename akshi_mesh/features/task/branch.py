@@ -249,7 +249,11 @@ def _repository(branch: str | None) -> Iterator[Repository]:
 
 
 def _fetch(repository: Repository, remote: Remote, have: list[str]) -> Facts:
-    """Import the workspace's commits without moving a ref, and return the response's fields."""
+    """Import a coding agent's commits into `repository`, without updating any ref.
+
+    `have` lists local commits that the agent can leave out. Return the metadata of the agent's
+    response, in which `tip` is its latest commit.
+    """
     facts, bundle = remote.ask("task checkout", {"fetch": {"have": have}})
     if "tip" not in facts:
         base = _id_in(facts, "base")
@@ -286,9 +290,10 @@ def _hints(repository: Repository, remote: Remote, branch: str, *, has_hooks: bo
 
 
 def _pushed(repository: Repository, remote: Remote, branch: str | None, on: str) -> tuple[str, str]:
-    """Return the branch name and commit to push.
+    """Return the name and head commit of the branch to push to a coding agent's workspace.
 
-    The default is the conversation's branch if it has new commits, otherwise the current branch.
+    If `branch` is None, use the conversation's branch if it has commits that are not in `on`, the
+    most recently fetched commit. Otherwise use the current branch.
     """
     git = repository.git
     if branch is None:

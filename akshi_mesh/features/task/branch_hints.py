@@ -54,10 +54,12 @@ class BranchHints:
         return f"to combine both: {self._program()} rebase {self.tracking} {self._name}"
 
     def to_merge_into(self, other: str) -> str:
-        """Suggest how to merge the agent's work with an owner's branch such as main.
+        """Suggest how to merge a coding agent's work with the owner's branch, such as main.
 
-        `other` is the branch that `task checkout` maintains for the conversation. Where possible,
-        the hint merges into `other`, so that the owner's branch receives no unreviewed work.
+        `other` is the branch that `task checkout` updates. If it contains the agent's latest work,
+        suggest merging the owner's branch into `other`, so that the owner's branch gets no
+        unreviewed commits. Otherwise, suggest reviewing the work and then merging it into the
+        owner's branch.
         """
         program = self._program(is_here=True)
         name = shlex.quote(other)
@@ -80,7 +82,10 @@ class BranchHints:
         return ""
 
     def _rewritten_commit(self) -> str:
-        """Return the newest fetched commit that the reflog shows was dropped from the branch."""
+        """Return the agent's newest commit that the branch once had but no longer has, or "".
+
+        This uses the reflog, so it finds commits that the owner has rebased, amended or squashed.
+        """
         fork = self._git.word_or_none("merge-base", "--fork-point", self._ref, self._tip)
         is_lost = fork and self.branch != "HEAD" and not self._git.is_ancestor(fork, self._ref)
         return str(fork) if is_lost else ""

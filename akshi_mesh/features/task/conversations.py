@@ -140,10 +140,11 @@ class OwnConversations:
         return sorted(found + others, key=lambda conversation: -conversation.updated_ms)[:limit]
 
     def is_shown(self, conversation: Conversation) -> bool:
-        """Return whether to list a conversation for the owner.
+        """Return whether to include `conversation` in the owner's conversation list.
 
-        A local copy is hidden once the node that started it is no longer the owner's device,
-        unless it was a member of the owner's device group.
+        The only hidden conversations are those that another node had with an agent on this node, if
+        that node is no longer one of the owner's devices. Former members of the owner's device
+        group still count as the owner's devices here.
         """
         context = (
             DeviceContext.parse(conversation.context_id)

@@ -30,9 +30,10 @@ class Correction:
 def plan_correction(
     turns: Sequence[Turn], parts: Sequence[Mapping[str, Any]], message_id: str | None
 ) -> Correction:
-    """Combine the new message `parts` with the unfinished messages among `turns`.
+    """Plan a message that interrupts a conversation's unfinished tasks, found in `turns`.
 
-    A `message_id` that was already sent gives the same parts again, so a retry is idempotent.
+    The message repeats the messages of those tasks, followed by the new `parts`. If `message_id`
+    was already sent, the same message is built again, so that a retry is idempotent.
     """
     repeated: Sequence[Mapping[str, Any]] = []
     interrupted: list[str] = []

@@ -21,7 +21,10 @@ EraseTask = Callable[[bytes, bytes], Awaitable[None]]
 
 @dataclass(eq=False, repr=False)
 class TaskEraser:
-    """Erases tasks, one per event loop step. Erasing is idempotent, so a crash does no harm.
+    """Erases the stored contents of a deleted conversation's tasks.
+
+    It yields to the event loop between tasks. Erasing is idempotent, so it can be repeated after a
+    crash.
 
     Attributes:
         has_served: returns whether a peer sent a given task, even if its row has been purged.
@@ -54,7 +57,12 @@ class TaskEraser:
     async def erase_received(
         self, peer: bytes, agent: str, context_id: str, named: Sequence[bytes]
     ) -> bool:
-        """Erase a conversation that `peer` started, or return False if a task is in progress."""
+        """Erase the conversation that `peer` had with the local `agent`, and return True.
+
+        `named` lists further task IDs that `peer` says belong to the conversation. Return False
+        without erasing anything if a task is unfinished, a result is undelivered, or the workspace
+        is in use.
+        """
         owners = (self.me, *self.devices())
         other = DeviceContext.parse(context_id)
         context = DeviceContext(peer, context_id)
@@ -99,8 +107,9 @@ class TaskEraser:
     ) -> bool:
         """Return whether one of `senders` sent this task to `agent` in the conversation `context`.
 
-        `senders[0]` is the node that requested the deletion. If the task's row is gone, only the
-        sender is checked, and this node's own requests always pass.
+        `senders[0]` is the node that requested the deletion. If the task has been purged from the
+        database, its conversation is unknown. The result is then True if one of `senders` sent the
+        task, or if this node requested the deletion.
         """
         task = self.store.received.get(task_id)
         if task is None:

@@ -14,7 +14,11 @@ from akshi_mesh.features.task.repository import AGENT_EMAIL, JOINED, Repository
 
 
 def workspace_tip(repository: Repository, commit: str) -> str:
-    """Return the agent's commit that `commit` stands for, skipping merges added by checkouts."""
+    """Return the commit in a coding agent's workspace that corresponds to the local `commit`.
+
+    If `commit` is a merge that `task checkout` generated, return the agent's commit that it merged.
+    Otherwise return `commit` itself.
+    """
     if not commit:
         return ""
     # One checkout adds at most two merges: for the tracking ref and for the branch.

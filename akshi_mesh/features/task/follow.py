@@ -149,10 +149,11 @@ def _wait(
     preview: _Preview | None = None,
     outlasts: bool = True,
 ) -> TaskInfo:
-    """Wait until the task ends or asks a question, printing each new reason for a delay.
+    """Wait up to `wait_s` for a task to end or ask a question, and return its latest state.
 
-    Time spent compiling the agent or streaming text to a terminal does not count against `wait_s`.
-    The reason at the time of a timeout is left for the caller to report.
+    Each new reason for a delay is printed, except at the timeout, which the caller reports. Time
+    spent compiling the agent or streaming text to a terminal does not count against `wait_s`. With
+    `outlasts`, Ctrl-C prints a note that the task is still running.
     """
     last_reason = ""
     compiled_s = 0.0

@@ -129,7 +129,7 @@ class ForgetService:
         return sum(map(len, by_peer.values()))
 
     def waits_for(self, key: bytes) -> list[bytes]:
-        """Return the nodes that have yet to delete a conversation."""
+        """Return the public keys of the nodes that have not yet deleted the conversation `key`."""
         sql = "SELECT DISTINCT peer FROM forget_requests WHERE key = ?"
         return [row[0] for row in self._db.rows(sql, (key,))] if self._may_wait else []
 

@@ -45,10 +45,13 @@ def quarantine(owner: Git, git_dir: Path) -> Iterator[Git]:
 def checked_pack(
     git: Git, bundle: bytes, tip: str, *, have: Sequence[str], head: str, is_partial: bool
 ) -> bytes:
-    """Validate a git bundle in the temporary repository `git`; return a pack of what `tip` needs.
+    """Validate a coding agent's git `bundle`, and return a pack of the new objects for `tip`.
 
-    `have` lists the commits that the agent was told to leave out, and `head` is the owner's current
-    commit, if any. Raises GitFailed if the bundle is malformed, incomplete or too large.
+    `git` is a temporary repository in which the bundle is unpacked. `have` lists the commits that
+    the agent was told to leave out, and `head` is the owner's current commit, if any. `is_partial`
+    is True if the owner's repository is a partial clone.
+
+    Raises GitFailed if the bundle is malformed, incomplete or too large.
     """
     for_files = git.with_variables(GIT_ALLOC_LIMIT=str(FILE_BYTES_MAX))
     if bundle:

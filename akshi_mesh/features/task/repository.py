@@ -75,7 +75,11 @@ class Repository:
             raise UsageError(f"run this in your git repository; {failure}") from failure
 
     def offered(self, names: Sequence[str]) -> list[str]:
-        """Return a sample of local commits, so that the workspace can omit them from its bundle."""
+        """Return a sample of this repository's commit IDs, like the "have" list in `git fetch`.
+
+        A coding agent's workspace omits these commits from the bundle that it sends. They are taken
+        from the history of HEAD and of the refs in `names`, and from the tips of recent branches.
+        """
         found = []
         for tip in dict.fromkeys(filter(None, map(self.git.commit_of, (*names, "HEAD")))):
             line = self.git.word("rev-list", "--first-parent", "-100000", tip, "--").split()
@@ -165,7 +169,11 @@ class Repository:
             self.git.run("index-pack", "--threads=1", "--stdin", stdin=pack)
 
     def run_unasked(self, tip: str) -> list[str]:
-        """Return the paths changed up to `tip` that git or an editor may run automatically."""
+        """Return the changed files that could make git or an editor run code automatically.
+
+        This covers the commits that `tip` has and HEAD lacks. Examples of such files are git hooks
+        and VS Code tasks.
+        """
         paths = _changed_paths(self.git, tip, self.git.commit_of("HEAD"))
         own = [f"{name.casefold()}/" for name in (*self._files_of_git(), *self._link_targets(tip))]
 

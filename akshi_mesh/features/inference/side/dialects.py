@@ -168,7 +168,11 @@ def _settings(model: Model, prompt: Json, max_tokens: int) -> Any:
 
 
 def _effort(model: Model, effort: str, max_tokens: int) -> Json:
-    """Return the settings for a reasoning effort, in a form that the library will not drop."""
+    """Return the pydantic-ai model settings that request the reasoning level `effort` from `model`.
+
+    The setting depends on the model, because pydantic-ai drops its generic `thinking` setting for
+    models that it does not know to support reasoning.
+    """
     profile = model.profile
     if effort == "none":
         return {"thinking": False}

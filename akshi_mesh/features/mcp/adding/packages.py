@@ -44,10 +44,11 @@ def install(package: Package, folder: Path, note: Callable[[str], None]) -> tupl
 
 
 def reinstall(program: Path, folder: Path, python: str | None, note: Callable[[str], None]) -> None:
-    """Install the packages of the virtual environment that contains `program` into `folder`.
+    """Reinstall the packages from an MCP server's virtual environment into a new one in `folder`.
 
-    The server keeps its version, and so do its dependencies if they have wheels for `python`.
-    Raises the same errors as `install`.
+    `program` is the server's executable in the old environment. All versions are kept if possible.
+    If that fails, the dependencies are updated, but not the server. Raises the same errors as
+    `install`.
     """
     exact = []
     relaxed = []

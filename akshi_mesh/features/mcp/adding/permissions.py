@@ -146,9 +146,10 @@ def headers(of_recipe: Mapping[str, str], flags: Sequence[str], dialog: Dialog) 
 def world(
     definitions: Sequence[str], reading: Sequence[str], dialog: Dialog, *, yes: bool
 ) -> World:
-    """Ask whether a networked server accesses the user's own data, the public web, or both.
+    """Ask the user whether an MCP server accesses their own data, the public web, or both.
 
-    With `yes`, infer this from the `openWorldHint` of its read-only tools, listed in `reading`.
+    With `yes`, do not prompt. The answer is then "own" if the server's read-only tools, named in
+    `reading`, all set `openWorldHint` to false in their JSON `definitions`, and otherwise "both".
     """
     if yes:
         tools = [tool for tool in map(json.loads, definitions) if tool["name"] in reading]

@@ -35,7 +35,10 @@ _OPTIONS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Recipe:
-    """How to start or reach a server, as its author documents it: either `argv` or `url`."""
+    """An MCP server's launch settings, as given in its documentation.
+
+    A local server has a command, `argv`, and a remote one has a `url`.
+    """
 
     argv: tuple[str, ...] = ()
     url: str | None = None

@@ -141,7 +141,10 @@ def give(setup: ServerSetup, agent: str, name: str, other: str) -> None:
 
 
 def reinstall(setup: ServerSetup, agent: str, name: str, python: str | None) -> None:
-    """Rebuild a PyPI server's virtual environment. Of its settings, only `argv` changes."""
+    """Rebuild the virtual environment of an MCP server that was installed from PyPI.
+
+    The server's configured `argv` is updated to the new location. Its other settings are kept.
+    """
     edit = ConfigEdit(setup.config_path)
     edit.check()
     argv = edit.get((*_known_key_path(edit, agent, name), "argv"), [])
@@ -182,7 +185,10 @@ def remove(setup: ServerSetup, agent: str, name: str) -> Path | None:
 
 
 class _Entry:
-    """Builds a new server's runtime.toml table, registering cleanups with `undo` as it goes."""
+    """Builds the runtime.toml table for a new MCP server.
+
+    Each step that has a side effect pushes a callback onto `undo`, so that it can be rolled back.
+    """
 
     def __init__(self, setup: ServerSetup, agent: str, new: NewServer, undo: ExitStack) -> None:
         self.secrets: dict[SecretBinding, str] = {}
@@ -456,10 +462,11 @@ def _checked(function: Any, *arguments: object, **named: object) -> Any:
 
 
 def needs_assistant(edit: ConfigEdit, named: str | None) -> bool:
-    """Return whether the built-in assistant must be added before an MCP server can be.
+    """Return whether the built-in assistant must be created, so that a new MCP server has an agent.
 
-    This is so if the assistant is missing, and either it is the `named` agent, or no agent was
-    named and none of the existing agents can use MCP tools.
+    `named` is the agent that the user chose, or None. The assistant is needed if it does not exist,
+    and either the user chose it, or the user chose no agent and the node only has agents that
+    cannot use MCP tools.
     """
     names = [agent["name"] for agent in edit.get(("agents",), [])]
     has_only_others = named is None and bool(names) and not _users_of_tools(edit)
@@ -570,7 +577,10 @@ def _delete_package(setup: ServerSetup, argv: Sequence[str]) -> None:
 
 
 def _secret_prefix(agent: str, server: str) -> str:
-    """Return the name prefix for a server's secrets. It never matches another server's."""
+    """Return the prefix for the names of an MCP server's secrets in the vault.
+
+    No server's prefix starts with another's, so a server's secrets can be found by prefix.
+    """
     plain = f"mcp.{agent}.{server}."
     is_clear = plain.count(".") == 3 and len(plain) <= SECRET_NAME_CHARS_MAX - 16
     return plain if is_clear else f"mcp-{_short_hash(f'{agent}/{server}')}."

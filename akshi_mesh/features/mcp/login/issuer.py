@@ -21,7 +21,8 @@ async def ask_issuer(
 ) -> tuple[int, Headers, bytes]:
     """Send one OAuth request, and return the response's status, headers and body.
 
-    `server` is the configured `url`, and `issuer` is the configured `oauth_issuer` or empty.
+    `server` is the MCP server's URL, and `issuer` is its `oauth_issuer` setting or "". Only their
+    hosts may have a private address, or be reached without TLS if configured that way.
 
     Raises:
         RequestFailed: the URL is not allowed, or there was no response.

@@ -138,7 +138,11 @@ def _with_client(context: StepContext, found: Discovery, options: LoginOptions) 
 
 
 def _granted(target: LoginTarget, found: Discovery, options: LoginOptions) -> list[str]:
-    """Return the previous login's scopes if the server requested additional ones, else []."""
+    """Return the OAuth scopes from the previous login that a new login should request again.
+
+    The list is empty unless the server asked for more scopes (HTTP 403), the issuer is unchanged,
+    and the user did not specify any scopes.
+    """
     last = target.client
     if last is None or options.scopes or target.challenge_status != 403:
         return []

@@ -129,7 +129,11 @@ class Login:
             self._challenge = (0, "")
 
     def refused(self, status: int, challenge: str) -> str:
-        """Store the server's auth challenge, and return an error message that includes the fix."""
+        """Record that the MCP server rejected a request with the HTTP `status` 401 or 403.
+
+        `challenge` is the WWW-Authenticate header, which the next login uses. Return an error
+        message that tells the user what to do.
+        """
         self._challenge = (status, challenge)
         command = f"akshi-node mcp login {self._agent}/{self.spec.name}"
         if status != 401:
@@ -306,7 +310,10 @@ def _tokens_in(status: int, answer: dict[str, Any]) -> OAuthTokens:
 
 
 def _secret_endpoint(text: str) -> str:
-    """Normalize a URL for use as a secret's endpoint."""
+    """Reduce the URL `text` to its origin and path, the form in which secrets are bound to URLs.
+
+    Raises BadRequest if the URL is malformed.
+    """
     try:
         url = Url.parse(text)
     except MalformedInput as malformed:
