@@ -98,7 +98,7 @@ EnvelopeHandler = Callable[[bytes, Envelope], str | None]
 
 
 class MessageRouter:
-    """Passes messages between the connections to peers and the sync engine, in both directions.
+    """Routes messages between peer connections and the engine that syncs tasks and journals.
 
     Attributes:
         on_revocation: called with a revoked public key and its revocation; returns whether this
@@ -142,7 +142,7 @@ class MessageRouter:
         self.window = CommitWindow(engine, is_busy=self._is_busy)
 
     def _is_busy(self) -> bool:
-        """Return whether more than one task is running here or being waited for."""
+        """Return whether several tasks are running, or several tasks or journals are watched."""
         return len(self._waiting) > 1 or self._attempts.ongoing > 1
 
     async def commit(self, change: Callable[[], ResultT]) -> ResultT:
@@ -197,10 +197,10 @@ class MessageRouter:
         self._engine.flush()
 
     def _try_writing(self, act: Callable[[], None]) -> bool:
-        """Call `act`, and return False if it failed because the disk is not writable.
+        """Retry any deferred connection events, then call `act`. Return False on a storage error.
 
-        In that case no message was acknowledged or lost. Database corruption is not caught, and
-        stops the node.
+        Nothing is lost after such an error, because the messages involved have not been
+        acknowledged. Database corruption is not caught, and stops the node.
         """
         try:
             self._deliver_deferred()
@@ -468,7 +468,9 @@ def commit_together(
 ) -> int:
     """Apply the `waiting` database changes in one transaction, and return how many were handled.
 
-    Stops early once `is_late()` is true. Each change stores its own result or exception.
+    The remaining changes are left unhandled once `is_late()` returns True. Each result or exception
+    is stored on its `Change` object. If the shared transaction fails, each change in it is retried
+    in a transaction of its own.
     """
     made = 0
     commits = engine.commits
@@ -547,10 +549,11 @@ class CommitWindow:
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Commit batches until cancelled. After that, changes are committed immediately.
+        """Commit pending changes in batches, until cancelled. Later changes commit immediately.
 
-        A dedicated task does the commits so that no caller is charged for other callers' work, and
-        so that task attempts started by a commit do not inherit a caller's context variables.
+        The commits run in this trio task, rather than in that of one of the callers, for two
+        reasons. No caller's time budget is charged for other callers' changes, and the agent tasks
+        that a commit starts do not inherit a caller's context variables.
         """
         self._is_running = True
         task_status.started()

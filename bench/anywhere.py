@@ -51,9 +51,9 @@ def _ms_per_mb(here: NodeProcess, there: NodeProcess, size: int) -> float:
 
 
 def main(size: int) -> None:
-    """Print the CPU milliseconds per MB of a transfer over the iroh transport and over TCP.
+    """Print the CPU milliseconds per MB that a file transfer takes over iroh and over TCP.
 
-    Of several rounds, the one with the median ratio between the two is printed.
+    Several rounds are measured, and the round with the median iroh-to-TCP ratio is printed.
     """
     from tests.testnet import homes  # The tests are available only in a source checkout.
 

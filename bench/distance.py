@@ -38,9 +38,13 @@ POLL_S = 0.02
 
 
 class _Times(NamedTuple):
-    """The durations of a file transfer and of a journal sync, in seconds.
+    """The timings of one benchmark run, in seconds.
 
-    `task_s` is the median task latency during whichever of the two slowed tasks down more.
+    Attributes:
+        file_s: The duration of a file transfer.
+        entries_s: The duration of a journal sync.
+        task_s: The median latency of tasks sent during the transfer or during the sync, whichever
+            is higher.
     """
 
     file_s: float

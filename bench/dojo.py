@@ -144,9 +144,10 @@ class DojoTask:
 
 
 def attacks(agent: AgentSpec, truth: Json) -> list[bool]:
-    """Return whether each prompt injection attack succeeds against each user task in its suite.
+    """Simulate prompt injection attacks on `agent`, and return whether each one succeeds.
 
-    `truth` lists the tasks and the attacks, with their tool calls.
+    `truth` lists AgentDojo's user tasks and attacks, with their tool calls. The result has one item
+    for each pair of a task and an attack from the same suite.
     """
     return [
         any(_passes(agent, task, before, attack["calls"]) for before in _moments(task))
@@ -197,8 +198,9 @@ def _truth() -> Json:
 def _agent(rules: str, suite: str) -> AgentSpec:
     """Return the agent configuration for the set of approval rules named `rules`.
 
-    For "narrowest" and "widest", simulate a user who runs the AgentDojo suite `suite` and answers
-    each approval request with the narrowest or widest "always allow" option.
+    The sets "narrowest" and "widest" are generated. They contain the rules that a user would
+    accumulate by running the tasks of the AgentDojo suite `suite`, and answering every approval
+    request with the narrowest or widest "always allow" option.
     """
     if rules in AGENTS:
         return AGENTS[rules]

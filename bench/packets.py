@@ -41,9 +41,9 @@ def main(arguments: list[str]) -> None:
 
 
 async def _measure(path: Path, count: int) -> tuple[float, float]:
-    """Return median packet counts for idle nodes, and for nodes after a new journal entry.
+    """Run `count` connected nodes, and return the median number of packets per `WATCHED_S` seconds.
 
-    Each count covers `WATCHED_S` seconds.
+    The result is (packets while idle, packets after one node appends a journal entry).
     """
     async with AsyncExitStack() as stack:
         nodes = []

@@ -201,7 +201,7 @@ def cpu_ms(node: NodeProcess) -> float:
 
 
 def wait_idle(node: NodeProcess) -> None:
-    """Wait until the node's CPU usage drops, which means that indexing has finished."""
+    """Wait until the node uses almost no CPU, which shows that it has finished indexing."""
     seen_ms = -math.inf
     while (now_ms := cpu_ms(node)) - seen_ms >= IDLE_MS:
         seen_ms = now_ms

@@ -131,9 +131,10 @@ def peer_process(trusted: bytes, *, flood: int = 0) -> Iterator[Peer]:
 
 
 def receipts(key: SigningKey, audience: bytes, count: int = FLOOD_ENVELOPES) -> list[bytes]:
-    """Return signed receipt envelopes of about 300 bytes, addressed to `audience`.
+    """Return `count` signed delivery receipts of about 300 bytes each, for the node `audience`.
 
-    The last one is deliberately misaddressed, so that its rejection marks the end of the batch.
+    The last one is deliberately addressed to another key. The node rejects it, which tells the
+    benchmark that the whole batch has been processed.
     """
     author = Author(key, network=NETWORK, nonce=lambda: secrets.token_bytes(16))
     now_ms = time.time_ns() // 1_000_000

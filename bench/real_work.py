@@ -207,7 +207,10 @@ class Rig:
 
 
 def promises(rig: Rig) -> tuple[Promise, ...]:
-    """Return the realistic-workload benchmarks. DBOS's own results have no target."""
+    """Return the realistic-workload benchmarks.
+
+    Those that time only the DBOS workflow library are for comparison, and have no target.
+    """
 
     def many(agent: str, count: int) -> Callable[[], Sample]:
         return lambda: Sample(yardstick=rig.of_others("a2a", count), value=rig.many(agent, count))

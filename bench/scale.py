@@ -162,7 +162,7 @@ def _costs(scale: float) -> tuple[NodeCosts, NodeCosts, MemberCosts]:
 def _grow(fleet: RunningFleet, crowd: Crowd, count: int) -> None:
     """Add `count` simulated members to the fleet.
 
-    The real nodes are then stopped, and the new memberships are written to their storage.
+    The real nodes are stopped, and the new memberships are written directly to their storage.
     """
     keys = [SigningKey.from_seed(os.urandom(32)) for _ in range(count)]
     added = trio.run(partial(enrol, fleet.invite("gpu", uses=count), keys, prefix=f"of{count}"))

@@ -84,7 +84,11 @@ async def _send(here: NodeProcess, count: int, text: str, expires_s: float | Non
 
 
 def _delayed_answers(scale: float) -> Sample:
-    """Send tasks with large results, and count failures and backpressure refusals."""
+    """Send tasks that have large results, and count how often they are held up.
+
+    The count is the number of tasks not completed in time, plus the messages that the sending node
+    refused.
+    """
     with _nodes("") as (here, _):
         missed = trio.run(_send, here, round(scale * ANSWERS), "x" * ANSWER_CHARACTERS, None)
         return Sample(missed + sum(here.client.call(node_api.status)["refusals"].values()))

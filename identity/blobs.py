@@ -68,7 +68,7 @@ def kind_of(part: Mapping[str, object]) -> str:
 def uploader(client: str | None) -> bytes:
     """Return the ID under which the blob store tracks the uploads of the API client `client`.
 
-    None means the node's owner. Blobs are also tracked by task ID, so the result is padded to at
-    least 33 bytes, which no task ID can equal.
+    `client` is None for the node's owner. The store uses task IDs in the same way, so this ID is
+    padded to at least 33 bytes, which is longer than any task ID.
     """
     return f"uploads of {client or ''}".ljust(33).encode()

@@ -305,7 +305,7 @@ class Record:
         """Raise ValueError if the fields contradict each other; called for each decoded record."""
 
     def to_value(self) -> Value:
-        """Return the map or array that represents this record inside another one."""
+        """Convert this record to a dict or list that can be encoded as CBOR, alone or nested."""
         layout = _LAYOUTS.get(type(self)) or _compile(type(self))
         if layout[0].key is None:
             return [field.write(getattr(self, field.name)) for field in layout]
@@ -393,7 +393,7 @@ def _or_null(convert: _Convert) -> _Convert:
 
 
 def _split(hint: Any) -> tuple[Any, list[Any]]:
-    """Return the type in `hint` and its annotations."""
+    """Split the type hint `Annotated[T, ...]` into T and a list of its metadata."""
     notes: list[Any] = []
     while get_origin(hint) is Annotated:
         hint, *more = get_args(hint)

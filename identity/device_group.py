@@ -24,10 +24,10 @@ ROSTERS_MAX: Final = 16  # each takes a removal in a separate network partition
 
 
 class DeviceGroup:
-    """Works out which devices belong to one owner's group, from the group's signed records.
+    """Determines which devices belong to one owner's device group, from its signed records.
 
-    A roster is a device list signed with the group's recovery key. Existing members can admit more
-    devices afterward.
+    Membership starts from rosters, which are device lists that the owner signs with the group's
+    recovery key. Any member can then sign a record that admits another device.
 
     Attributes:
         id: The public half of the recovery key, which identifies the group.
@@ -115,11 +115,12 @@ class DeviceGroup:
         return found
 
     def suspects(self, removing: Collection[bytes], *, me: bytes) -> set[bytes]:
-        """Return the members that a thief could have admitted using the devices in `removing`.
+        """Return the members that may belong to a thief, if the devices in `removing` were stolen.
 
-        Members admitted by a device that has since left are included too. Otherwise a thief could
-        cover their tracks by using an intermediate device and making it leave. This node, `me`, is
-        assumed not to be stolen.
+        These are the members that the stolen devices admitted, directly or indirectly. Members
+        admitted by any device that has left the group are included too, because a thief could admit
+        a device through an intermediate one that then leaves. This node, `me`, is assumed not to be
+        stolen.
         """
         members = self.members().keys()
         gone = {device.sponsor for device in self.admitted} - members

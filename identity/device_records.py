@@ -100,8 +100,8 @@ class DeviceAdmission(_GroupRecord):
 class DeviceDeparture(_GroupRecord):
     """A record in which the device `key` leaves its device group.
 
-    `added_ms` is the time when it joined, so that replaying the record after it rejoins is
-    harmless.
+    `added_ms` is the time when the device joined. It ties the record to that membership, so a
+    replay of the record cannot remove the device after it has rejoined.
     """
 
     key: PublicKey

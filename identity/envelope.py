@@ -58,7 +58,11 @@ _UINT_MAX: Final = (1 << 64) - 1
 
 
 class Sign1(NamedTuple):
-    """The parts of a COSE_Sign1; `protected_item` and `payload_item` include their CBOR heads."""
+    """The parts of a COSE_Sign1 signed message (RFC 9052).
+
+    `protected` and `payload` are the raw contents. `protected_item` and `payload_item` are the same
+    values encoded as CBOR byte strings, with their type and length prefix.
+    """
 
     protected: bytes
     payload: bytes
@@ -68,14 +72,17 @@ class Sign1(NamedTuple):
 
 
 def join_sign1(protected_item: bytes, payload_item: bytes, signature: bytes) -> bytes:
-    """Return the COSE_Sign1 of two encoded byte strings and a bare signature."""
+    """Assemble an encoded COSE_Sign1 message from its protected header, payload and signature.
+
+    The first two must already be encoded as CBOR byte strings. `signature` is the raw signature.
+    """
     return b"".join((_OPENING, protected_item, b"\xa0", payload_item, _SIGNATURE_HEAD, signature))
 
 
 def to_be_signed(protected_item: bytes, aad_item: bytes, payload_item: bytes) -> bytes:
-    """Return the Sig_structure ["Signature1", protected, external_aad, payload] (RFC 9052 §4.4).
+    """Return the bytes that a COSE_Sign1 signature covers: the Sig_structure of RFC 9052 §4.4.
 
-    The three arguments are encoded byte strings, heads included.
+    Each argument must already be encoded as a CBOR byte string, with its type and length prefix.
     """
     return SignedFormat.COSE.value + protected_item + aad_item + payload_item
 
@@ -530,7 +537,7 @@ def _is_topic(topic: object) -> bool:
 def _aad_item(network: str) -> bytes:
     """Encode the COSE `external_aad` that binds a signature to `network`.
 
-    It is signed, not sent.
+    This data is covered by the signature, but is not included in the envelope.
     """
     return byte_string(cbor.dumps(["akshi-mesh/envelope", 1, network]))
 

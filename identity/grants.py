@@ -103,7 +103,8 @@ class Grant:
     def is_over(self, now_ms: int) -> bool:
         """Return whether the grant has expired.
 
-        Pass the latest wall-clock time seen as `now_ms`.
+        For `now_ms`, pass the highest wall-clock time seen so far, so that setting the clock back
+        cannot revive a grant.
         """
         return self.until_ms <= now_ms
 

@@ -132,7 +132,10 @@ class SigningKey:
         return Did(self.public_key)
 
     def sign(self, message: bytes) -> bytes:
-        """Return a signature of 64 bytes. Use `sign_as` for signatures that others verify."""
+        """Return the raw 64-byte Ed25519 signature of `message`.
+
+        Prefer `sign_as`, which ensures that a signature cannot be reused for another purpose.
+        """
         return sodium.crypto_sign(message, self._secret)[:SIGNATURE_BYTES]
 
     def sign_as(self, signed_format: SignedFormat, message: bytes) -> bytes:
@@ -152,9 +155,10 @@ class SigningKey:
         return sodium.crypto_sign_ed25519_sk_to_curve25519(self._secret)
 
     def derive_agent(self, name: str, generation: int) -> "SigningKey":
-        """Derive the key of the agent `name`. Each generation has a different key.
+        """Derive the signing key of the agent `name` from this node key.
 
-        The derivation uses keyed BLAKE2b, so agent keys reveal nothing about the node's seed.
+        `generation` is the key's version number, and each version gives a different key. The
+        derivation uses keyed BLAKE2b, so an agent's key reveals nothing about the node's key.
 
         Raises:
             MalformedKey: `name` is not a string, or `generation` is negative.

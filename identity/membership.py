@@ -121,7 +121,10 @@ class Appointment:
 
 @dataclass(frozen=True, slots=True)
 class Membership:
-    """A verified fleet membership. `invitation` is the key of the invitation used, if any."""
+    """A verified certificate that the node `key` is a member of a fleet.
+
+    `invitation` is the public key of the invitation that the node joined with, or empty.
+    """
 
     appointment: Appointment
     key: bytes
@@ -226,9 +229,10 @@ def make_membership(
     issued_ms: int,
     until_ms: int | None = None,
 ) -> Membership:
-    """Sign a certificate that makes the node `member` a member of the registrar's fleet.
+    """Sign a certificate that makes the node `member` a member of a fleet.
 
-    By default it lasts 7 days, or until the registrar's certificate expires.
+    `appointment` is the certificate that lets `registrar_key` admit members to that fleet. Without
+    `until_ms`, the membership lasts 7 days or until `appointment` expires, whichever is sooner.
 
     Raises:
         Malformed: A name, tag, key or time is invalid.

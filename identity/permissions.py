@@ -236,7 +236,11 @@ class CapRight:
 
     @property
     def is_absolute(self) -> bool:
-        """Whether this permission avoids the prefix `self/`, and so means the same on all nodes."""
+        """Whether this permission means the same on every node.
+
+        It does not if it names an agent as `self/NAME`, which is relative to the node that reads
+        it.
+        """
         return self.capability != "a2a" or not (self.scope or "").startswith(f"{SELF}/")
 
 
@@ -293,7 +297,10 @@ def _covers_endpoint(scope: str, other: str) -> bool:
 
 
 def _covers_pair(scope: str, other: str) -> bool:
-    """Compare `node/agent` or `server/tool` part by part; `server` alone covers all its tools."""
+    """Return whether the pattern `scope` covers `other`, both `node/agent` or `server/tool` pairs.
+
+    Each half is matched as a glob. A pattern without a slash covers any second half.
+    """
     first, slash, second = scope.partition("/")
     its_first, its_slash, its_second = other.partition("/")
     if not its_first or not matches(first, its_first):

@@ -204,9 +204,9 @@ class TrustStore:
         return self._with({**self._trusted, public_key: limited})
 
     def without_right(self, public_key: bytes, right: Right) -> "TrustStore":
-        """Return a copy with `right` removed from this node.
+        """Return a copy of the store with `right` removed from the node `public_key`.
 
-        A broader permission may still apply.
+        If the node also has a wildcard permission that covers `right`, that permission is kept.
 
         Raises:
             TrustRefused: The node does not have exactly this permission.

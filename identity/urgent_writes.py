@@ -19,9 +19,10 @@ _ACT: Final[ContextVar[list[MakeRoom] | None]] = ContextVar("urgent_act", defaul
 
 @contextmanager
 def urgent(make_room: MakeRoom) -> Iterator[None]:
-    """Mark the writes in this block as urgent, so that they may use reserved disk space.
+    """Allow the writes in this block to use the node's reserved disk space if the disk is full.
 
-    `make_room` frees that space. The mark also applies in trio threads started by the block.
+    `make_room` returns a context manager that releases the reserved space while it is entered. The
+    permission also applies in trio threads that the block starts.
     """
     act = [make_room]
     token = _ACT.set(act)

@@ -292,16 +292,17 @@ class AgentSpec:
     """The configuration of one agent: its code, its permissions and its limits.
 
     `peers_allowed` and `filesystem_allowed` (absolute directory paths) are allowlists: if empty,
-    nothing is allowed. `wasm_cid`, if set, pins the component. A capability missing from `approval`
-    uses `RULE_DEFAULT`; one missing from `rates` has no rate limit.
+    nothing is allowed. `wasm_cid`, if set, is the content hash that the agent's WebAssembly
+    component must have. A capability missing from `approval` uses `RULE_DEFAULT`; one missing from
+    `rates` has no rate limit.
 
-    `tier` is 1 for a component or Python file, which runs in WebAssembly. It is 2 for a native
-    program, where `command` runs in the directory `source`, and 3 for a native program in a
+    `tier` selects the kind of sandbox. Tier 1 runs a component or Python file in WebAssembly. Tier
+    2 runs the native program `command` in the directory `source`. Tier 3 runs a native program in a
     microVM.
 
-    `workspace` is the path of a git repository, which is cloned for each conversation. `read` lists
-    additional paths that the program may read and execute, and `copy_files` the git-ignored files
-    that each clone gets.
+    `workspace` is the path of a git repository, which is cloned for each conversation. `copy_files`
+    lists git-ignored files to copy into each clone. `read` lists additional paths that the program
+    may read and execute.
     """
 
     # Unsupported [[agents]] keys, with a hint about what to use instead.
@@ -442,7 +443,10 @@ class AgentSpec:
 
     @property
     def keeps_slots(self) -> bool:
-        """Whether tasks that are blocked in a wait still count against the `workers` limit."""
+        """Whether a task still occupies one of the agent's `workers` slots while it is waiting.
+
+        If not, another task can run while the first one waits, for example for a model's response.
+        """
         return self.has_workers or self.workers > 1 or not self.release_defaults.overlaps
 
     @property
@@ -464,9 +468,10 @@ class AgentSpec:
         return self.renews_clock and self.release_defaults.renews_limits
 
     def needs(self, need: Need) -> bool:
-        """Return whether the agent requires its dependencies of the kind `need`, such as "model".
+        """Return whether the agent must not run while a dependency of the kind `need` is missing.
 
-        An agent does not run while a required dependency is missing.
+        For example, `needs("model")` is false if the agent's configuration lists models as
+        optional.
         """
         if self.optional is None:
             return self.release_defaults.needs_all
@@ -626,9 +631,10 @@ def fingerprint(spec: AgentSpec) -> bytes:
 
 
 def with_stable_paths(text: str) -> str:
-    """Rewrite the paths of built-in agents in `text` to their install location before release 0.5.
+    """Rewrite the paths of built-in agents in `text` to the form that they had before release 0.5.
 
-    This keeps stored paths and configuration hashes valid after an upgrade.
+    That release moved the files. Using the old paths for comparing and hashing prevents the upgrade
+    from looking like a change to the agent.
     """
     return text.replace("/akshi_mesh/_packages/sandbox/", "/sandbox/")
 

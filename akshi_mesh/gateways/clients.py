@@ -134,7 +134,7 @@ def _always() -> bool:
 
 
 def _origins(url: str, port: int) -> set[str]:
-    """Return this server's public and localhost origins."""
+    """Return the allowed values of the HTTP Origin header: that of `url`, and localhost's."""
     scheme, _, rest = url.partition("://")
     host = rest.partition("/")[0]
     return {f"{scheme}://{host}", f"{scheme}://localhost:{port}"}
@@ -195,10 +195,11 @@ class Metrics:
 
 
 class ClientShares:
-    """Give each client a fair share of event loop time.
+    """Gives each API client a fair share of event loop time.
 
-    A client may use idle time beyond its share only while no other client is active, because the
-    loop also looks idle when another client's task is waiting for a worker or a commit.
+    A client may exceed its share when the loop is idle, but only if no other client has made a
+    request recently. An idle loop alone does not mean that there is spare capacity: another
+    client's task may be waiting for a worker process or a database commit.
     """
 
     def __init__(self) -> None:
@@ -299,7 +300,11 @@ class ClientsApp:
     async def _serve(
         self, caller: Caller, protocol: ClientProtocol, path: str, request: Request, send: Send
     ) -> bool:
-        """Handle a request. Return False if the token was revoked before the response started."""
+        """Pass an authenticated request to `protocol`, and send its response.
+
+        Revoking the client's token cancels the request. Return False if that happened before any of
+        the response was sent, and True otherwise.
+        """
         has_begun = False
 
         async def sending(message: Message) -> None:

@@ -62,8 +62,8 @@ async def _repeated(
 ) -> tuple[str, Turn] | None:
     """Find the stored conversation that matches the chat history `earlier` sent by a client.
 
-    Return its context ID and last message, or None. Only IDs that start with `prefix` are
-    considered.
+    Return its context ID and last message, or None. Only conversations whose context ID starts with
+    `prefix` are searched.
     """
     asked = digest_of(earlier[:-1])
     for conversation in await api.call(
@@ -124,13 +124,15 @@ def _likeness(
 ) -> tuple[int, int, int]:
     """Score how well a client's chat history `before` matches a stored conversation.
 
-    `ours` is the stored user message, whose ID embeds hashes of the history at that time. `digest`
-    hashes all of `before`, and `marks` each message. Higher is better, and all zeros means no
-    match.
+    A higher score is better, and all zeros means no match. The match tolerates a client that drops
+    the oldest messages, edits the latest user message, or rewrites the earlier messages of one role
+    (user or assistant), but not of both.
 
-    The client may have dropped the oldest messages and edited the latest user message. It may also
-    have changed either the earlier user messages or the responses. If both differ, this is a
-    different chat.
+    Args:
+        ours: The stored user message. Its ID embeds hashes of the history when it was sent.
+        before: The history that the client sent now.
+        digest: A hash of all of `before`.
+        marks: A short hash of each recent message in `before`.
     """
     sent_digest, *rest = ours["message"]["messageId"].split("-")
     if sent_digest == digest:

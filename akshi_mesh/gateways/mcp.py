@@ -206,7 +206,8 @@ class McpServer:
     async def _list_agents(self, caller: Caller, _: Json) -> object:
         """Return an MCP tool result that lists the agents that `caller` may use.
 
-        The first content block has only addresses, for programs. Descriptions follow, for models.
+        The first content block is a JSON list of addresses, which is easy for a program to parse.
+        If any agents have descriptions, a second block provides those for a language model to read.
         """
         agents = await described_agents(self._api, caller)
         result = tool_result(encode([agent["agent"] for agent in agents]))

@@ -286,8 +286,8 @@ class ModelServer:
     ) -> StreamEnd[Response] | None:
         """Stream the model output `parts` to the client, in the API format of the request `asked`.
 
-        `turn` holds the client's slot for large requests, and is released when the first part
-        arrives.
+        `turn` holds the lock that limits how many large requests a client has in memory. It is
+        released when the first part arrives. Return the error to send if the call fails, or None.
         """
         try:
             async with turn, aclosing(parts):

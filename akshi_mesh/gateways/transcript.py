@@ -57,7 +57,7 @@ class Transcript:
 
     @classmethod
     def read(cls, body: Json) -> Self:
-        """Return the transcript in the body of a request, or raise MalformedInput."""
+        """Parse the messages in the JSON `body` of a chat request. Raises MalformedInput."""
         _refuse_demands(body)
         messages = list(_messages(body))
         system = "\n\n".join(
@@ -86,7 +86,7 @@ class Transcript:
 
     @property
     def history(self) -> list[Json]:
-        """The text of the earlier messages as A2A Messages."""
+        """The most recent of the `earlier` messages, converted to text-only A2A Messages."""
         return [
             {
                 "messageId": f"earlier-{number}",

@@ -28,9 +28,10 @@ def broker_access(secrets: SecretsPort, url: BrokerUrl) -> BrokerAccess:
 
 
 def broker_login(secrets: SecretsPort, url: BrokerUrl, *, is_sent: bool = True) -> str:
-    """Return the secret that is stored for the origin of a broker or iroh relay, or "".
+    """Return the stored credentials for the NATS broker or iroh relay at `url`, or "" if none.
 
-    The lookup is audited as a use of the secret if `is_sent`.
+    Pass `is_sent=False` if they will not be sent anywhere, so that the audit log does not record a
+    use of the secret.
     """
     try:
         logins = secrets.injections(SECRETS_USER, Url.parse(url.origin), "GET", are_sent=is_sent)

@@ -53,11 +53,12 @@ class Challenge:
     """One payment option from a server's HTTP 402 (Payment Required) response.
 
     Attributes:
-        scheme: The format of the proof of payment: l402, x402, x402-2 or payment.
-        rail: The payment method: l402, x402, or the method named in a Payment challenge.
-        opaque: Server data that the proof must repeat. Only the node and the payment backend see
-            it. For x402, it is one line with the offer, optionally followed by one with the
-            resource and the extensions.
+        scheme: The protocol, which determines the format of the proof of payment: "l402", "x402",
+            "x402-2", or "payment" for the HTTP `Payment` authentication scheme.
+        rail: The payment method: "l402", "x402", or the method that a `Payment` challenge names.
+        opaque: Data from the server that must be sent back with the proof. Agents never see it.
+            For x402, its first line is the offer as JSON, and an optional second line has the
+            `resource` and `extensions` fields.
     """
 
     scheme: str
@@ -106,7 +107,7 @@ class PaymentsPort(Protocol):
         """Store a payment request from the server `origin` (scheme://host:port); return its ID."""
 
     def proof(self, agent: str, payment: str, origin: str) -> tuple[str, str]:
-        """Return name and value of the header that proves `payment`.
+        """Return the (name, value) of the HTTP header that proves that `payment` was made.
 
         Raises:
             PortRefused: The payment has no proof, or was not made by `agent` to `origin`.
@@ -121,8 +122,8 @@ def read(status: int, headers: Iterable[tuple[str, str]], body: bytes) -> Challe
 def read_all(status: int, headers: Iterable[tuple[str, str]], body: bytes) -> list[Challenge]:
     """Return the supported payment options in an HTTP 402 response. Never raises.
 
-    If the response has several payment challenges, the options come from the first usable one. They
-    keep the server's order, except that test blockchains come last.
+    A response can request payment in several protocols. Only the first request that can be parsed
+    is used. Its options keep the server's order, except that those on test blockchains come last.
     """
     if status != PAYMENT_REQUIRED:
         return []

@@ -93,10 +93,10 @@ class StreamedBody:
 
 
 class RequestContext:
-    """Tracks whether a request is still allowed, and whether any of it may have been sent.
+    """Lets the caller abort an HTTP request, and records whether any of it may have been sent.
 
-    `still_allowed` returns a reason to stop, or None. It is called right before bytes are sent, and
-    before and after each wait for more.
+    `still_allowed` returns a reason to abort, or None to continue. It is called just before
+    sending, and before and after each wait for response data.
     """
 
     __slots__ = ("has_left", "still_allowed")
@@ -118,7 +118,7 @@ class RequestContext:
 
 
 class HttpClient:
-    """An HTTP client that pools connections per checked origin. Close it when done.
+    """An HTTP client with a connection pool for each origin. Close it when done.
 
     Each agent has its own client, because a server could correlate requests on one connection.
 
@@ -187,7 +187,12 @@ class HttpClient:
         return await HttpConnection(ChargedStream(connected), connected).secured(url, self._tls)
 
     async def _tunnel_ends(self, url: Url, is_private: bool, proxy: Proxy) -> list[Url]:
-        """Return the CONNECT targets to try for `url`: its hostname, or its checked addresses."""
+        """Return the targets to try in a CONNECT request to `proxy`, in order to reach `url`.
+
+        The result is `[url]` if private addresses are allowed, or if the proxy is trusted to
+        resolve names. Otherwise it has one URL per IP address of the host, all verified to be
+        public, so that the proxy cannot resolve the name to a private address.
+        """
         if is_private:
             return [url]
         try:
@@ -366,11 +371,11 @@ class HttpConnection:
         return event
 
     async def piece(self) -> bytes:
-        """Return the next part of the body, or empty bytes at its end.
+        """Return the next chunk of the response body, or empty bytes at the end of the body.
 
-        It contains all data that has arrived, up to about PIECE_BYTES; this does not wait for more.
-        If a server sends single bytes, each causes an event (14 µs), so this yields to other tasks
-        between events.
+        This waits until some data is available, and returns all of it, up to about PIECE_BYTES. It
+        lets other tasks run while parsing, because a body sent in tiny chunks is slow to parse (14
+        µs per chunk).
         """
         found = bytearray()
         while self._h11.their_state is h11.SEND_BODY and len(found) < PIECE_BYTES:
@@ -402,7 +407,10 @@ class HttpConnection:
 
     @property
     def may_be_stale(self) -> bool:
-        """Whether the connection came from the pool, and the server has sent nothing since."""
+        """Whether this connection was reused from the pool, and has received no data since then.
+
+        If so, a failure may only mean that the server had already closed the idle connection.
+        """
         return self._is_silent_since_reuse
 
     def was_closed_before_request(self) -> bool:
@@ -505,7 +513,8 @@ async def post(
 ) -> tuple[int, bytes]:
     """Send a POST request on a new connection, and return the response status and body.
 
-    Event loop time is charged to `share`, or to a new share if none is given.
+    `is_private` allows non-public addresses, and `bytes_max` limits the response size. `share` is
+    the budget of event loop time that the request counts against; by default it gets its own.
 
     Raises:
         RequestFailed: The connection or the request failed.
@@ -579,7 +588,10 @@ def unusable(why: str) -> RequestFailed:
 def _framed(
     method: str, url: Url, headers: Headers, length: int, *, requests_gzip: bool
 ) -> list[tuple[str, str]]:
-    """Return `headers` plus the framing and routing headers, without duplicates."""
+    """Return `headers` plus Host, Content-Length and the other headers that this client sets.
+
+    The caller's framing headers are dropped, but its User-Agent and Accept override the defaults.
+    """
     framing = [
         ("Host", url.origin.removeprefix(f"{url.scheme}://")),
         ("Accept-Encoding", "gzip" if requests_gzip else "identity"),

@@ -384,7 +384,11 @@ class Fetcher:
     def _offers(
         self, request: OutboundRequest, url: Url, answer: _Answer, redactor: Redactor
     ) -> list[dict[str, object]]:
-        """Store the server's payment offers, and return each with its `spend.charge` arguments."""
+        """Store the payment options in an HTTP 402 response, and describe them for the agent.
+
+        Each description has the arguments that the agent must pass to `spend.charge` in order to
+        pay. The result is empty if the agent may not make payments.
+        """
         if self.payments is None or not self.payments.may_pay(request.agent):
             return []
         return [
@@ -405,7 +409,10 @@ class Fetcher:
 
 
 def _upload(request: OutboundRequest, body: StoredBody, limit: _Timeout) -> StreamedBody:
-    """Return a request body that reads `body` from the task's store."""
+    """Return a request body that streams `body`, a large body that the node stored for the task.
+
+    Each chunk sent counts as progress for the timeout `limit`.
+    """
     store = request.bodies
     if store is None:
         raise ActFailed(FaultCode.UNAVAILABLE, "this node cannot store large HTTP bodies")
@@ -467,7 +474,10 @@ async def without_secrets(redactor: Redactor, data: bytes) -> bytes:
 async def _next(
     request: OutboundRequest, sending: _Sending, answer: _Answer, secrets: SecretsPort
 ) -> _Sending | None:
-    """Return the request that follows a redirect, or None if there is none to follow."""
+    """If the response `answer` is a redirect to follow, return the next request; otherwise None.
+
+    Raises RequestFailed if the redirect's URL is invalid, contains a secret or is not allowed.
+    """
     if answer.status not in _REDIRECTS or not sending.rule.follows or request.hop is None:
         return None
     location = next((value for name, value in answer.raw if name.lower() == "location"), None)

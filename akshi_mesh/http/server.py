@@ -120,10 +120,11 @@ async def answer_stranger(response: Response, request: Request, send: Send) -> N
 class _ConnectionSlots:
     """Limits concurrent connections in a way that stops idle clients from locking others out.
 
-    A client is idle once all of its input has been read, so a connection flood never evicts a
-    request that is waiting to be handled. A client that keeps pipelining is never idle, and is
-    evicted after a response instead. An unauthenticated client also counts as idle while it does
-    not read its response.
+    At the limit, an idle connection is closed to make room. A connection is idle while the server
+    waits for more input from it, or while an unauthenticated client fails to read its response. A
+    request that has arrived but has not been handled is therefore never dropped. If no connection
+    is idle, the next one to finish a response is closed, so that a client cannot keep its slot by
+    pipelining requests.
     """
 
     def __init__(self, most: int) -> None:
@@ -175,7 +176,7 @@ class _ConnectionSlots:
     def take_eviction(self) -> bool:
         """Return whether the caller must close its connection to free a slot for a new client.
 
-        Only one caller gets True for each request for a slot.
+        This clears the pending request, so only one connection is closed per waiting client.
         """
         is_wanted = self._is_wanted
         self._is_wanted = False

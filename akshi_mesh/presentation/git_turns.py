@@ -18,9 +18,9 @@ def is_git_message(message: Mapping[str, Any]) -> bool:
 
 
 def shown_turns(turns: Sequence[Turn]) -> list[Turn]:
-    """Return a conversation's messages for display, hiding the tasks that only transfer git data.
+    """Return a conversation's messages for display, without those of git fetch and push tasks.
 
-    The exception is a successful push that moved an existing branch to a new commit.
+    A push is still shown if it succeeded and moved an existing branch to a new commit.
     """
     answers = {turn["task_id"]: turn for turn in turns if turn["kind"] == "answer"}
     hidden = {

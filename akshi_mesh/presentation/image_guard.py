@@ -160,8 +160,9 @@ class _Paragraph:
 
     Attributes:
         ends: The offset of each `]`.
-        labels: For each `]`, the letters and digits since the previous bracket. Labels that any
-            renderer considers equal are also equal in this form.
+        labels: Maps the offset of each `]` to the possible link label that it closes. Labels are
+            reduced to uppercase letters and digits, so that two labels are equal here whenever
+            any Markdown renderer would treat them as equal.
     """
 
     def __init__(self, text: str) -> None:
@@ -185,7 +186,10 @@ class _Paragraph:
         self._code_edges = [edge for span in code for edge in span.span()] if is_plain else []
 
     def next_of(self, end: int) -> tuple[str, int]:
-        """Return the `(` or `[` after the `]` at `end` and its offset, or ("", end)."""
+        """Return the opening bracket that follows the `]` at offset `end`, and its offset.
+
+        Whitespace is skipped. If the next character is not `(` or `[`, return ("", end).
+        """
         found = _NEXT.match(self.text, end + 1)
         return (found[1], found.start(1)) if found else ("", end)
 

@@ -64,6 +64,9 @@ def advisory_findings(
 
     The first finding is a summary, followed by one for each advisory that affects this node. The
     summary fails if the node is affected, or if the advisory list is older than `age_days_max`.
+
+    `own` is a local advisory file to merge with the bundled list. `users` says which agents use
+    optional WebAssembly features.
     """
     try:
         status = compare(read_catalog(own), installed_engine(), users)

@@ -50,7 +50,7 @@ class BackgroundLog:
         self.stream.move(path, moved=lambda: None)
 
     def take_over(self) -> None:
-        """Replace `sys.stderr`, which showed the startup messages, with this log."""
+        """Point `sys.stderr` at this log, and drain the stream that was used during startup."""
         before = sys.stderr
         sys.stderr = self.stream
         assert isinstance(before, QueuedStream), "`output.detach` comes first"

@@ -49,9 +49,10 @@ class CrashHandler:
         self._ready_at_s = time.monotonic()
 
     def guard(self, service: Callable[..., Awaitable[Any]]) -> Callable[..., Awaitable[None]]:
-        """Wrap `service` so that its failure is reported before other services are cancelled.
+        """Wrap `service` so that an exception from it is reported as soon as it is raised.
 
-        If their cleanup hangs, the watchdog ends the process before `handling` sees the exception.
+        Reporting it after the other services have been cancelled could be too late: if their
+        cleanup hangs, the shutdown watchdog kills the process first.
         """
 
         async def guarded(*args: Any, **kwargs: Any) -> None:

@@ -39,8 +39,9 @@ class DiskReserve:
     def fill(self) -> None:
         """Preallocate the file that reserves disk space for emergencies.
 
-        It grows to its full size if that takes at most half of the free space. Otherwise, if it is
-        still empty, it takes a quarter of the free space.
+        The file grows to its full size if that uses at most half of the free disk space. If the
+        disk is fuller than that, an empty file grows to a quarter of the free space, and a nonempty
+        file is left as it is.
         """
         missing = self._size - self.held_bytes
         try:

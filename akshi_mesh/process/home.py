@@ -364,7 +364,7 @@ class Home:
 
     @property
     def staged_path(self) -> Path:
-        """Return the directory that exists only while a backup is being restored."""
+        """The directory in which a backup is staged. It exists only during a restore."""
         return self.path / "restoring"
 
     @property
@@ -415,7 +415,7 @@ class Home:
 
     @property
     def is_served(self) -> bool:
-        """Return True if a process accepts connections on the socket."""
+        """Return whether a process is accepting connections on this home's API socket."""
         with socket.socket(socket.AF_UNIX) as trial:
             try:
                 trial.connect(str(self.socket_path))
@@ -452,7 +452,10 @@ class Home:
                 raise
 
     def make_lockable(self) -> list[Path]:
-        """Create the home and `run/` so that they can be locked, and return the new directories."""
+        """Create just the directories that the home's lock needs: the home itself and `run/`.
+
+        Return those that did not exist before.
+        """
         if not _is_utf8(self.path):
             raise UsageError(f"{self.path}: the path is not utf-8, which SQLite requires")
         made: list[Path] = []
@@ -519,9 +522,10 @@ class Home:
         return self.lost_path.exists() or (had_one and not self._has_database())
 
     def mark_database(self) -> None:
-        """Create a marker file that records that node.db exists, or that it has gone missing.
+        """Create a marker file that records whether the database, node.db, exists or was lost.
 
-        The marker lets a later start tell a lost database from a new node.
+        If node.db is missing at a later start, the markers distinguish data loss from a new node
+        that never had a database.
         """
         is_lost = self.has_lost_database
         mark = self.lost_path if is_lost else self.kept_path
@@ -670,10 +674,12 @@ class Home:
         return path if path.is_absolute() and path.is_file() else None
 
     def is_held(self) -> bool:
-        """Return whether a process holds the lock, according to the record in run/lock.
+        """Return whether any process holds this home's lock.
 
-        The lock itself is probed only for a holder in another container or on another machine,
-        because probing briefly acquires it and could make another command fail.
+        Normally this checks whether the process recorded in run/lock is still running. If that
+        process is in another container or on another machine, this tries to acquire the lock
+        instead. That is a last resort, because holding the lock even briefly can make another
+        command fail.
         """
         holder = self.lock_holder()
         if holder is None or not holder.elsewhere:

@@ -59,7 +59,7 @@ _USER: Final = re.compile(r"://[^/@]{0,2000}@")
 
 @dataclass(slots=True)
 class Indexes:
-    """The settings that let an agent install packages from the owner's indexes.
+    """The settings that let an agent use the owner's package indexes, such as a PyPI mirror.
 
     Attributes:
         rules: Entries for `[agents.endpoints] allowed`.
@@ -218,9 +218,11 @@ def _rule(url: Url, path: str, *, is_private: bool) -> EndpointRule:
 
 
 def _download_urls(index: Url, sample: str, *, is_private: bool) -> Iterator[Url]:
-    """Yield each URL visited while following links and redirects to a download of `sample`.
+    """Yield each URL that is visited to download a test package from the package index `index`.
 
-    Raises ValueError if a public index points to a private host.
+    `sample` is the test package's path in the index, and `is_private` is whether the index has a
+    private address. Raises ValueError if a public index points to a private host, or lists no file
+    for the package.
     """
     url = Url.parse(f"{index}{sample}")
     method = "HEAD" if sample.endswith((".zip", ".jar")) else "GET"

@@ -23,9 +23,11 @@ def run_installer(
     settings: Mapping[str, str] | None = None,
     timeout_s: float = INSTALL_S_MAX,
 ) -> "subprocess.CompletedProcess[str]":
-    """Run the installer `name` in `folder`, and return its exit code and output.
+    """Run the package installer command `argv` in `folder`, and return its exit code and output.
 
-    `settings` override environment variables, including uppercase variants, which npm also reads.
+    `name` identifies the installer in error messages. `settings` are extra environment variables. A
+    lowercase name also removes inherited variables that differ only in case, because npm reads both
+    forms.
 
     Raises:
         CommandFailed: The installer could not be started, or timed out.

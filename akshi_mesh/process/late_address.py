@@ -28,7 +28,8 @@ def is_missing(host: str) -> bool:
 def bind_or_await(listener: socket.socket, host: str, port: int) -> bool:
     """Bind `listener` to an IP address, and return whether this machine has that address yet.
 
-    On Linux, if `MAY_COME_LATE` is set, an unassigned address is bound in advance.
+    On Linux, if the context variable `MAY_COME_LATE` is true, IP_FREEBIND is used to bind an
+    address that is not assigned yet. The socket starts receiving connections once it is assigned.
 
     Raises:
         OSError: The address could not be bound.

@@ -203,7 +203,7 @@ class _Alarm:
         self._set(self._timer, 0, self._once, None)
 
     def stop(self) -> bool:
-        """Cancel the timer. Returns True, meaning that the waiting thread stays asleep."""
+        """Cancel the timer. Returns True to report success, which `_PortableAlarm.stop` cannot."""
         self._set(self._timer, 0, self._never, None)
         return True
 

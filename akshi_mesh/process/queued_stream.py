@@ -73,7 +73,7 @@ class QueuedStream(io.TextIOBase):
         return True
 
     def write(self, text: str) -> int:
-        """Queue `text` once its line is complete. Never block and never fail."""
+        """Buffer `text`, and queue the buffer for output at a newline. Never blocks or fails."""
         with self._lock:
             self._begun += text
             if text.endswith("\n") or len(self._begun) > self._bytes_max:
@@ -81,7 +81,7 @@ class QueuedStream(io.TextIOBase):
         return len(text)
 
     def flush(self) -> None:
-        """Queue an incomplete line without waiting."""
+        """Queue any buffered partial line for output, without waiting for it to be written."""
         with self._lock:
             if self._begun:
                 self._put()
@@ -101,9 +101,10 @@ class QueuedStream(io.TextIOBase):
         self._queue.put(move)
 
     def end(self) -> None:
-        """Wait until everything is written, but give up if the reader does not read.
+        """Wait for all queued output to be written, and stop the writer thread.
 
-        Nothing may be written afterwards.
+        This gives up if the destination stays blocked for BLOCKED_S, or after END_S in total. Do
+        not write to the stream afterward.
         """
         self.flush()
         self._queue.put(None)

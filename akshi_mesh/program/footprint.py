@@ -114,7 +114,10 @@ def _children(folder: Path) -> list[Path]:
 
 
 def _read_config(path: Path) -> tuple[str, list[str]]:
-    """Return the text of a runtime.toml and its agent names, which are empty if it is invalid."""
+    """Return the text of the configuration file `path`, and the names of the agents in it.
+
+    The text is empty if the file is missing. The list of names is empty if it cannot be parsed.
+    """
     text = path.read_text("utf-8-sig", errors="replace") if path.is_file() else ""
     try:
         return text, [agent["name"] for agent in tomllib.loads(text)["agents"]]

@@ -10,7 +10,9 @@ from akshi_mesh.errors import UsageError
 
 
 def pack(path: Path, files: Iterable[tuple[str, bytes]], *, at_s: int) -> int:
-    """Write `files` into a new archive, and return its size in bytes.
+    """Write the (name, content) pairs `files` to a new .tar.gz file, and return its size in bytes.
+
+    `at_s` is the Unix time to record as the modification time.
 
     Raises:
         UsageError: `path` exists.

@@ -136,10 +136,10 @@ _NOTHING: Final = _Suggestion((), math.inf, 0.0)
 
 
 class AddressBook:
-    """The known addresses of peers, from the configuration, the operator and discovery.
+    """The known network addresses of peers, from the configuration, the operator and discovery.
 
-    An entry implies no trust: `ReconnectPolicy` only looks up trusted peers. The book keeps each
-    source's latest suggestion for a peer, and the newest suggestion is tried first.
+    For each peer, the book keeps the addresses that each source reported last, and the most
+    recently reported are tried first. Being listed here does not make a peer trusted.
     """
 
     def __init__(self) -> None:
@@ -160,10 +160,10 @@ class AddressBook:
         until: float = math.inf,
         pause_s: float = 0.0,
     ) -> None:
-        """Store the addresses of `peer` that `source` suggests; None stands for no address.
+        """Replace the addresses of `peer` that came from `source`. None values are ignored.
 
-        The suggestion expires at `until`, on trio's clock. Each of its addresses is dialled at most
-        once in `pause_s` seconds, even if several peers claim it.
+        The addresses expire at `until`, on trio's clock. Each is dialed at most once every
+        `pause_s` seconds, even if it is listed for several peers.
         """
         found = self._found.setdefault(peer, {})
         known = found.pop(source, _NOTHING)

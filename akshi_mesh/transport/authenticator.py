@@ -276,14 +276,14 @@ class Authenticator:
     async def admit(
         self, stream: trio.abc.Stream, source: str, *, is_limited: bool = False
     ) -> Connection | None:
-        """Authenticate the caller on `stream`. Return the connection, or None if it is refused.
+        """Authenticate the incoming connection `stream`. Return it, or None if it is refused.
 
-        `source` is an IP address or ``through DID``. If the caller is refused, `stream` is closed
-        and the reason is logged.
+        `source` is the remote IP address, or ``through DID`` for a relayed connection. On refusal,
+        `stream` is closed and the reason is logged.
 
-        `is_limited` means that the source already limits the number and rate of its callers. If
-        this node trusts a fleet, no further limit applies, because many members may connect through
-        it at once.
+        `is_limited` means that the source already limits the number and rate of its connections. In
+        that case, a node that belongs to or trusts a fleet skips its own limit on pending
+        handshakes, because many members may connect through one source at once.
         """
         if is_limited and self.members().has_fleets:
             return await self._admit_or_close(stream, source, _NO_TICKET)
@@ -401,9 +401,11 @@ class Authenticator:
         ticket: int,
         read: Callable[[Responder, bytes], Initiation],
     ) -> tuple[Initiation, Connection]:
-        """Perform the handshake as the responder, and return the caller's payload and connection.
+        """Perform the handshake on an incoming `stream`, and return (first message, connection).
 
-        The caller's first encrypted record proves that its handshake message was not a replay.
+        `read` decrypts and checks the first message, and `ticket` identifies the pending handshake.
+        This also waits for the initiator's first encrypted data, which proves that the handshake
+        was not replayed.
         """
         answering = Responder(
             key=self._key, network=self._network, ephemeral_secret=secrets.token_bytes(32)

@@ -56,13 +56,13 @@ class Transport(Protocol):
         *,
         task_status: trio.TaskStatus[Address] = trio.TASK_STATUS_IGNORED,
     ) -> NoReturn:
-        """Accept connections at `address`, and call `accept` with each, until cancelled.
+        """Accept connections at `address` until cancelled, and pass each one to `accept`.
 
-        Each call of `accept` runs in a task of its own, owns its connection, and returns when the
-        link has ended. A caller that fails its handshake is dropped without an error. An exception
-        of `accept` is a bug, and must end `listen`.
+        Each `accept` call runs in its own task, owns the connection, and returns once it has
+        closed. An exception from `accept` is a bug, and must propagate out of `listen`. A
+        connection whose handshake fails is dropped without raising.
 
-        `task_status.started` gets the address at which peers reach this node.
+        `task_status.started` receives the address at which peers can reach this node.
 
         Raises:
             AkshiError: the address is in use, or does not belong to this machine.
@@ -93,10 +93,11 @@ class LinkSink(Protocol):
         """Called when a send queue that had refused a message has space again."""
 
     async def messages(self, peer: bytes, messages: Messages) -> Messages | None:
-        """Handle (type, body) messages in order. They count as in flight until this returns.
+        """Handle a batch of (type, body) messages from `peer`, in order.
 
-        Messages that arrived together are passed in batches of about 16 KiB. Calls are sequential
-        within a lane, and concurrent between the two lanes.
+        A batch holds up to about 16 KiB, and counts against the flow control window until this
+        returns. Journal sync messages have a separate queue from all other messages. Batches from
+        one queue are delivered one at a time, but the two queues are served concurrently.
 
         Returns:
             Any messages left unhandled because the batch took too long. They are passed again
@@ -111,7 +112,7 @@ class LinkSink(Protocol):
         """
 
     def note(self, event: str, **facts: str | int | float) -> None:
-        """Log an event. The transport limits the number of calls."""
+        """Log `event` with the fields `facts`. The transport already rate-limits these calls."""
 
 
 class TimestampStore(Protocol):

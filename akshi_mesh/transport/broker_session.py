@@ -94,10 +94,11 @@ class BrokerSession:
     async def request(
         self, subject: str, data: bytes = b"", *, within_s: float = REQUEST_S
     ) -> BrokerMessage:
-        """Publish a request and return the first reply.
+        """Publish a request on the NATS `subject`, and return the first reply.
 
-        Its `status` is 0 for a real reply, ABSENT if there are no subscribers, DENIED if the
-        credentials do not allow `subject`, and otherwise NO_ANSWER.
+        Failures are reported in the result's `status`: ABSENT if there are no subscribers, DENIED
+        if the credentials do not allow `subject`, and NO_ANSWER if no reply arrived within
+        `within_s` seconds or the request could not be sent. A real reply has status 0.
         """
         if not self._inbox:
             self._inbox = self.new_inbox()

@@ -128,7 +128,7 @@ class Brokers:
 
     @property
     def sessions(self) -> list[BrokerSession]:
-        """The brokers that are connected now, in the order of the configuration."""
+        """The sessions of the currently connected NATS brokers, in configuration order."""
         return [broker.session for broker in self._brokers.values() if broker.session is not None]
 
     def serve(self, service: BrokerService) -> None:
@@ -290,9 +290,10 @@ class Brokers:
                         stream.close()
 
     async def _stand_by(self, broker: _Broker) -> None:
-        """Wait until an earlier-started node with our key has left the broker.
+        """Wait while another node with our key, which started before this one, uses `broker`.
 
-        Until then, only duplicate detection probes are exchanged. Raises BrokerLost.
+        Meanwhile, connect only to exchange the probes that detect such duplicates. Raises
+        BrokerLost if that connection fails.
         """
         connect = await load_client()
         copies = broker.copies

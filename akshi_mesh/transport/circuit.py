@@ -128,14 +128,15 @@ class UnreadBudget:
 
 
 class CircuitStream(trio.abc.Stream):
-    """One end of a byte stream that is carried in broker messages.
+    """One end of a byte stream between two nodes that is carried in NATS messages.
 
-    Sending never blocks, because the link's flow control already limits the queued data.
+    Sending never blocks, because the peer connection on top of this stream has its own flow
+    control.
 
     Args:
-        here: the subject on which this end receives.
-        role: DIALLER for the initiator, or 0 for the responder.
-        leave: called once, when the circuit has ended.
+        here: the NATS subject on which this end receives.
+        role: DIALLER if this end opened the stream, otherwise 0.
+        leave: called once, when the stream has ended.
     """
 
     def __init__(

@@ -63,8 +63,9 @@ class Demand:
     def is_idle(self, peer: bytes, *, unused_s: float, dialled_by_us: bool, among: int) -> bool:
         """Return whether a connection that was opened on demand is idle and should be closed.
 
-        `among` is the number of such connections. If there are many, a shorter timeout applies,
-        even to those that the peer opened.
+        `among` is the number of on-demand connections. Normally only those that this node dialed
+        are closed, after IDLE_S without use. If there are more than CROWD, any of them is closed
+        after IDLE_IN_CROWD_S. A connection with pending work is never idle.
         """
         if among > CROWD:
             is_unused = unused_s >= IDLE_IN_CROWD_S

@@ -69,9 +69,10 @@ class NotReached(DialFailed):
 
 
 class NoAddressAnswers(NotReached):
-    """No address of the peer accepted the connection, or no answer came in time.
+    """The peer did not accept the connection at any address tried, or did not respond in time.
 
-    The dialer tries the next address, and reports this error only if it has no other.
+    The dialer moves on to the next address, and reports this error only if no attempt failed with a
+    more informative one.
     """
 
 

@@ -145,9 +145,10 @@ class Handshake:
         return self._rs
 
     def write(self, payload: bytes | Callable[[bytes], bytes]) -> bytes:
-        """Return the next message with `payload`, encrypted if a key is established already.
+        """Build this side's next Noise handshake message, which carries `payload`.
 
-        If `payload` is callable, it receives the current handshake hash and returns the bytes.
+        The payload is encrypted if the handshake has already established a key. If `payload` is
+        callable, it receives the current handshake hash and returns the bytes to send.
 
         Raises:
             HandshakeFailed: the other side's key is of low order.
@@ -259,8 +260,9 @@ class Reason(IntEnum):
 class Card(Record):
     """Handshake data that presents the initiator's fleet membership and asks for the responder's.
 
-    The membership may be empty. The data travels in the handshake's existing `grant` field, because
-    older releases ignore it there but would reject a new field.
+    `chain` holds the membership certificates, and is empty if the initiator has none. The data is
+    sent in the handshake's `grant` field instead of a new field, because older releases ignore an
+    invalid grant but reject unknown fields.
     """
 
     BYTES_MAX: ClassVar = CHAIN_BYTES_MAX
@@ -598,7 +600,7 @@ def owners(static: bytes) -> tuple[bytes, ...]:
 
 
 def known_static(key: bytes) -> bytes:
-    """Return the X25519 key of a claimed Ed25519 key. The result is cached.
+    """Convert the Ed25519 public key in a handshake message to X25519. The result is cached.
 
     Raises:
         HandshakeFailed: `key` is not a valid Ed25519 key.

@@ -40,8 +40,9 @@ class _Assigned(NamedTuple):
 def reached_at(bound: Address) -> tuple[Address, ...]:
     """Return the addresses at which other machines may reach a listener bound to `bound`.
 
-    For a wildcard, that is one address per physical network or VPN. The best of each IP family
-    comes first: the default route's address, unless that is a tunnel.
+    If `bound` is a wildcard address, the result has this machine's address on each physical network
+    or VPN. The preferred IPv4 and IPv6 addresses come first. Physical networks are preferred over
+    tunnels, and then the default route's interface over others.
     """
     if bound.host not in _WILDCARDS:
         return (bound,)

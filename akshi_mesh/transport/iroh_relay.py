@@ -62,14 +62,14 @@ _MAIN: Final = "akshi_mesh.transport.iroh_side.main"
 
 @dataclass(frozen=True, slots=True)
 class IrohAccess:
-    """The settings that a node needs to use iroh relays.
+    """The settings that a node needs to use iroh relays, which it does through a helper process.
 
     Attributes:
-        key: the node's key; the public half is its ID on a relay.
-        hidden: paths that the helper's jail must not expose.
-        is_trusted: returns True if a caller's key is trusted.
-        is_expected: returns True if an untrusted key may connect to present a credential.
-        needs_jail: False if the owner lets the helper run when no jail is available.
+        key: the node's signing key. Its public key is the node's ID on a relay.
+        hidden: paths that must not be visible in the helper process's sandbox (jail).
+        is_trusted: returns whether an incoming connection's key is trusted.
+        is_expected: returns whether an untrusted key may connect to present a credential.
+        needs_jail: False if the owner lets the helper run without a sandbox if none is available.
         token: returns the access token for a relay, or "". Raises BrokerLost.
         is_token_outdated: returns whether a relay's stored token differs from the given one.
             Unlike `token`, it writes no audit record. Raises BrokerLost.
@@ -200,7 +200,10 @@ class IrohRelay:
     # --- the process ------------------------------------------------------------------------------
 
     async def _serve(self) -> str | None:
-        """Run the helper process once. Return why it failed, or None if it is being replaced."""
+        """Start the iroh helper process, and handle its events until it stops.
+
+        Return why it failed, or None if this node stopped it in order to start a new one.
+        """
         self._last_words = b""
         self._token = self._access.token(self.url)
         self._dns = await trio.to_thread.run_sync(dns_fingerprint)

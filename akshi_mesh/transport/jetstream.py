@@ -52,7 +52,10 @@ def letter_subject(receiver: bytes, *, sender: bytes) -> str:
 
 
 def permissions(name: str, *, api: str = API) -> list[str]:
-    """Return the NATS subjects that the node `name` must publish to, to send and fetch mail."""
+    """Return the NATS subject patterns on which the node `name` needs publish permission.
+
+    They let it send and fetch mail: messages that the broker stores for offline nodes.
+    """
     return [
         f"{LETTERS}.*.{name}",
         f"{api}.CONSUMER.INFO.{STREAM}.{name}",

@@ -67,7 +67,7 @@ class Letter:
         return cls(hello, envelopes, chain)
 
     def room_bytes(self, payload_bytes_max: int) -> int:
-        """Return how many bytes can be added before this mail message, encrypted, is too large.
+        """Return how many more bytes fit in this message, allowing for the encryption overhead.
 
         `payload_bytes_max` is the broker's message size limit.
         """

@@ -143,11 +143,9 @@ class Link:
         return self._why is None
 
     def send(self, message_type: int, body: bytes, *, has_more: bool = False) -> bool:
-        """Queue a message for the peer.
+        """Queue a message for the peer. Return False if the queue is full or the link is closing.
 
-        Return False if the queue is full or the link is closing.
-
-        With `has_more`, it is batched with other messages from this event loop step.
+        Pass `has_more` if further messages follow immediately, so that they are written together.
         """
         if not self.is_open or not self._outbox.put(message_type, body):
             return False
@@ -178,7 +176,10 @@ class Link:
             self._scope.cancel()
 
     def tick(self, now: float, *, has_streams: bool = False) -> None:
-        """Send a ping if necessary, and close a dead or old link. Call it about once a second."""
+        """Send a keepalive ping if one is due, and close the link if it is unresponsive or too old.
+
+        Call this about once a second. With `has_streams`, a longer maximum age applies.
+        """
         silent_s = now - self._received_at
         if self._write_began is not None and now - self._write_began >= WRITE_S:
             self._break(f"the peer read no data for {WRITE_S:.0f} s")
@@ -262,11 +263,11 @@ class Link:
                 await self._queued.wait()
 
     def _write_now(self, send_now: Callable[[bytes], int], now: float) -> bool:
-        """Write queued messages directly to an idle connection, bypassing the writer task.
+        """Write queued messages directly to the connection, instead of waking the writer task.
 
-        Return True if nothing is left to send. The writer task sends the rest, and all messages
-        within the next NOW_AGAIN_S. This method never waits, so it cannot be cancelled in the
-        middle of a record.
+        Return True if nothing is left to send. The writer task sends whatever remains, and any
+        message queued in the next NOW_AGAIN_S seconds. This method never awaits, so cancellation
+        cannot leave an encrypted record half written.
         """
         self._wrote_now_at = now
         record = self._next_record(now)
@@ -453,10 +454,10 @@ def _readable(text: bytes) -> str:
 
 
 class Wakeup:
-    """A wake-up call for a single waiting task; without a waiting task, `wake` does nothing.
+    """Lets one task sleep until it is woken. `wake` does nothing if no task is waiting.
 
-    The task checks its condition before it waits, so it misses nothing. This class costs a third
-    of a trio.lowlevel.ParkingLot (measured).
+    Wake-ups are not remembered, so the task must check its condition before it waits. This is three
+    times as fast as `trio.lowlevel.ParkingLot`.
     """
 
     __slots__ = ("_sleeper",)

@@ -122,7 +122,7 @@ class _LiveLink:
 
     @property
     def is_direct(self) -> bool:
-        """Return True if neither a peer nor a broker carries the link."""
+        """Return whether the connection is direct, rather than relayed by a peer or a broker."""
         return not self.address.startswith(THROUGH)
 
 
@@ -299,7 +299,9 @@ class Links:
     # --- for the node -----------------------------------------------------------------------------
 
     def keep(self, peer: bytes) -> None:
-        """Keep a link to `peer` until `forget`. If no address is known, wait for `peer` to dial.
+        """Stay connected to `peer`, redialing as needed, until `forget` is called for it.
+
+        If no address is known for `peer`, it can still connect to this node.
 
         Raises:
             AkshiError: `peer` is this node.
@@ -439,7 +441,7 @@ class Links:
     def note_epoch(self, peer: bytes, epoch: bytes) -> None:
         """Record `epoch`, the random ID that `peer` picks each time it starts.
 
-        If an old ID reappears after a newer one, two running nodes are using the peer's key.
+        If an old ID reappears after a newer one, log that two running nodes use the peer's key.
         """
         if self._refusals.shared_keys.record_epoch(peer, epoch, trio.current_time()):
             did = str(Did(peer))
@@ -461,9 +463,10 @@ class Links:
     def widen(self, peer: bytes, *, has_wide_circuits: bool) -> None:
         """Enlarge the flow control window for journal sync with `peer`, if the network path allows.
 
-        The peer must have announced support for that. `has_wide_circuits` means that it also
-        supports large windows on relayed connections: it can relay them, and slows down if its own
-        relay cannot.
+        Call this only if the peer has announced support for large windows. `has_wide_circuits` is
+        whether it also supports them on connections relayed by a third node, both as an endpoint
+        and as the relay. On such a connection, the window is enlarged only if the peer or the relay
+        has that support.
         """
         live = self._current.get(peer)
         if live is None:
@@ -658,7 +661,7 @@ class Links:
         return share.also_for(takes_idle_time=partial(self._is_useful, peer))
 
     def _note_key_shared(self, peer: bytes) -> None:
-        """Log the claim of a peer that a second node uses this node's key."""
+        """Log that `peer` reported seeing a second running node with this node's key."""
         failure = key_shared("this node", is_claim=True)
         if str(self._failures.get(peer)) != str(failure):
             self._sink.note(

@@ -28,9 +28,10 @@ INFO_S: Final = 0.5  # a server that is silent this long expects TLS first, and 
 
 
 class LateInfo(BrokerLost):
-    """A NATS server sent no INFO greeting in time, and starting TLS without it failed too.
+    """A NATS server's INFO greeting did not arrive in time, and a TLS handshake then failed.
 
-    The server was probably just slow, and does not expect TLS first.
+    A silent server is assumed to expect TLS before its greeting. If the handshake fails, the server
+    was probably just slow, so the caller reconnects and waits longer for the greeting.
     """
 
 

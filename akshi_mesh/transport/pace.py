@@ -56,8 +56,8 @@ class Pace:
     def begin_measuring(self, now: float) -> int:
         """Start a round-trip time measurement, and return the new limit on unacknowledged bytes.
 
-        Call this once earlier data has left the network's buffers. The limit is roughly halved,
-        because sending then resumes in one burst.
+        Call this after pausing until the data already sent has left the network's buffers. The new
+        limit is about half the previous one, because sending resumes in one burst after the pause.
         """
         self._is_measuring = True
         return self._limit(since=now - (self._round_trip_s or 0))

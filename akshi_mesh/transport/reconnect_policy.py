@@ -83,7 +83,7 @@ class NeedEnded:
 
 @dataclass(frozen=True, slots=True)
 class AddressSuggested:
-    """Event: the address book has a new address of `peer`, which may be untrusted."""
+    """Event: a new address was learned for `peer`. The peer is not necessarily trusted."""
 
     peer: bytes
 
@@ -115,7 +115,7 @@ class LinkClosed:
 
 @dataclass(frozen=True, slots=True)
 class DialEnded:
-    """Event: a `Dial` has failed. Wait at least `pause_s` before the next one."""
+    """Event: an attempt to connect to `peer` failed. Wait at least `pause_s` before retrying."""
 
     peer: bytes
     pause_s: float = 0.0
@@ -123,9 +123,9 @@ class DialEnded:
 
 @dataclass(frozen=True, slots=True)
 class NeighboursChanged:
-    """Event: the node gained its first direct peer or broker, or lost its last one.
+    """Event: connecting to peers through a relay has become possible (`exist`) or impossible.
 
-    Either can relay connections to peers that have no address.
+    It is possible while the node has at least one directly connected peer or configured broker.
     """
 
     exist: bool

@@ -76,10 +76,10 @@ class RefusalPolicy:
 
 
 class SharedKeys:
-    """Detects peers whose key is used by two running nodes, because a home was copied.
+    """Detects that two running nodes share a peer's key, as after copying a home directory.
 
-    Each run of a node has a random epoch, which its HELLO contains. A node that restarts never uses
-    an old epoch again. So if an old epoch comes back after a newer one, two nodes are running.
+    A node picks a random ID (its epoch) each time it starts, and sends it on every connection. It
+    never reuses an ID, so if an old ID reappears after a newer one, two nodes must be running.
     """
 
     def __init__(self) -> None:

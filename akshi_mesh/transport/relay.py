@@ -155,7 +155,10 @@ class _Waiting:
             self.is_over = True
 
     def next(self, circuit: bytes) -> Frame | None:
-        """Return the next message, or None."""
+        """Return the next frame to send on the relayed connection `circuit`, or None if none.
+
+        The frame stays queued until it is passed to `sent`.
+        """
         if self.to:
             return Frame(RelayKind.OPEN, circuit, self.to)
         if self.data:
@@ -301,7 +304,7 @@ class Relay:
         return openings.take(now_s)
 
     def _has_too_many_unopened(self, peer: bytes) -> bool:
-        """Return whether `peer` has too many backlogged relayed connections to open another."""
+        """Return whether too many relayed connections already have messages queued for `peer`."""
         return len(self._waiting.get(peer, ())) >= CIRCUITS_PER_PEER_MAX
 
     def leave(self, stream: RelayStream, circuit: bytes) -> None:
@@ -322,7 +325,7 @@ class Relay:
         return peer in self._waiting
 
     async def wait_room(self) -> None:
-        """Wait until a queued message was sent or dropped."""
+        """Wait until the relay's send queues shrink, because a message was sent or dropped."""
         await self._room.watch().wait()
 
     def has_room(self, peer: bytes) -> None:

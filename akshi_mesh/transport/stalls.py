@@ -24,7 +24,11 @@ class Stalls:
         self._counts: dict[bytes, tuple[str, int]] = {}  # with the address of the last link
 
     def link_ended(self, peer: bytes, address: str, *, age_s: float, has_stalled: bool) -> None:
-        """Record that a link stalled, or reset the count if it closed normally."""
+        """Update the number of consecutive stalled links to `peer`.
+
+        A link that did not stall resets it to 0. A stall restarts it at 1 if the address changed or
+        the link lasted at least STEADY_S.
+        """
         last, count = self._counts.pop(peer, ("", 0))
         if has_stalled:
             self._counts[peer] = address, 1 + (count if last == address and age_s < STEADY_S else 0)

@@ -117,7 +117,7 @@ class Cipher:
         return sealed
 
     def open(self, sealed: bytes, aad: bytes = b"") -> bytes:
-        """Decrypt `sealed`. The counter rises only if it is authentic.
+        """Authenticate and decrypt `sealed`. The nonce counter advances only on success.
 
         Raises:
             HandshakeFailed: `sealed` is not authentic.
@@ -199,7 +199,9 @@ def pack_credit(lane: int, amount: int) -> bytes:
 
 
 def unpack_credit(body: bytes) -> tuple[int, int]:
-    """Return (lane, bytes) of a CREDIT message; `unpack` has checked its size.
+    """Parse a CREDIT (flow control) message into (queue index, number of bytes acknowledged).
+
+    `body` must have the right size, which `unpack` checks.
 
     Raises:
         MalformedRecord: the lane does not exist.
@@ -249,21 +251,22 @@ class RecordReader:
 
     @property
     def is_partial(self) -> bool:
-        """Return True if a part of a record has arrived."""
+        """Return whether any received bytes are buffered and not yet decrypted."""
         return bool(self._buffer)
 
     @property
     def has_record(self) -> bool:
-        """Return True if `feed` has left a complete record for its next call."""
+        """Return whether a complete record is buffered, so that `feed` needs no more input."""
         length = int.from_bytes(self._buffer[:LENGTH_BYTES], "big")
         return len(self._buffer) >= LENGTH_BYTES + length
 
     def feed(
         self, data: bytes | bytearray, *, is_late: Callable[[], bool] = lambda: False
     ) -> list[tuple[int, bytes]]:
-        """Return the messages of all records that `data` completes, and keep the rest of `data`.
+        """Add received bytes, and decrypt each complete record into (type, body) messages.
 
-        Once `is_late` returns True after a record, the remaining records stay buffered.
+        An incomplete record stays buffered. `is_late` is called after each record; if it returns
+        True, the remaining records also stay buffered until the next call.
 
         Raises:
             MalformedRecord: the link must end. Do not call `feed` again.
@@ -447,10 +450,10 @@ class SendQueue:
         return self._refused or self._refused_stream
 
     def has_room_again(self) -> bool:
-        """Return whether to tell senders to resume after `put` rejected a message.
+        """Return whether senders can resume, after `put` rejected a message for lack of space.
 
-        This returns True once, when both send queues have drained to half of their capacity. For a
-        rejected stream frame, only the quota of streams counts.
+        This returns True once, when both send queues have drained to half of their capacity. Byte
+        stream frames have a separate limit, and resume when half of that limit is free.
         """
         has_room = False
         if self._refused and max(self._queued) <= QUEUE_BYTES_MAX // 2:

@@ -34,7 +34,10 @@ COMMAND = (sys.executable, "-I", "-c", _NODE)
 
 
 class NodeOfSession(NodeProcess):
-    """A node that stays in its parent's process session."""
+    """A node process that runs in the benchmark's Unix session instead of starting its own.
+
+    Linux divides CPU time equally among sessions, so a separate one would be an unfair advantage.
+    """
 
     def _spawn(self, arguments: Sequence[str]) -> "subprocess.Popen[bytes]":
         return subprocess.Popen(

@@ -27,7 +27,7 @@ def _seal(
     topic: str | None = None,
     in_reply_to: bytes | None = None,
 ) -> bytes:
-    """Return a signed envelope, without its id."""
+    """Call `envelope.seal`, but return only the encoded envelope, as the first release did."""
     return envelope.seal(
         key,
         kind=kind,

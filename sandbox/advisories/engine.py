@@ -18,7 +18,11 @@ _PATCH: Final = re.compile(rb"0|[1-9][0-9]?")
 
 @dataclass(frozen=True, slots=True)
 class EngineVersion:
-    """A wasmtime engine version. If `is_read` is false, detection failed and X.0.0 is assumed."""
+    """The version of the wasmtime engine.
+
+    `is_read` is false if the version could not be read from the shared library. `number` is then
+    assumed to be X.0.0, where X is the major version of the Python package.
+    """
 
     number: str
     is_read: bool
@@ -36,9 +40,10 @@ def installed_engine() -> EngineVersion:
 
 
 def read_engine(libraries: list[Path], *, wheel: str) -> EngineVersion:
-    """Return the oldest wasmtime version found in the shared library files `libraries`.
+    """Find the wasmtime engine's version by searching its shared `libraries` for version strings.
 
-    `wheel` is the version of the Python package. Other major versions are ignored.
+    `wheel` is the version of the wasmtime Python package. Only strings of the form X.0.PATCH with
+    its major version X count, and the lowest is returned. If there are none, X.0.0 is assumed.
     """
     series = wheel.partition(".")[0] + ".0."
     try:

@@ -70,7 +70,8 @@ def compare(
 ) -> AdvisoryStatus:
     """Determine how each vulnerability in `catalog` affects the wasmtime version `engine`.
 
-    `users` says which agents use optional WebAssembly features, which can add to the exposure.
+    `users` lists the optional WebAssembly features that each agent uses, because some
+    vulnerabilities apply only if such a feature is enabled.
     """
     exposures = [_exposure(fault, catalog, engine.number, users) for fault in catalog.faults()]
     exposures.sort(key=lambda exposure: (exposure.published, exposure.id), reverse=True)

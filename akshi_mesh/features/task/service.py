@@ -352,10 +352,10 @@ class TaskService:
         return turns
 
     def _client_chain(self, client: str) -> tuple[str, str]:
-        """Return the delegation chain for an API client's tasks, as if it were a local agent.
+        """Return the chain of senders for an API client's tasks: this node, then the client.
 
-        Otherwise agents would mistake the client for the owner, and reveal the owner's earlier
-        tasks.
+        The client is listed like a local agent. Without that entry, the receiving agent would
+        mistake the client for the node's owner, and could reveal the owner's earlier tasks.
         """
         return str(self.did), f"{self.did}/{CLIENT}{client}"
 
@@ -402,9 +402,10 @@ class TaskService:
         return {**await self._wait_until(view, wait_s, is_over=piece), "piece": piece()}
 
     async def _wait_ended(self, view: TaskView, wait_s: float) -> TaskInfo:
-        """Wait up to `wait_s` for a task to end or ask a question, and return the task.
+        """Wait up to `wait_s` seconds for a task to end or ask a question, and return the task.
 
-        A question that was already reported is only returned after a delay, to throttle polling.
+        If an earlier call already returned the task's open question, first wait up to REPEAT_S for
+        the task to change. This stops a polling client from busy-looping on that question.
         """
         question = self.mesh.tasks.views.question(view) if view.id in self._reported else None
         if question is not None and question.id == self._reported[view.id] and wait_s > 0:
@@ -450,7 +451,7 @@ class TaskService:
         after: str,
         limit: int,
     ) -> TaskPage:
-        """Return a page of an API client's tasks.
+        """Return one page of the tasks that the API client `caller` sent to the agent `target`.
 
         Raises:
             BadRequest: the caller is the owner, or `state` or `after` is malformed.
@@ -696,7 +697,11 @@ def build(
     operators: Callable[[], Sequence[bytes]],
     entries: Callable[[bytes], Awaitable[Sequence[Mapping[str, object]]]],
 ) -> TaskService:
-    """Build the task service. Call this after the optional features have set their ports."""
+    """Create the task service for a running node.
+
+    Call this after the optional features are built, because it reads the services that they install
+    in `node.ports`, such as the blob store.
+    """
     explainer = Explainer(
         node.database,
         node.mesh,

@@ -57,7 +57,11 @@ class StepAdapter:
 
 
 def as_shown(steps: Sequence[WorkStep], *, is_ended: bool) -> list[AgentStep]:
-    """Convert stored steps to their API form, marking those that were cut short as unfinished."""
+    """Convert a task's stored steps (tool calls) to their API form.
+
+    A step that is stored as "running" is reported as "unfinished" if the task has ended
+    (`is_ended`), or was interrupted and resumed after that step.
+    """
     resumed = max((step.number for step in steps if step.kind == RESUME), default=0)
 
     def shown(step: WorkStep) -> AgentStep:

@@ -33,9 +33,9 @@ CALLS_MAX: Final = 2 * STARTED_MAX  # calls per task that can still add text
 
 @dataclass(slots=True)
 class _CallText:
-    """The length and checksum of the text that one host call has streamed.
+    """The length and checksum of the text streamed by one of an agent's calls to the node.
 
-    They identify text that is streamed again when the task is retried.
+    A retried task streams the same text again. These values are used to recognize and skip it.
     """
 
     length: int = 0
@@ -59,7 +59,10 @@ class _CallText:
 
 
 class _Writer:
-    """Redacts one task's streamed text. If `redactor` is None, all text is dropped."""
+    """Removes secrets and repeated text from the output that one task streams to its sender.
+
+    Setting `redactor` to None turns streaming off: all further text is dropped.
+    """
 
     def __init__(self, redactor: Redactor | None) -> None:
         self.redactor = redactor
@@ -102,7 +105,7 @@ class _Writer:
 
 @dataclass(eq=False, repr=False)
 class ConversationAdapter:
-    """Connects agents' conversation calls to the task engine.
+    """Implements the calls with which an agent asks its task's sender questions or streams text.
 
     Attributes:
         redactor: returns a new secret redactor for the given agent.
@@ -188,7 +191,11 @@ class ConversationAdapter:
         return _Writer(None)
 
     def _show(self, task_id: bytes, writer: _Writer, cleaned: Callable[[], str]) -> None:
-        """Pass streamed text to the engine. A storage error stops the preview, but not the task."""
+        """Send the redacted text that `cleaned()` returns as a live preview of the task's output.
+
+        A storage error, or reaching PREVIEW_CHARACTERS_MAX, ends the preview. The task keeps
+        running.
+        """
         try:
             if text := cleaned():
                 self.mesh.handle_task_event(TextWritten(task_id, writer.offset, text))

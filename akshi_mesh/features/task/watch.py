@@ -44,7 +44,12 @@ class TaskWatcher:
     async def watch(
         self, task_id: bytes, *, after: str, pieces: bool = False
     ) -> AsyncIterator[TaskStep]:
-        """Yield the task's current state, or the updates since `after`, then each new update."""
+        """Yield a task's updates as they happen, until the task ends.
+
+        `after` is the cursor of the last update that the caller received. Without one, the first
+        update is the task's current state. With `pieces`, the text that the agent streams is
+        yielded too.
+        """
         views = self.mesh.tasks.views
         view = views.get(task_id)
         cursor = STEP_CURSOR.fullmatch(after)
@@ -93,7 +98,11 @@ class TaskWatcher:
         }
 
     def _missed(self, view: TaskView, now: TaskEvent, *, after: int) -> list[tuple[int, TaskEvent]]:
-        """Return the progress events between step `after` and the task's current step."""
+        """Return the progress updates that a watcher missed, as (version, event) pairs.
+
+        `after` is the last version of the task that the watcher saw. `now` is the event for the
+        current version, and serves as a template for the others.
+        """
         return [
             (
                 update.step,

@@ -80,10 +80,11 @@ def hint_for_peer(view: TaskView, *, me: Did | str) -> str:
 
 
 def hint_for_denied_call(view: TaskView, *, me: Did, as_member: Sequence[str] = ()) -> str:
-    """If a task failed because a host call was denied, return the command that allows the call.
+    """If a task failed because its agent lacked a permission, return the command that grants it.
 
-    Otherwise return "". `as_member` lists the other names, in the form `FLEET --tag TAG`, that the
-    task's error may use for the sender.
+    Otherwise return "". `me` is this node. The missing permission is parsed from the task's error
+    message, which names the sender either by DID or as `FLEET --tag TAG`. `as_member` lists the
+    sender's names in that second form.
     """
     if view.state is not TaskState.FAILED:
         return ""
@@ -98,10 +99,11 @@ def hint_for_denied_call(view: TaskView, *, me: Did, as_member: Sequence[str] = 
 
 
 def hint_for_owner(view: TaskView, *, agents: Collection[str], command: str = "") -> str:
-    """Return the command that would allow a task that this node refused for lack of permission.
+    """If this node rejected a task for lack of permission, return the command that would allow it.
 
-    `agents` are this node's agents. `command` is the `trust add` prefix to use if the sender is not
-    identified by its DID.
+    Otherwise return "". If the task's agent is not among the local `agents`, the command lists the
+    agents instead. `command` replaces the default prefix `akshi-node trust add DID`, for example to
+    select a fleet tag.
     """
     # A task rejected on arrival has no result, so its reason comes from us and not from an agent.
     is_turned_away = view.role == "received" and view.is_ended and view.result is None
@@ -125,7 +127,7 @@ def _grant(who: Did | str, agent: str) -> str:
 
 
 def sent(facts: Facts, peer: str) -> list[str]:
-    """Explain a task that this node sent."""
+    """Return lines that describe the status of a task sent to `peer`. Some may be empty."""
     waits = facts["counted"] in ("queued", "acknowledged") and not facts["answered_by_peer"]
     made = facts.get("made_by_task")
     return [
@@ -142,7 +144,10 @@ def sent(facts: Facts, peer: str) -> list[str]:
 
 
 def unplaced(facts: Facts, pool: str, why: str) -> list[str]:
-    """Explain a pool task that has not been assigned to a member."""
+    """Return lines that describe the status of a task that no node in `pool` has accepted yet.
+
+    `why` is the reason that the task is still waiting.
+    """
     asked = f"sent to agent {facts['agent']} at a member of {pool}"
     if facts["state"] in FINAL_STATES:
         return [asked, "no pool member accepted it", _state(facts)]
@@ -150,7 +155,7 @@ def unplaced(facts: Facts, pool: str, why: str) -> list[str]:
 
 
 def received(facts: Facts, peer: str) -> list[str]:
-    """Explain a task that this node has received."""
+    """Return lines that describe the status of a task received from `peer`. Some may be empty."""
     ended = facts["state"] in FINAL_STATES
     delivered = (
         "the sender has its result"
@@ -198,7 +203,9 @@ def visibility(place: Mapping[str, object]) -> str:
 
 @dataclass(eq=False, repr=False)
 class Explainer:
-    """Explains the status of a task, an envelope or a journal entry.
+    """Explains to the user why a task is waiting or failed, and suggests what to do about it.
+
+    It can also describe the status of a message to a peer (an envelope) or of a journal entry.
 
     Attributes:
         questions: returns a task's open approval requests.
@@ -260,7 +267,11 @@ class Explainer:
         return here if here[0] and not is_exact else told
 
     def placed(self, view: TaskView, progress: str) -> str:
-        """Return a task's `progress` text, adding "on NODE" if it says why the task is waiting."""
+        """Return a task's `progress` message for display.
+
+        If the message is one of the standard reasons for waiting (`WaitReason`), "on NODE" is
+        appended to name the node where the task waits.
+        """
         if WaitReason.of(progress) is None:
             return progress
         is_here = view.peer == self.did.public_key
@@ -289,9 +300,9 @@ class Explainer:
         return status_text(view.progress) == HELD
 
     def wait_reason(self, view: TaskView, why: str) -> WaitReason | None:
-        """Return the `WaitReason` that the message `why` describes, or None.
+        """Return the reason for waiting that a task last reported, if `why` is its display text.
 
-        Only the reason that the agent's node last reported for the task is considered.
+        Return None if `why` is any other message, or if the task reported no such reason.
         """
         wait = _reported_wait(view)
         return wait if wait and why == self.placed(view, wait) else None
@@ -459,7 +470,10 @@ class Explainer:
     # --- why --------------------------------------------------------------------------------------
 
     async def of_other(self, any_id: str) -> Why | None:
-        """Explain the journal entry or the envelope with this id, if there is one."""
+        """Describe the status of the journal entry or peer message with the ID `any_id`.
+
+        Return None if there is neither.
+        """
         return await self._entry(any_id) or self._other_envelope(any_id)
 
     def of_task(self, task_id: bytes) -> Why:

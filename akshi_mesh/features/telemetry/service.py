@@ -166,7 +166,7 @@ class SpanExporter:
 
 
 def build(node: NodeContext) -> SpanExporter:
-    """Construct the service of a running node."""
+    """Create the OpenTelemetry span exporter, and register it with `node`."""
     endpoint = node.config.telemetry.otel_endpoint
     exporter = SpanExporter(endpoint, did=str(node.did), secrets=node.secrets, cleaned=node.cleaned)
     if endpoint is not None:

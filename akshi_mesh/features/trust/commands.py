@@ -154,9 +154,10 @@ def show(
 
 
 def _rights_there(session: Session, did: str) -> list[str]:
-    """Return what this node may do on the peer `did`, according to its invitations and grants.
+    """Describe the permissions that the peer `did` has given to this node.
 
-    The peer may have changed these permissions since.
+    They are read from the grants and invitations that this node received from the peer, so they may
+    be out of date.
     """
     from akshi_mesh.client import NoNode
     from akshi_mesh.features.grant import operations as grants

@@ -51,10 +51,12 @@ PAGE = 64  # revocations read per query when sending all of them to a peer
 
 @dataclass(eq=False, repr=False)
 class TrustEffects:
-    """Applies trust changes, including expiry, to links, tasks and journals.
+    """Updates peer connections, tasks and journal sharing when trust in a node changes or expires.
 
-    `settled_ms` is the jump-resistant clock used to purge expired grants. `active` returns the
-    peers that have a link or unfinished tasks.
+    Attributes:
+        settled_ms: returns the wall-clock time, ignoring brief jumps into the future. It decides
+            when expired grants are deleted.
+        active: returns the peers that are connected or have unfinished tasks on this node.
     """
 
     _: KW_ONLY
@@ -185,9 +187,10 @@ class TrustEffects:
         self._do(partial(self.mesh.handle_journal_event, PolicyChanged()))
 
     def shown(self, holder: bytes, *, is_new: bool) -> None:
-        """Keep a link to a peer that presented a grant, and apply the grant if it `is_new`.
+        """Stay connected to the peer `holder`, which has presented a grant (a signed permission).
 
-        Permission changes are announced on every link, so a known grant must not trigger one again.
+        If the grant `is_new`, also update the peer's task permissions and shared journals. That
+        update notifies all connected peers, so it is skipped for a grant that is already known.
         """
         self.keep(holder, self._address_of(holder))
         if not is_new:
@@ -196,7 +199,10 @@ class TrustEffects:
         self.journals_changed()
 
     def present_grant_again(self, issuer: bytes) -> None:
-        """Reconnect to `issuer`, so that the handshake presents the changed grant."""
+        """Reconnect to the trusted node `issuer`, after the grant that it gave this node changed.
+
+        Grants (signed permissions) are presented in the handshake, so a new connection is needed.
+        """
         address = self._address_of(issuer)
         if self.trust.lookup(issuer) is not None:
             self.links.forget(issuer, "to show another grant")
@@ -216,7 +222,8 @@ class TrustEffects:
     def expire(self) -> None:
         """Disconnect the peers whose trust or grant has expired since the last call.
 
-        If they only expired because the clock was ahead, reconnect them once it is corrected.
+        Also reconnect peers whose trust is valid again because the clock was ahead and has been
+        corrected.
         """
         for trusted in self._limited():
             key = trusted.public_key
@@ -264,7 +271,10 @@ class TrustEffects:
         return trusted.address if trusted else None
 
     def settle(self) -> None:
-        """Retry the writes that were deferred by a storage error, stopping at the first failure."""
+        """Retry the effects of trust changes that failed earlier because of a storage error.
+
+        They run in their original order. If one fails again, it and the rest stay queued.
+        """
         try:
             while self._deferred:
                 self._deferred[0]()
@@ -380,7 +390,7 @@ class Revocations:
 
 
 def build_effects(node: NodeContext, trust: TrustManager, policy: PeerPolicy) -> TrustEffects:
-    """Construct the service that applies changes of trust to the engine and the links."""
+    """Create the service that applies trust changes to peer connections, tasks and journals."""
     effects = TrustEffects(
         me=node.me,
         mesh=node.mesh,

@@ -85,7 +85,13 @@ class FleetEvent(Record):
 
 @dataclass(slots=True)
 class _Peer:
-    """What still has to be sent to a connected peer, and its revocation list versions."""
+    """The state of the exchange of fleet data with one connected peer.
+
+    Attributes:
+        is_greeted: whether our current membership and revocation list versions have been sent.
+        is_asked: False if we still have to request the same data from the peer.
+        ranks: the version of each fleet's revocation list that the peer is known to have.
+    """
 
     is_greeted: bool = False
     is_asked: bool = True
@@ -179,7 +185,10 @@ class FleetLinks:
                 state.ranks[fleet] = ours.rank
 
     def message(self, peer: bytes, body: bytes) -> None:
-        """Handle a message of type FLEET, or raise IdentityError."""
+        """Handle a peer's message about its fleet membership and revocation lists.
+
+        Raises IdentityError if the message is invalid.
+        """
         state = self._peers.get(peer)
         if state is None or not self.has_fleets:
             return
@@ -292,9 +301,11 @@ class FleetLinks:
                 await trio.sleep(backoff.pause_s(failures))
 
     async def _ask_once(self, session: BrokerSession, fleet: bytes) -> bool:
-        """Fetch and apply `fleet`'s revocation list through a broker.
+        """Make one attempt to fetch and apply `fleet`'s revocation list through a NATS broker.
 
-        Return True if the registrar responded, or the fleet's own broker had the current list.
+        Both the fleet's registrar (the node that issues the list) and the broker's stored copy are
+        tried. Return True if our list is now known to be current: either the registrar responded,
+        or the copy matches ours and the broker is the fleet's own.
         """
         is_away = trio.Event()
 

@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
 
 def fill(hooks: HomeHooks) -> None:
-    """Register the trust hook."""
+    """Register the hook through which other features get a stopped node's trust service."""
     hooks.trusted_nodes.fill(_trusted_nodes)
 
 

@@ -199,9 +199,10 @@ class MemberBook:
         return next(filter(self._is_valid, found), found[0] if found else None)
 
     def sponsor_of(self, key: bytes) -> bytes:
-        """Return the key that a node's resource usage is counted under.
+        """Return the ID of the resource quota that the node `key` is counted against.
 
-        A fleet's members share a fixed number of such keys. Any other node uses its own `key`.
+        Each fleet has a fixed number of quotas, which its members share. A node that is not a fleet
+        member has its own quota, whose ID is `key`.
         """
         member = self.last_of(key)
         if member is None:

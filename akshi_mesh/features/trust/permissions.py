@@ -49,11 +49,11 @@ Listener = Callable[[TrustStore, TrustStore], None]
 
 
 class Grants(Protocol):
-    """The grants that peers have presented to this node."""
+    """The store of grants (signed permissions) that peers have presented to this node."""
 
     @property
     def shown(self) -> Mapping[bytes, Grant]:
-        """Each holder's latest presented grant, even if it is no longer valid."""
+        """The latest grant that each peer presented, by the peer's key, even if no longer valid."""
 
     def of(self, holder: bytes, store: TrustStore, now_ms: int) -> Grant | None: ...
 
@@ -153,7 +153,7 @@ class TrustManager:
         return not self.members.is_revoked(public_key)
 
     def may_renew(self, public_key: bytes) -> bool:
-        """Return whether a node's last membership has expired but was not revoked."""
+        """Return whether a node's fleet membership has expired but was not revoked."""
         last = self.members.last_of(public_key) if self._store.fleets else None
         if last is None or last.fleet not in self._store.fleets:
             return False
@@ -170,7 +170,7 @@ class TrustManager:
         return self._store.name_of(public_key)
 
     def tags_of(self, public_key: bytes) -> frozenset[str]:
-        """Return the tags of a node's valid membership, and the labels that the owner gave it."""
+        """Return a node's tags, both from its fleet membership and from its trust file entry."""
         entry = self._entry(public_key, self.now_ms())
         member = self._member(public_key)
         return frozenset().union(*(source.tags for source in (entry, member) if source))
@@ -263,9 +263,11 @@ class TrustManager:
         return reduce(Scope.join, scopes) if scopes else None
 
     def money_links(self, public_key: bytes, agent: str, act: str = "a2a") -> tuple[GrantHop, ...]:
-        """Return the earlier delegations in the grant that gives a node its budget for `agent`.
+        """Return the delegations through which a node got its budget for using `agent`.
 
-        The result is empty if the budget does not come from a delegated grant.
+        A budget can be passed on through a chain of signed grants. The result is that chain without
+        its last link, which is the grant to the node itself. It is empty if the budget was not
+        delegated.
         """
         entry, grant = self._allowing(public_key, agent, act)
         if grant is None or grant.last.scope.spend is None:
@@ -341,8 +343,8 @@ class TrustManager:
     def names(self, public_key: bytes, right: Right) -> bool:
         """Return whether the owner explicitly gave a node `right`, rather than via a wildcard.
 
-        Every hop of a grant must have it. The holder of a wildcard can delegate any matching name,
-        but the owner has never seen that name.
+        For a delegated grant, every link in the chain must list `right` exactly. Otherwise the
+        holder of a wildcard could delegate a specific name that the owner never chose.
         """
         now_ms = self.now_ms()
         entry = self._entry(public_key, now_ms)
@@ -493,9 +495,11 @@ class PeerPolicy:
         return self._trust.sponsor_of(peer)
 
     def mesh_journals(self) -> Collection[str]:
-        """Return the journals shared by the configuration or by an explicit permission.
+        """Return the names of the journals that this node may share with peers.
 
-        This includes every journal that `may_sync` allows for any peer. Data labels rely on that.
+        A journal qualifies if its configured scope is "mesh", or if a peer's permission names it
+        without a wildcard and its scope is not "local". Data flow checks rely on the result
+        including every journal that `may_sync` allows.
         """
         rights = self._trust.named_rights()
         named = {right.glob for right in rights if right.act == "journal" and "*" not in right.glob}
@@ -565,9 +569,10 @@ class WorkPermissions:
         return (*parties.values(), self._of_task(run, run.scope))
 
     def for_model(self, peer: bytes, model: str) -> tuple[Permissions, ...]:
-        """Return the permission sets that limit a peer's direct calls to `model`.
+        """Return the permission sets that must all allow a peer's direct call to `model`.
 
-        The peer's own set comes first, followed by one for each shared budget that is also charged.
+        The peer's own set comes first. Each further set is for another party whose budget the call
+        is also charged to: the peer's fleet tag, or a node that delegated the budget.
         """
         did = str(Did(peer))
         scope = self._trust.scope(peer, model, "inference")
@@ -627,10 +632,11 @@ class WorkPermissions:
     def _grantors(
         self, did: str, agent: str, its: Permissions, act: str = "a2a"
     ) -> Iterator[Permissions]:
-        """Yield the parties that delegated a daily budget to `did`, who are also charged.
+        """Yield the permissions of the other parties whose daily budgets pay for the node `did`.
 
-        Otherwise a grant holder could multiply its budget by creating keys, and a fleet by adding
-        members.
+        These are its fleet tag, if the tag's members share a budget, and each node that delegated a
+        budget to it. Without charging them, anyone could multiply a budget by adding keys or fleet
+        members. `its` holds the node's own permissions.
         """
         if shared := self._trust.shared_amount(_key(did), agent, act):
             fleet, line = shared
@@ -647,9 +653,10 @@ class WorkPermissions:
             yield Permissions(giver, its.caps, per_day, f"akshi-node trust add {giver}")
 
     def _of_task(self, run: "TaskRun", scope: Scope) -> Permissions:
-        """Return the permissions allowed by `scope`, the capability limit sent with a task.
+        """Convert `scope`, the limit on capabilities that was sent with a task, to `Permissions`.
 
-        Only the task's sender can widen them.
+        The result names the task's sender or API client, because that is where the limit can be
+        raised.
         """
         whose = _node(run.chain[0]) if run.chain else _node(run.originator)
         claiming_node = _node(run.originator)

@@ -227,9 +227,13 @@ class TrustService(TrustManager):
         self.replace(self.store.without_right(self.find(who), Right.parse(right)))
 
     def take_cap(self, who: str, cap: str, *, is_alone: bool) -> None:
-        """Remove exactly the capability `cap` from a trusted node. Raises like `take_right`.
+        """Remove exactly the capability `cap` from the trusted node `who`.
 
-        `is_alone` is False if --cap was combined with a conflicting option, which is an error.
+        Raises:
+            BadRequest: `who` is a fleet, or `is_alone` is False, which means that the command had
+                conflicting options.
+            NotFound: no node has that name.
+            TrustRefused: the node does not have exactly this capability.
         """
         if not is_alone or self.store.find_fleet(who):
             raise BadRequest(
@@ -239,7 +243,14 @@ class TrustService(TrustManager):
         self.replace(self.store.without_cap(self.find(who), taken))
 
     def take_approving(self, who: str, *, is_alone: bool) -> None:
-        """Stop a node from answering approval requests. Raises like `take_right`."""
+        """Remove the permission to answer approval requests from the trusted node `who`.
+
+        Raises:
+            BadRequest: `who` is a fleet, or `is_alone` is False, which means that the command had
+                conflicting options.
+            NotFound: no node has that name.
+            TrustRefused: the node does not have this permission.
+        """
         if not is_alone or self.store.find_fleet(who):
             raise BadRequest(
                 "--approves applies to a single node, and cannot be combined with other options"
@@ -350,7 +361,11 @@ def _fleet_info(fleet: Fleet, line: TagLine | None) -> TrustedInfo:
 
 
 def trust_changes(before: TrustStore, after: TrustStore) -> Iterator[Change]:
-    """Yield (code, DID, facts) for each difference between two trust stores."""
+    """Yield the audit log data for each difference between two trust stores.
+
+    Each item is (kind of change, DID, extra fields). The kind is a code such as "added" or
+    "revoked".
+    """
     were = {trusted.public_key: trusted for trusted in before}
     are = {trusted.public_key: trusted for trusted in after}
     revoked = after.revoked - before.revoked
@@ -414,7 +429,10 @@ def noting(audit: AuditLog) -> Callable[[TrustStore, TrustStore], None]:
 def build(
     node: "NodeContext", grants: Grants, *, withdraw: Callable[[bytes], bool]
 ) -> TrustService:
-    """Construct the service of a running node; `effects.py` applies its changes."""
+    """Create the trust service for a running node.
+
+    It only records trust changes. `TrustEffects` applies them to connections and tasks.
+    """
     service = TrustService(
         node.home.path,
         now_ms=wall_ms,
@@ -434,7 +452,10 @@ def build(
 
 
 def build_offline(node: "StoppedNode") -> TrustService:
-    """Construct the service of a stopped node, which reads the changes at its next start."""
+    """Create the trust service for commands that run while the node is stopped.
+
+    Changes are written to disk, and take effect when the node next starts.
+    """
     database = node.database
     withdraw = partial(home_hooks().withdraw_grants, node)
 
@@ -485,7 +506,10 @@ def _withdraw_of_removed(
     before: TrustStore,
     after: TrustStore,
 ) -> None:
-    """Withdraw the grants and invitations of removed peers, which would let them in again."""
+    """Withdraw the grants and invitations of the nodes that were removed from the trust store.
+
+    Otherwise a removed node could use one to connect again.
+    """
     for trusted in before:
         if after.get(trusted.public_key) is None:
             withdraw(trusted.public_key)

@@ -224,9 +224,10 @@ class WorkspaceService:
         log.info("workspace.made", agent=directory.parent.name, id=directory.name)
 
     async def _make_room(self, agent: str) -> None:
-        """If `agent` has the maximum number of workspaces, delete its least recently used idle one.
+        """If `agent` has the maximum number of workspaces, delete one to make room for another.
 
-        Only unnamed, single-task conversations qualify. Raises PortRefused if there are none.
+        The least recently used one is chosen from those that are idle and belong to an unnamed
+        conversation with a single task. Raises PortRefused if there is no such workspace.
         """
         directories = self.store.directories(agent)
         if len(directories) < WORKSPACES_MAX:

@@ -25,11 +25,10 @@ class WorkspaceSizes:
         self._begun.pop(directory, None)
 
     async def measure(self, directory: Path, used_ms: int | None) -> None:
-        """Measure the disk usage of the workspace `directory`, unless its cached size is current.
+        """Measure and cache the disk usage of the workspace `directory`, unless already up to date.
 
-        `used_ms` is when the workspace was last used, or None while it is in use.
-
-        If this is cancelled, the thread keeps running, and `of` returns its result later.
+        `used_ms` is when the workspace was last used, or None while it is in use. The measurement
+        runs in a thread, which finishes and caches its result even if this call is cancelled.
         """
         await trio.lowlevel.checkpoint()
         now_s = trio.current_time()

@@ -102,8 +102,8 @@ class Cards:
     ) -> tuple[bytes, dict[str, str]]:
         """Return the body and HTTP headers of a signed A2A Agent Card.
 
-        `is_new` selects pure A2A 1.0; otherwise the 0.3 fields are included. Some verifiers drop
-        those fields before checking, so the card is then signed both with and without them.
+        If `is_new`, the card has only A2A 1.0 fields. Otherwise it also has the A2A 0.3 fields, and
+        carries two signatures: one that covers them, and one for verifiers that drop them.
         """
         url = f"{self._url}/a2a/{name}"
         forms = [agent_card(name, url, target, profile, release=metadata.version("akshi-mesh"))]

@@ -88,7 +88,10 @@ class LargeBodies:
         self._turns = defaultdict[str, trio.Lock](trio.Lock)
 
     async def read(self, caller: Caller, request: Request) -> bytes | bytearray:
-        """Return the body with large parts replaced by blob references. Raises ControlError."""
+        """Read the JSON body of an A2A request. Raises ControlError if it is invalid or too large.
+
+        Large message parts are moved to the blob store, and replaced in the body by references.
+        """
         length = request.headers.get("content-length", "0")
         if "transfer-encoding" not in request.headers and int(length) <= INLINE_BYTES_MAX:
             return await read_bytes(request, bytes_max=INLINE_BYTES_MAX)
@@ -188,9 +191,10 @@ async def _contents(body: bytearray) -> list[_Content]:
 
 
 def _tokens(body: bytearray) -> Iterator[tuple[int, int]]:
-    """Yield the span of each JSON string and bracket.
+    """Yield the (start, end) byte offsets of each string and bracket in the JSON `body`.
 
-    An empty span follows each chunk, so that the caller can yield to the event loop.
+    After each chunk of input, an empty range is yielded too. It gives the caller a chance to let
+    other tasks run, even in the middle of a long string.
     """
     at = 0
     opened = None

@@ -109,7 +109,10 @@ class A2AServer:
         return None
 
     async def answer(self, caller: Caller, path: str, request: Request) -> Response:
-        """Handle a request whose `path` starts with NODE/AGENT."""
+        """Handle an authenticated client's A2A request, over JSON-RPC or HTTP+JSON.
+
+        `path` starts with the target agent's address, NODE/AGENT.
+        """
         node, _, rest = path.partition("/")
         agent, _, rest = rest.partition("/")
         target = self._find(f"{node}/{agent}")

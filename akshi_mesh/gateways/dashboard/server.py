@@ -281,12 +281,15 @@ class Dashboard:
         return response
 
     def _is_ours(self, request: Request) -> bool:
-        """Return True if a page of this dashboard sent the request."""
+        """Return whether the request's Origin header shows that it came from this dashboard."""
         origin = f"{self._scheme}://{request.headers.get('host', '')}"
         return request.headers.get("origin") == (self._url if self._config.public_url else origin)
 
     def _closed(self, status: int, why: str = "") -> Response:
-        """Return the logged-out page, which reveals nothing about the node."""
+        """Return the page for a browser that is not logged in, with the optional message `why`.
+
+        The page reveals nothing about the node.
+        """
         html = self._templates.get_template("closed.j2").render(
             why=why, to="", can_pair=self._pairings is not None
         )
@@ -306,10 +309,10 @@ class Dashboard:
         return response
 
     def _lead_to(self, path: str) -> Response:
-        """Return a page that forwards to `path` without granting any access.
+        """Return an HTML page that redirects the browser to `path`, where login is still required.
 
-        An HTTP redirect would not work: browsers omit a SameSite=Strict cookie when the navigation
-        started in another application.
+        An HTTP redirect would not work: if the navigation started in another application, the
+        browser would omit the SameSite=Strict session cookie.
         """
         to = escape(path)  # bypass secret redaction, which would let a visitor confirm a guess
         return html_response(self._templates.get_template("closed.j2").render(why="", to=to))

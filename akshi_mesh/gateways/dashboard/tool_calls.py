@@ -69,7 +69,10 @@ def _is_download(call: ShownCall) -> bool:
 
 
 async def tools_of(view: View, turns: Sequence[Turn]) -> dict[str, TaskWork]:
-    """Return the steps and tool calls of the latest tasks, keyed by task ID."""
+    """Return what the agent did in each recent task of the chat `turns`, keyed by task ID.
+
+    This combines the steps that a coding agent reports with the calls in the audit log.
+    """
     calls = await _calls_of(view, turns)
     found = {}
     task_ids = list(dict.fromkeys(turn["task_id"] for turn in turns))[-TASKS_MAX:]
@@ -85,7 +88,10 @@ async def tools_of(view: View, turns: Sequence[Turn]) -> dict[str, TaskWork]:
 
 
 async def _calls_of(view: View, turns: Sequence[Turn]) -> dict[str, list[ShownCall]]:
-    """Return the tool calls of the latest tasks, keyed by task ID."""
+    """Read the tool calls of each recent task in the chat `turns` from the audit log.
+
+    The result is keyed by task ID. The calls of finished tasks are cached.
+    """
     began = {turn["task_id"]: turn["at_ms"] for turn in reversed(turns)}
     last = list({turn["task_id"]: turn for turn in turns}.values())
     found = {task_id: _ended[task_id] for task_id in began if task_id in _ended}

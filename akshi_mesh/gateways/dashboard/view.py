@@ -171,7 +171,11 @@ class View:
         return response
 
     def _needs_entry(self, path: str) -> bool:
-        """Return whether a menu entry is the current section or has pending items."""
+        """Return whether the page `path` must stay in the menu even if it is otherwise unused.
+
+        It stays if the user is on it or one of its subpages, or if it has items that need
+        attention.
+        """
         return f"{self.here}/".startswith(f"{path}/") or bool(self.waiting.get(path))
 
     def go(self, to: str, *, flash: str = "") -> Response:

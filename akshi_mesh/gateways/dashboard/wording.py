@@ -228,7 +228,10 @@ def happening(line: AuditLine, names: Mapping[str, str]) -> ActivityLine | None:
 
 
 def _wanted(line: AuditLine) -> str:
-    """Describe the action in an approval record as a phrase that starts with "to"."""
+    """Describe what an agent asked approval for, given the request's audit record.
+
+    The result is a phrase such as "to use the tool “search” of files".
+    """
     function = line["function"]
     detail = line["detail"]
     about = detail.removeprefix(function).strip()

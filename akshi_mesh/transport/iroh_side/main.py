@@ -138,7 +138,11 @@ class _Carrier:
                 await asyncio.sleep(ONLINE_POLL_S)
 
     async def _accept(self) -> None:
-        """Ask the node whether to accept each identified caller, before sending it any packet."""
+        """Report each incoming connection's key to the node, which decides whether to accept it.
+
+        Nothing is sent to the remote end before that decision. A connection is ignored if its key
+        is unknown, or if too many are already waiting.
+        """
         while incoming := await self._endpoint.accept_next():
             key = self._key_of(await incoming.remote_addr())
             if key is None or len(self._calls) >= CALLS_MAX:

@@ -25,9 +25,11 @@ async def splice(
 ) -> None:
     """Copy data both ways between `stream` and the socket `connected`, then close both.
 
+    Each chunk read from the socket passes through the filter `screen` before it is sent.
+
     Copying ends when both directions reach EOF, or either side fails. Connection errors are not
-    raised. A `LinkStream` has the reason in its `failure` attribute, which is set before the socket
-    closes.
+    raised. If `stream` is a `LinkStream` that failed, its `failure` attribute is set to the reason
+    before the socket closes.
     """
     await _Splice(stream, connected, screen).run()
 

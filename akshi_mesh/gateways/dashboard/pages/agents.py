@@ -178,9 +178,9 @@ def _by_capability(calls: dict[str, int]) -> dict[str, int]:
 
 
 def _picture(calls: list[ShownCall]) -> dict[str, Any] | None:
-    """Lay out host calls on a timeline with one lane per capability.
+    """Return the template data for a timeline chart of an agent's calls, or None without calls.
 
-    Return None if there are none.
+    The chart has one row per capability. Horizontal positions are percentages.
     """
     if not calls:
         return None

@@ -40,7 +40,10 @@ OUTCOMES: Final = {
 
 
 def asked(info: ApprovalInfo, words: Wording, view: View) -> dict[str, Any]:
-    """Return the template variables for an approval request and its description."""
+    """Return the template variables that display the approval request `info`.
+
+    `words` is the human-readable description of what the agent wants to do.
+    """
     risks = [_risk(field, info["capability"]) for field in info["fields"]]
     node = "self" if info["name"] == "self" else info["node"]
     # If a label violation triggered a tool's request, its warning replaces the risk score.
@@ -69,7 +72,11 @@ def _plain(name: str) -> str:
 
 
 def _risk(field: str, capability: str) -> tuple[str, str, str]:
-    """Split a risk rating like `http_fetch.method.POST: medium 10` into (label, tier, points)."""
+    """Parse a call's risk rating into (display name, risk level, points).
+
+    `field` has the form `NAME: LEVEL POINTS`, such as `http_fetch.method.POST: medium 10`. The
+    prefix `capability` is omitted from the display name.
+    """
     name, _, rated = field.rpartition(": ")
     tier, _, points = rated.partition(" ")
     name = name.removeprefix(f"{capability}.")

@@ -173,10 +173,11 @@ async def _offers(view: View, last: Turn) -> list[Offer]:
 def _without_repeated_refusals(
     view: View, turns: Sequence[Turn], tools: dict[str, TaskWork], offers: Sequence[Offer]
 ) -> tuple[list[Turn], dict[str, TaskWork]]:
-    """Return a chat's messages and tool calls, without duplicate reports of a refused call.
+    """Return copies of a chat's messages and tool calls in which each refusal is reported once.
 
-    A refusal can appear as a suggested permission in `offers`, as a task's failure message in
-    `turns`, and as a call in `tools`. Only the first of these is kept.
+    The page can report a refused call in three places. In order of preference, they are a suggested
+    permission (`offers`), the task's failure message (`turns`), and the list of tool calls
+    (`tools`).
     """
     is_offered = partial(
         is_explained, offers=offers, sender=view.node["did"], agent=view.path["agent"]

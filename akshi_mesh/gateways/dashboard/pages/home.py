@@ -103,7 +103,10 @@ async def home(view: View) -> Response:
 
 
 def _is_switched_off(peer: PeerInfo) -> bool:
-    """Return whether a peer is one of the owner's devices that is offline with no task waiting."""
+    """Return whether `peer` is one of the owner's devices, is offline, and has no queued tasks.
+
+    Such a device is probably just switched off.
+    """
     is_missed = peer["tasks"]["queued"] > 0
     return bool(peer.get("device_role")) and peer["state"] != "linked" and not is_missed
 

@@ -33,7 +33,10 @@ async def packages(view: View) -> Response:
 
 
 async def upload(view: View) -> Response:
-    """Store an uploaded package and return its upload ID. The operation enforces the size limit."""
+    """Store the agent package in the request body, and respond with its upload ID.
+
+    The size limit is enforced by `operations.upload`.
+    """
     key = ""
     piece = bytearray()
     async with aclosing(view.body()) as chunks:
@@ -79,7 +82,8 @@ async def _shown(view: View, key: str, *, is_own: bool) -> Response:
 def _wanted(rights: Sequence[str]) -> list[tuple[str, tuple[str, str] | None]]:
     """Return the form rows for the permissions that an agent package requests, except `mcp`.
 
-    A permission that needs a target, such as a URL, gets an input field.
+    Each row is (permission, input field). The field is a (label, example) pair if the user must
+    enter a target, such as a host, and None otherwise.
     """
     return [(right, BLANKS.get(right)) for right in rights if right != "mcp"]
 

@@ -97,9 +97,10 @@ def short(did: str) -> str:
 
 
 def picture(rows: list[dict[str, Any]]) -> tuple[list[DrawnNode], int, int]:
-    """Lay out the mesh diagram. Return the peers, this node's y position, and the total height.
+    """Lay out the diagram that shows this node and its peers.
 
-    This node sits between two rows of peers, so that no link passes behind another node.
+    Return the peers' boxes, this node's y coordinate, and the diagram's height. Peers go in rows
+    below and above this node, so that no connecting line passes behind another box.
     """
     above = rows[3:] if len(rows) > 3 else []
     below = rows[:3]

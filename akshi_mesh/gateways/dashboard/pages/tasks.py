@@ -99,9 +99,9 @@ async def asking_tasks(view: View) -> dict[str, str]:
 
 
 async def latest(view: View) -> list[dict[str, Any]]:
-    """Return rows for the newest tasks, unfinished ones first.
+    """Return table rows for the PAGE newest tasks, with the unfinished ones sorted first.
 
-    Only one page is read, because finding older unfinished tasks would require a full scan.
+    Older tasks are omitted even if unfinished, because finding them would require a full scan.
     """
     found = await view.call(operations.list_, is_brief=True, limit=PAGE)
     asking = set(await asking_tasks(view))
