@@ -299,10 +299,10 @@ class AuditUnavailable(SandboxError):
 
 
 class AgentFault(SandboxError):
-    """The guest or its worker misbehaved, which ends the attempt.
+    """Base class for misbehavior by an agent's code or its worker process, which ends the attempt.
 
-    It is never returned to the guest. `WorkerSession` handles the subclasses. A replay raises and
-    catches this class directly when the guest diverges from its trace.
+    The agent never sees this error; `WorkerSession` catches the subclasses. The base class itself
+    is only raised while replaying a finished task, if the agent deviates from the recording.
     """
 
 

@@ -89,7 +89,7 @@ _NUMBERS: Final = {name: number for number, name in enumerate(_NAMES)}
 
 
 def arguments_bytes_max(function: str) -> int:
-    """Return the limit for all arguments of one call."""
+    """Return the maximum total size, in bytes, of the arguments of one call to `function`."""
     return PROMPT_BYTES_MAX + IMAGES_BYTES_MAX if is_long(function) else TEXT_BYTES_MAX
 
 
@@ -265,7 +265,7 @@ class Faulted:
 
 @dataclass(frozen=True, slots=True)
 class Chunk:
-    """The next bytes of a compiled component."""
+    """A message that carries one piece of a compiled WebAssembly component."""
 
     data: bytes
 

@@ -303,17 +303,19 @@ class SecretsPort(Protocol):
     def injections(
         self, agent: str, url: Url, method: str, *, are_sent: bool = True
     ) -> tuple[Injection, ...]:
-        """Return the headers to inject into a request that has passed all checks.
+        """Return the secret-bearing headers to add to an HTTP request that has passed all checks.
 
-        Their use is audited. A caller that only checks for a changed value clears `are_sent`.
+        The use of each secret is recorded in the audit log. To skip that, pass `are_sent=False`
+        when you only need to check whether a secret's value has changed.
         """
 
     async def leaks(self, agent: str, *texts: bytes, are_sent: bool = True) -> str | None:
         """Scan `texts` for the node's secrets, and return the name of one that occurs, or None.
 
-        Guessable secrets are not returned, because refusing the call would confirm the guess. They
-        are only audited, and only if `are_sent` says that the data is going to a server. Short
-        input is scanned without yielding to the event loop.
+        Weak secrets, such as short passwords, are never returned: if the call were refused, an
+        agent would learn that it had guessed one. Such a match is only recorded in the audit log,
+        and only if `are_sent` is true, meaning that `texts` are being sent to a server. Short input
+        is scanned without yielding to the event loop.
         """
 
     def are_known_to(self, url: Url) -> bool:
@@ -323,10 +325,11 @@ class SecretsPort(Protocol):
         """
 
     def redactor(self, agent: str, *urls: Url) -> Redactor:
-        """Return a redactor that removes secrets from one response from `urls`.
+        """Return a redactor that removes the node's secrets from one response from `urls`.
 
         Raises:
-            PortRefused: Too many responses to this agent contained secrets, so this is withheld.
+            PortRefused: Too many earlier responses to `agent` contained secrets, so the agent must
+                not receive this response.
         """
 
 

@@ -153,9 +153,9 @@ class AgentAudit:
         self._ports.log.note("agent.draining", agent=self._name, waits_for=what)
 
     def admitted(self, contents: str) -> None:
-        """Write an audit record that the code described by `contents` may run as this agent.
+        """Record in the audit log that the agent's code may run, and with which capabilities.
 
-        Raises AuditUnavailable.
+        `contents` describes the code, including its hashes. Raises AuditUnavailable.
         """
         granted = " ".join(sorted(self._agent_context.spec.capabilities)) or "nothing"
         detail = f"{contents} may use {granted}"
@@ -331,9 +331,10 @@ class Agent:
 
     @contextlib.contextmanager
     def storing(self, task_id: bytes) -> Iterator[None]:
-        """Hold the task's lock on the agent's database and journal until the `with` block exits.
+        """Do not release the task's lock on the agent's database and journal until the block exits.
 
-        The caller stores the task's outcome inside the block.
+        Wrap this around both `run_task` and the commit of the task's outcome, so that the next task
+        only gets the lock after that commit.
         """
         self._unstored.add(task_id)
         try:
@@ -366,9 +367,10 @@ class Agent:
 
     @property
     def task_slots(self) -> int:
-        """The number of `run_task` calls that the caller should keep in flight.
+        """How many tasks the caller should pass to `run_task` concurrently.
 
-        It covers running tasks, waiting tasks, and some that are queued in advance.
+        This counts the tasks that can run at once, the tasks that are paused in a wait, and a few
+        extra ones that queue so that workers do not sit idle.
         """
         workers = self._slots.total
         overlapping = min(len(self._overlapping), OVERLAPPING_MAX)
@@ -434,10 +436,11 @@ class Agent:
 
     @contextlib.contextmanager
     def _losing_code(self) -> Iterator[None]:
-        """Wrap a block that pauses or stops the agent because its current code cannot run.
+        """Let started tasks finish on their old code while the `with` block pauses the agent.
 
-        Tasks that have already started continue with their old code, unless the agent was already
-        paused or the change cannot be stored.
+        Use this when the block pauses or stops the agent because its current code cannot run.
+        Started tasks are paused as well if the agent was already paused, or if the code change
+        cannot be stored.
         """
         may_continue = not self._is_paused
         yield
@@ -682,9 +685,10 @@ class Agent:
         return AttemptFailed("worker-fault", "the worker process crashed too many times")
 
     async def _take_workspace(self, task: TaskRun) -> str:
-        """Wait for earlier tasks in the conversation, and return its workspace directory, if any.
+        """Lock the git workspace of the task's conversation, waiting for earlier tasks to finish.
 
-        Returns early if the task is cancelled.
+        Return the workspace directory, or "" if there is none. If the task is cancelled while it
+        waits, return the directory without holding the lock.
         """
         port = self._agent_context.host_context.ports.workspaces
         if not self.spec.workspace or port is None:
@@ -761,8 +765,9 @@ class Agent:
     async def _lease(self, task: TaskRun, whose: str) -> Lease | None:
         """Borrow a worker process that runs the task's version of the agent's code.
 
-        Return None if the task or the agent changed state; the caller must then recheck `_may_run`.
-        `whose` is the key that determines which tasks may reuse the worker.
+        `whose` identifies the task's requester; only tasks from the same requester reuse the
+        worker. Return None if the task was cancelled, the agent stopped, or the task's code version
+        changed in the meantime. The caller must then call `_may_run` again.
         """
         if self._codes is not None and self._codes.is_pinned(task.id):
             image = await self._codes.image(self.spec, task.id)
@@ -841,12 +846,12 @@ class Agent:
     # Loading the agent's code.
 
     def _admit(self, image: Image) -> None:
-        """Start new workers from the prepared code `image`, if the owner has approved it.
+        """Make `image` the code for new workers, if the owner has approved that code.
 
-        The admission must first be recorded in the audit log.
+        The change only takes effect once it is recorded in the audit log.
 
         Raises:
-            AgentUnavailable: The image was not admitted, and the agent is held or stopped.
+            AgentUnavailable: The image was not accepted, and the agent is paused or stopped.
         """
         is_approved = False
         try:

@@ -311,10 +311,11 @@ class Attempt:
         return []
 
     def rest(self, waiting: WaitTerms, *, stores_read: bool = False) -> None:
-        """Checkpoint a waiting task: store its host call results and when pending calls began.
+        """Checkpoint a waiting task, so that a later attempt can replay it and resume the wait.
 
-        With `stores_read`, store the files and rows that it read in full, instead of their hashes.
-        Raises PortRefused.
+        This stores the task's host call results and the start time of each pending call. With
+        `stores_read`, the contents of the files and rows that the task has read are also stored,
+        instead of only their hashes. Raises PortRefused.
         """
         with self.context.storing(list(self.context.calls.values())):
             if stores_read:
@@ -867,9 +868,10 @@ class WorkerSession(Generic[CallerT]):
             started.has_ended.set()
 
     async def _hand_over(self, number: int) -> None:
-        """Send the result of an asynchronous call to the guest.
+        """Send the guest the result of its asynchronous host call `number`, waiting if necessary.
 
-        During replay, `task.next` can name a call before its result is ready, so this may wait.
+        A wait is only needed during replay, when the stored result of `task.next` reports a call as
+        finished before this attempt has finished it.
         """
         started = self._started.get(number)
         if started is None:

@@ -101,7 +101,7 @@ def delete_database(directory: Path, agent: str) -> bool:
 
 
 def remember(path: Path) -> None:
-    """Create the marker file which shows that the database at `path` has had a commit."""
+    """Create a marker file, so that the loss of the database at `path` can be detected later."""
     if not _kept(path).exists():
         replace_file(_kept(path), b"")  # also fsyncs the directory entries of the other files
 
@@ -400,11 +400,13 @@ class Databases:
         return task_id in self._sessions and self._sessions[task_id].has_written
 
     async def commit(self, task_id: bytes, result: bytes) -> None:
-        """Commit the task's changes together with its result. A repeated call does nothing.
+        """Commit the task's database changes, together with a copy of its `result`.
+
+        Calling this again after it has succeeded does nothing.
 
         Raises:
-            ChangesLost: the changes are lost, so the task must fail.
-            ActFailed: not possible now; try again.
+            ChangesLost: The changes are lost, so the task must fail.
+            ActFailed: The commit failed for now, and the caller should retry.
         """
         session = self._sessions.get(task_id)
         if session is None or not session.has_written:
@@ -523,9 +525,10 @@ class Databases:
         await self._ask_without_task(agent, Verb.FORGET, list(task_ids))
 
     def forget_later(self, agent: str) -> None:
-        """Delete the task results in the agent's database when its process next starts.
+        """Schedule the deletion of the task results that are stored in the agent's database.
 
-        They are only copies for crash recovery, and node.db already has them.
+        They are deleted when the database's process next starts. They are only copies for crash
+        recovery, and the node's own database already has them.
         """
         self._database(agent).forgets = True
 
@@ -725,7 +728,12 @@ class Databases:
 
 
 def _check_known(session: _Session, verb: Verb) -> None:
-    """Raise ActFailed if the task is finished, or depends on a database process that has exited."""
+    """Raise ActFailed if the task can no longer make the request `verb` to its database.
+
+    That is the case if the task has ended, or if the database process has exited since the task
+    last used it. After such an exit, a task with uncommitted changes gets `ChangesLost`, and a task
+    that has only read must read again before it may write.
+    """
     if session.is_over:
         raise ActFailed(FaultCode.CANCELLED, "the task has ended")
     if session.lost is None:

@@ -48,7 +48,10 @@ class FrameLog:
         return self._frames is not None
 
     async def send(self, worker: Worker, frame: Frame) -> None:
-        """Send `frame` to the worker, unless it is a replayed result that was sent in advance.
+        """Log `frame` and send it to the worker.
+
+        During replay, stored host call results are sent in batches before the worker asks for them.
+        If `frame` is such a result, it is compared with the one already sent instead.
 
         Raises:
             WorkerLost: See `Worker.send`.
@@ -118,7 +121,10 @@ class FrameLog:
 
 
 def take_batch(answers: Iterable[Answer]) -> list[Answer]:
-    """Take the next batch of host call results: at most AHEAD_MAX, and about AHEAD_BYTES."""
+    """Take the next batch of host call results from `answers`.
+
+    The batch ends after AHEAD_MAX results, or as soon as its size reaches AHEAD_BYTES.
+    """
     batch = list[Answer]()
     size = 0
     for answer in islice(answers, AHEAD_MAX):

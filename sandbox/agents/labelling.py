@@ -86,9 +86,10 @@ class LabelTracker:
 
     @property
     def lasting_stores(self) -> tuple[str, ...]:
-        """The agent's persistent stores from which this task read untrusted or private data.
+        """The persistent stores from which this task read untrusted or private data.
 
-        The journal is one such store. Any other task that reads these stores is also tainted.
+        The journal is one such store. The data outlives this task, so it also taints any other task
+        that reads these stores.
         """
         return tuple(sorted(self._lasting))
 
@@ -141,11 +142,12 @@ class LabelTracker:
         self.save()
 
     def typed_for(self, exit: Egress, number: int) -> str:
-        """Return the user-written text that may exempt host call `number` from approval.
+        """Return the user's own text, against which the destination of a host call is checked.
 
-        A read-only call needs no approval if it only sends one value that appears in this text.
-        Each value exempts a single call, because repetitions could encode data. Return "" if
-        another call has used the value, or if the task has used up its exemptions.
+        `exit` describes where call `number` sends data. A read-only call needs no approval if the
+        only value that it sends, such as a URL, was typed by the user. Each such value exempts one
+        call, and at most LOOKS_MAX values do, because repeated calls could encode data. If this
+        call would exceed either limit, return "" so that it is not exempt.
         """
         word = exit.only_word
         if not destinations.is_typed(word, self._typed):
@@ -214,7 +216,8 @@ class LabelTracker:
     def _of_message(self, message: dict[str, Any], reply: int | None) -> Label:
         """Return the data flow label of an incoming message, and save any text the user typed.
 
-        `reply` is the number of the call that the message replies to, or None for the task itself.
+        If `message` answers a question from the task, `reply` is the number of the host call that
+        asked it. `reply` is None for the message that started the task.
         """
         if self._sender.startswith("agent:"):
             return self._port.of_message(self._task, self._rules, reply=reply)

@@ -93,7 +93,8 @@ class Mount:
     def list_files(self, path: GuestPath, *, after: str, limit: int) -> str:
         """Return a page of directory entries as JSON, sorted by name and starting after `after`.
 
-        If `after` starts with UNREADABLE, also list entries that a guest cannot read.
+        To also list symlinks and special files, which a guest cannot read, prefix `after` with the
+        string UNREADABLE.
 
         Raises:
             ActFailed: The directory does not exist, or has over ENTRIES_SCANNED_MAX entries.

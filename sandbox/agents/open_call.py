@@ -144,10 +144,11 @@ class OpenHostCall:
 
     @property
     def _keeps_job_going(self) -> bool:
-        """Whether the call may start during a graceful shutdown, to let a workspace task finish.
+        """Whether this call may start during a graceful shutdown.
 
-        Irreversible calls may not. Nor may model calls if the task can resume later, since it is
-        better to interrupt the task before such a call than during it.
+        Only a task in a git workspace may start calls then, so that it can finish its work. Even
+        that task may not start an irreversible call. If it can resume after the restart, it may not
+        start a model call either, because the shutdown could cut that call off.
         """
         if not self.agent.workspace or self.request.call.is_irreversible:
             return False
@@ -218,7 +219,7 @@ class OpenHostCall:
             self.waiting = None
 
     def wake(self) -> None:
-        """Make `wait_until` poll again."""
+        """Wake this call if it is blocked in `wait_until`, so that it checks for its result."""
         self.is_woken = True
         if self._woken is not None:
             self._woken.set()

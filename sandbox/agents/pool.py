@@ -145,7 +145,7 @@ class WorkerPool:
     async def keep_one_ready(self) -> None:
         """Keep an unused worker process on standby, until cancelled.
 
-        None is kept while the agent's processes are stopped for inactivity.
+        No standby worker is started while the agent's processes are stopped for inactivity.
 
         Raises:
             AgentUnavailable: The agent has stopped.

@@ -150,7 +150,10 @@ class Deadlines:
                 self._watched.discard(session)
 
     def moved(self, deadline_s: float) -> None:
-        """Notify the thread of a changed deadline. Only required if the deadline moved earlier."""
+        """Tell the deadline thread that a task's deadline is now `deadline_s`.
+
+        This is only required if the deadline moved earlier.
+        """
         with self._changed:
             if deadline_s < self._wakes_s:
                 self._changed.notify_all()
@@ -419,9 +422,11 @@ class TaskContext:
         return resumes is not None and resumes < RESUMES_MAX
 
     def use_rules(self, name: str) -> None:
-        """Switch to the configuration and risk table that an earlier attempt saved as `name`.
+        """Switch to the agent configuration and risk table that an earlier attempt ran under.
 
-        Approvals are bound to the configuration, so this keeps that attempt's request valid.
+        `name` is the key from `AgentContext.name_rules`; an unknown key changes nothing. An
+        approval is only valid for the configuration under which it was requested, so this keeps the
+        earlier attempt's approval request usable.
         """
         self._rules = self.agent_context.former_rules.get(name, self._rules)
         self.agent = self._rules.agent
@@ -604,10 +609,10 @@ class TaskContext:
 
     @contextmanager
     def performing(self, call: OpenHostCall) -> Iterator[None]:
-        """Pause the default time limit while the guest waits for a server.
+        """Pause the task's default time limit while `call` waits for an external server.
 
-        Pausing stops once failed calls have taken as long as the limit itself, so a task that keeps
-        retrying an unresponsive server eventually times out.
+        The time spent in failed calls is added up. Once it reaches the time limit, calls no longer
+        pause the clock, so a task that keeps retrying an unresponsive server eventually times out.
         """
         agent = self.agent
         began_s = trio.current_time()
@@ -707,12 +712,13 @@ class TaskContext:
     async def waited(
         self, answer: Coroutine[Any, Any, AnswerT], *, leaves: bool = False
     ) -> AnswerT:
-        """Await `answer`, raising ActFailed if the attempt is abandoned first.
+        """Await `answer`, raising ActFailed if the task is cancelled or interrupted first.
 
         Args:
             answer: The coroutine to run.
-            leaves: Whether it sends an external request. If so, an interruption has an unknown
-                outcome, and the coroutine is not started once the attempt is abandoned.
+            leaves: Whether `answer` sends a request out of the node. If so, an interruption is
+                reported as an unknown outcome, and `answer` is not started at all if the task has
+                already been interrupted.
         """
         if leaves and self.is_abandoned:
             answer.close()

@@ -64,8 +64,9 @@ CONVERSATIONS_AT_ONCE: Final = 4  # per workspace agent; each can need gigabytes
 def slots_of(spec: AgentSpec) -> int:
     """Return how many of the agent's tasks may run concurrently.
 
-    A Python task takes milliseconds and spends half of that waiting for the node, hence two slots
-    per CPU. With one slot, tasks access the agent's database and journal in arrival order.
+    By default, a Python agent gets two tasks per CPU, because a typical task spends half of its
+    time waiting for the node. If the result is 1, tasks access the agent's database and journal in
+    arrival order.
     """
     if spec.workspace and not spec.keeps_slots:
         return CONVERSATIONS_AT_ONCE
@@ -245,9 +246,10 @@ class WorkerLease:
         self._turn.on_wanted = self._changed.notify
 
     def waits(self) -> None:
-        """Handle the start of a wait: begin releasing the task's worker and concurrency slot.
+        """Start releasing the task's worker and concurrency slot, because the task is now waiting.
 
-        The task keeps either one if its configuration or state requires that.
+        The task keeps its worker, its slot or both if the agent's configuration or the task's state
+        requires that.
         """
         if self._spec.command:
             self._attempt.rest_if_long()

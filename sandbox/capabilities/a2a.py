@@ -391,7 +391,10 @@ class WaitForTasks(CallWithoutTarget):
         )
 
     async def first_ended(self, context: CallContext) -> str:
-        """Wait for the first subtask to finish, without pausing the guest's time limit."""
+        """Wait for one of the subtasks to finish, and return it as A2A Task JSON.
+
+        Return "null" on timeout. The caller is responsible for pausing the guest's time limit.
+        """
         task = context.task
         chain = {*task.chain, f"{context.me}/{task.agent}"}
         for id in self.ids:

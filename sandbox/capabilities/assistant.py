@@ -76,7 +76,10 @@ def _response(value: object) -> str:
 
 @dataclass(frozen=True, slots=True)
 class _AssistantCall(CallWithoutTarget):
-    """A call whose only argument is `text`, the body of the request."""
+    """Base class of the assistant's host calls, which the guest sends as HTTP requests.
+
+    The only argument is `text`, the request's body.
+    """
 
     is_at_once = True
 

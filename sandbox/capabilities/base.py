@@ -453,11 +453,11 @@ class HostCall:
 
     @classmethod
     def listed_in(cls, first: Any) -> str:  # noqa: ARG003 - for functions with an allowlist
-        """Return the allowlist entry that a call with `first` as its first argument needs, or "".
+        """Return the allowlist entry that would permit a call, judging by its `first` argument.
 
-        The entry appears in the error for an agent that lacks the capability. Such an agent's
-        arguments are not parsed, so implementations may only inspect a short string. Raises
-        `MalformedInput`.
+        Return "" if that is unknown. The entry is suggested in the error message when an agent
+        lacks the capability. The arguments of such a call are never parsed in full, so
+        implementations may only inspect a short string. Raises `MalformedInput`.
         """
         return ""
 
@@ -567,7 +567,7 @@ class HostCall:
         raise NotImplementedError
 
     def answered(self, context: CallContext, answer: str) -> None:
-        """Update the task's state after the call returns. This also runs during replay."""
+        """A hook that runs once the call has its result, `answer`, including during replay."""
 
 
 def no_flow(self: HostCall, agent: AgentSpec, context: CallContext) -> Flow:  # noqa: ARG001 - interface

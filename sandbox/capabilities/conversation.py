@@ -48,7 +48,7 @@ class ConversationPort(Protocol):
         """
 
     def has_asked(self, task_id: bytes, number: int) -> bool:
-        """Return False if the question that host call `number` asked has been withdrawn."""
+        """Return whether host call `number` asked the sender a question that was not withdrawn."""
 
     def withdraw(self, task_id: bytes, number: int | None) -> None:
         """Withdraw the task's unanswered question to its sender.
@@ -95,8 +95,9 @@ def conversations_of(context: CallContext) -> ConversationPort:
 class AskSender(CallWithoutTarget):
     """Ask the task's sender a question, and return the reply as an A2A Message.
 
-    A question passed as an object, rather than a list of parts, may end without a reply: it can
-    time out, or a later call can withdraw it.
+    The question is a list of A2A parts, or an object with `parts` and an optional `timeout_ms`. In
+    the object form, the call can also return without a reply: when it times out, or when a later
+    call with `{"withdraw": true}` withdraws the question.
     """
 
     name = "task.ask"

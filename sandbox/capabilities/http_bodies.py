@@ -24,7 +24,7 @@ _WRITE: Final = re.compile(r"(PUT|POST) /request/([0-9]{1,8})")
 
 @dataclass(frozen=True, slots=True)
 class ReadBody(CallWithoutTarget):
-    """Read a chunk of a stored response."""
+    """A host call that reads a chunk of a large HTTP response body that the node has stored."""
 
     name = "task.blob"
     capability = None
@@ -52,7 +52,10 @@ class ReadBody(CallWithoutTarget):
 
 @dataclass(frozen=True, slots=True)
 class WriteBody(CallWithoutTarget):
-    """Store a chunk of a request body. The last chunk returns the body's reference."""
+    """A host call that stores one chunk of a large HTTP request body on the node.
+
+    The call for the last chunk returns a reference, which the guest can use to send the body.
+    """
 
     name = "task.blob"
     capability = None

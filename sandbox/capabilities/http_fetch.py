@@ -401,7 +401,8 @@ class Fetch(HostCall):
     def scope(self, target: str) -> str:  # noqa: ARG002 - that is the whole URL
         """Return the "always allow" rule for this request, such as `GET https://example.org`.
 
-        Any method override header or payment is appended, so that it needs a rule of its own.
+        If the request has a payment or a header such as `X-HTTP-Method-Override`, the rule names it
+        too (`GET https://example.org with payment`), so that the plain rule does not match.
         """
         request = self.request
         more = sorted(

@@ -182,7 +182,11 @@ class Message:
 
     @property
     def measured(self) -> tuple[object, int]:
-        """The message's contents and its overhead in tokens, for estimating a prompt's size."""
+        """The inputs for estimating this message's size in tokens, as a pair.
+
+        The first item is a JSON value with the message's contents, in which images are replaced by
+        their hashes. The second is the number of extra tokens for framing, tool calls and images.
+        """
         # Measure the arguments as a JSON string, since some providers receive them double-encoded.
         calls = [
             (call.id, call.name, guest_json.write(call.arguments), call.extra)
@@ -680,9 +684,9 @@ class Price:
     def with_writes(self, percent: int) -> "Price":
         """Return a copy in which prompt cache writes cost `percent` percent of the input price.
 
-        If a write price is configured, it applies to the five-minute cache. For a longer cache
-        lifetime, the higher of the configured and computed prices applies. If `percent` is 0,
-        nothing changes.
+        If the owner configured a write price, it is used instead, provided that `percent` is at
+        most the rate of the five-minute cache. Above that rate, the higher of the two prices is
+        used. If `percent` is 0, return this price unchanged.
         """
         if not percent:
             return self
@@ -917,10 +921,10 @@ on_text: ContextVar[Callable[[str], None] | None] = ContextVar("on_text", defaul
 
 
 class ResponseInterrupted(ActFailed):
-    """The response from a peer's model was cut off.
+    """A response from a model that another node serves was cut off.
 
-    The call is charged `estimate` instead of the full amount reserved for it. An estimate is safe,
-    because the peer counts the real cost against its own limit.
+    The call is charged `estimate` instead of the full amount reserved for it. An underestimate
+    cannot cause overspending, because the serving node enforces its own limit on the real cost.
     """
 
     def __init__(self, why: str, estimate: Money | None) -> None:

@@ -106,10 +106,11 @@ class LabelPort(Protocol):
         """Return the data flow label of the earlier messages in the task's conversation."""
 
     def of_entries(self, agent: str) -> Label:
-        """Return the data flow label of the entries that others may write in an agent's journal.
+        """Return the data flow label that an agent's journal has because of who else writes to it.
 
-        A shared journal counts as untrusted and private. Otherwise, entries by anyone but the agent
-        count as private, and also as untrusted unless this node wrote them.
+        A journal that is shared with other nodes is both untrusted and private. An unshared journal
+        is private if it has entries by anyone but the agent, and also untrusted if any of those
+        entries were not written by this node.
         """
 
     def has_labels(self, agent: str) -> bool:

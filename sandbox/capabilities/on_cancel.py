@@ -20,7 +20,10 @@ REQUEST_CHARS_MAX: Final = 8 << 10
 
 
 class OnCancelPort(Protocol):
-    """Sends a registered HTTP request when its task is abandoned."""
+    """Stores the HTTP request that cancels a task's work on a remote A2A server.
+
+    The node sends it on the task's behalf, because a cancelled task cannot make requests.
+    """
 
     def keep(self, task: "TaskRun", request_json: str) -> None:
         """Store the HTTP request to send if `task` is abandoned, in the open transaction."""
@@ -28,7 +31,11 @@ class OnCancelPort(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class OnCancel(CallWithoutTarget):
-    """Register a request, in `http-fetch.fetch` format, to send if the task is abandoned."""
+    """A host call that registers the HTTP request that cancels the task on a remote A2A server.
+
+    The request is in `http-fetch.fetch` format. Only an agent configured with a `url` may call
+    this.
+    """
 
     name = "task.on-cancel"
     past_tense = "left a request for its cancellation"

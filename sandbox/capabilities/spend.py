@@ -83,10 +83,10 @@ def read_quote(table: object) -> Quote:
 
 
 def check_payment_id(id: object) -> str:
-    """Return `id` if it is a valid id of a payment or a challenge.
+    """Return `id` if it is a well-formed ID for a payment or a server's payment challenge.
 
     Raises:
-        MalformedInput: the id is invalid.
+        MalformedInput: `id` is not a string of CHALLENGE_CHARS lowercase hex digits.
     """
     is_text = isinstance(id, str) and len(id) == CHALLENGE_CHARS
     if not isinstance(id, str) or not is_text or id.strip("0123456789abcdef"):
@@ -114,10 +114,11 @@ class SpendPort(Protocol):
         """Whether the spending kill switch is on."""
 
     def paying(self, *, task_id: bytes, number: int) -> AbstractContextManager[None]:
-        """Wrap a paid action, so that the kill switch can cancel it.
+        """Return a context manager that lets the spending kill switch cancel a paid host call.
 
         Raises:
-            PortRefused: The switch is on, or it cancelled the action with an unknown outcome.
+            PortRefused: The kill switch was already on, or it interrupted the call, whose outcome
+                is then unknown.
         """
 
     def account(self, agent: str, grants: "Grants") -> Account:
@@ -150,7 +151,10 @@ class SpendPort(Protocol):
         """Make the payment that was reserved for this call; return the receipt as JSON."""
 
     def quote(self, agent: str, cost: Cost, grants: "Grants") -> str:
-        """Return as JSON whether the charge would be paid, and the reason if not."""
+        """Check whether a payment of `cost` would be allowed, without making it.
+
+        Return JSON with the verdict, and with the reason if the payment would be refused.
+        """
 
     def balance(self, agent: str) -> str:
         """Return the remaining budget of the agent for today, as JSON."""

@@ -125,7 +125,10 @@ class DrawRandom(CallWithoutTarget):
 
 @dataclass(frozen=True, slots=True)
 class Wait(CallWithoutTarget):
-    """Sleep until the timeout or cancellation. Short sleeps count against the time limit."""
+    """A host call that sleeps for `timeout_ms`, or until the task is cancelled.
+
+    A sleep shorter than LONG_WAIT_MS counts against the task's time limit.
+    """
 
     name = "task.wait"
     capability = None

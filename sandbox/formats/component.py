@@ -22,7 +22,9 @@ _CORE, _TYPE = 0, 3  # kinds of exported items
 
 
 def form_problem(wasm: bytes) -> str | None:
-    """Return the reason why `wasm` is neither a component nor a module, or None.
+    """Return why `wasm` is not a binary WebAssembly component or core module, or None if it is.
+
+    Only the first few bytes are checked.
 
     >>> form_problem(b"(component)")
     'text form; expected the binary component'
@@ -99,7 +101,7 @@ class _Bytes:
         return self.take(1)[0]
 
     def number(self) -> int:
-        """Return an unsigned LEB128 number of 32 bits."""
+        """Read an unsigned 32-bit integer in LEB128 encoding."""
         value = 0
         for shift in range(0, 35, 7):
             byte = self.byte()

@@ -48,7 +48,8 @@ def read(text: str, *, chars_max: int = PARTS_BYTES_MAX) -> Any:
 def write(value: object, *, is_long: bool = False) -> str:
     """Serialize `value` as compact JSON.
 
-    Set `is_long` for large values in a thread. It is slower, but lets other threads take the GIL.
+    Set `is_long` when serializing a large value in a background thread. It selects a slower encoder
+    that lets other threads take the GIL.
 
     Raises:
         MalformedInput: The value contains invalid Unicode or a non-finite number.
@@ -69,9 +70,10 @@ def is_costly(data: bytes) -> bool:
 
 
 def values_in(data: bytes) -> int:
-    r"""Estimate the number of values in JSON. Above VALUES_MAX, the estimate may be low.
+    r"""Estimate the number of values in the JSON text `data`, without parsing it.
 
-    `data` must start where the parser will start: a stray quote would hide values inside strings.
+    If there are more than VALUES_MAX, the estimate may be too low. Pass exactly the bytes that will
+    be parsed: an extra quote before them would make values look like string contents.
 
     >>> values_in(b'{"a, b": [1, 2, "\\", [,"]}')
     5

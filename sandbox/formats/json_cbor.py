@@ -89,13 +89,14 @@ def loads(data: bytes, *, is_long: bool = False) -> Any:
 
 
 def peek(data: bytes, key: str, bytes_max: int) -> str:
-    """Return the string under `key` in an encoded object, or "" if the key is absent.
+    """Read the string under `key` in the CBOR-encoded object `data`, without decoding the rest.
 
-    This takes constant time, because it only skips over the first few string values.
+    Return "" if the key is absent. This takes constant time, because it only looks at the object's
+    first few members.
 
     Raises:
-        MalformedInput: The key cannot be found that way, or its value is not a string of at most
-            `bytes_max` bytes.
+        MalformedInput: The key is not reached within the first few members, a non-string value
+            precedes it, or its value is not a string of at most `bytes_max` bytes.
     """
     reader = _Reader(data)
     wanted = _text(key)

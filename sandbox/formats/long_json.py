@@ -128,7 +128,11 @@ def _level_of(value: object) -> Iterator[str | Iterator[Any]]:
 
 
 async def _decoded(data: bytes | bytearray) -> deque[str]:
-    """Decode UTF-8 into chunks. As a single string, one emoji would quadruple its memory use."""
+    """Decode UTF-8 `data` into a queue of short strings.
+
+    One large string would be wasteful: a single emoji makes Python use four bytes per character for
+    the whole string.
+    """
     decoder = codecs.getincrementaldecoder("utf-8")("surrogatepass")
     pieces = []
     for at in range(0, len(data), PIECE_CHARS):
@@ -263,8 +267,8 @@ class _PieceReader:
 def _whole_members(piece: str) -> str:
     """Return a prefix of the JSON text `piece` that has only complete array or object members.
 
-    The caller can then parse them in one step. Parsing them one by one is slow, because each step
-    sleeps once the task has used its share of event loop time.
+    The caller can parse that prefix in one call. Parsing members one at a time is much slower,
+    because the event loop rate limiter may sleep after each of them.
     """
     at = end = 0
     with suppress(json.JSONDecodeError):

@@ -30,7 +30,9 @@ class RequestSize:
 
     Attributes:
         tokens_max: The bound for the whole request.
-        prefixes: (digest, bound) for each message prefix. The last one covers all messages.
+        prefixes: A (hash, token bound) pair for the request up to and including each of its last
+            PREFIXES_MAX messages. The hash is used to look up the provider's exact token count, if
+            that prefix was sent as an earlier request.
     """
 
     tokens_max: int
@@ -44,7 +46,7 @@ def size_of(
     loose_tokens: int,
     has_many_values: bool = False,
 ) -> RequestSize:
-    """Compute the token bound for a request made of JSON values.
+    """Compute an upper bound on a model request's input tokens, counting one per byte of JSON.
 
     Args:
         head: Everything except the messages that can affect the count, such as tools.

@@ -49,7 +49,9 @@ class Events:
         self._size = 0
 
     async def read(self, line: bytes) -> list[dict[str, Any] | None]:
-        """Return the object that `line` completes, if any. A None item marks the end of stream.
+        """Consume one line of the stream, and return a list with zero or one decoded JSON objects.
+
+        Return `[None]` for the `[DONE]` marker that ends the stream.
 
         Raises:
             RequestFailed: An event is invalid JSON or too large.

@@ -209,10 +209,11 @@ def _network(policy: JailPolicy, memory: TreeMemory | None) -> Callable[[], None
 
 
 def _probe(policy: JailPolicy) -> int:
-    """Try to build the jail for `policy`, and print the result as two lines.
+    """Test whether this host can build the jail for `policy`, and print two lines.
 
-    The first is the isolation level, or `no`. The second is `users` if namespaces work including a
-    user namespace, `root` if they work without one, or else the failed step and its errno.
+    The first line is the isolation level: `full`, `no-namespaces` or `no`. The second is `users` if
+    namespaces work including a user namespace, `root` if they only work without one, or else the
+    step that failed and its errno.
     """
     of = confine.find()
     spaces = "" if of is None else _try_namespaces(of, policy)

@@ -22,10 +22,11 @@ _IFF_UP: Final = 1
 
 
 def send_sockets(channel: int, ports: Sequence[int]) -> None:
-    """Bring up loopback, create the node's sockets, and send them over the Unix socket `channel`.
+    """Create sockets inside the jail's network namespace, and pass them to the node.
 
-    They are a UDP socket for DNS, a TCP socket for connecting to the program, and a listener for
-    each of `ports`. This needs capabilities in the network namespace, and closes `channel`.
+    This brings up the loopback interface, and sends these sockets over the Unix socket `channel`: a
+    UDP socket for DNS, a TCP socket for connecting to the program, and a listener for each of
+    `ports`. It needs Linux capabilities in the namespace, and closes `channel`.
     """
     sockets = [socket.socket(socket.AF_INET, socket.SOCK_DGRAM)]
     fcntl.ioctl(sockets[0], _SIOCSIFFLAGS, struct.pack("16sH22x", b"lo", _IFF_UP))

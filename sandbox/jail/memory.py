@@ -116,8 +116,8 @@ class TreeMemory:
     def may_have_grown(self) -> bool:
         """Return whether the process tree's memory should be measured again.
 
-        A few measurements in a row may be skipped while no process has used any CPU time. Measuring
-        takes 0.6 ms, and this check is 50 times faster.
+        Return False if no process has used any CPU time since the last measurement, but only a few
+        times in a row. This check is 50 times faster than a measurement, which takes 0.6 ms.
         """
         is_still = all(ns is not None and ns == _ran_ns(pid) for pid, ns in self._ran_ns.items())
         may_rest = is_still and bool(self._ran_ns) and self._skipped_polls < _SKIPPED_POLLS_MAX

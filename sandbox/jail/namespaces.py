@@ -53,16 +53,18 @@ def enter(
     *,
     prepare: Callable[[], None] = lambda: None,
 ) -> bool:
-    """Move this process into new namespaces, and drop root.
+    """Move this process into new namespaces with a new root file system, and drop root.
 
     Its next child becomes PID 1 of the new PID namespace. `prepare` is called inside the
-    namespaces, before privileges are dropped. Only root can do this without a user namespace.
+    namespaces, before privileges are dropped. Unless the process runs as root, the host must allow
+    user namespaces.
 
     Returns:
         Whether RLIMIT_NPROC counts this program's processes separately from all others.
 
     Raises:
-        OSError: The host does not allow it. The first note names the step. The process must exit.
+        OSError: The host does not allow a step, which the exception's first note names. The
+            process must then exit.
     """
     os.umask(0o022)
     flags = _NEWNS | _NEWPID | _NEWIPC | _NEWUTS | _NEWCGROUP | (0 if policy.network else _NEWNET)
@@ -254,7 +256,10 @@ def own_directories(policy: JailPolicy) -> tuple[str, ...]:
 
 
 def own_files(policy: JailPolicy) -> dict[str, str]:
-    """Return the files to create in the jail: the policy's, plus passwd and group for agents."""
+    """Return the files to create in the jail, as {path: content}.
+
+    These are `policy.files`, plus /etc/passwd and /etc/group if the program is an agent.
+    """
     if not policy.is_agent:
         return dict(policy.files)
     uid = os.getuid() or confine.UNPRIVILEGED_ID
@@ -272,7 +277,10 @@ def own_files(policy: JailPolicy) -> dict[str, str]:
 
 
 def _place(of: Table, path: str, text: str, *, kept_as: str) -> None:
-    """Bind-mount a file containing `text` at `path`, which may be inside another mount."""
+    """Make a file containing `text` appear at `path` in the jail.
+
+    The text is written to `kept_as` and bind-mounted, because `path` may be inside another mount.
+    """
     with open(kept_as, "w", encoding="utf-8", errors="surrogateescape") as file:
         file.write(text)
     os.chmod(kept_as, 0o444)
@@ -285,7 +293,10 @@ def _place(of: Table, path: str, text: str, *, kept_as: str) -> None:
 
 
 def _mount_grant(of: Table, grant: PathGrant, *, as_owner: int | None) -> None:
-    """Mount a granted path in the new root. `as_owner` is a user namespace for ID mapping."""
+    """Bind-mount the host path `grant` into the jail's root file system.
+
+    If `as_owner` is a user namespace descriptor, try to map the files' owners through it.
+    """
     target = _STAGE + grant.path
     if os.path.isdir(grant.path):
         os.makedirs(target, mode=0o755, exist_ok=True)

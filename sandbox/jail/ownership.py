@@ -100,7 +100,10 @@ def _swapping(of: Table, uid: int, gid: int) -> int:
 
 
 def _swapped(owner: int) -> str:
-    """Return an ID map that swaps `owner` with `nobody`, and preserves the other lower IDs."""
+    """Return the text of a uid_map or gid_map that swaps the ID `owner` with `nobody`.
+
+    All other IDs below the larger of the two map to themselves.
+    """
     low, high = sorted((owner, UNPRIVILEGED_ID))
     ranges = {(0, 0, low), (low, high, 1), (low + 1, low + 1, high - low - 1), (high, low, 1)}
     return "".join(f"{inner} {outer} {count}\n" for inner, outer, count in ranges if count > 0)

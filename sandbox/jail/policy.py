@@ -210,9 +210,11 @@ def grants(policy: JailPolicy) -> list[PathGrant]:
 
 
 def _resolve(path: str) -> str:
-    """Resolve `path` to the same file that the node would see. Raises `CannotJail`.
+    """Return the real path of `path`, with symlinks resolved.
 
-    This is stricter than `os.path.realpath`, which accepts `missing/..` and `/proc/self/cwd`.
+    Unlike `os.path.realpath`, this raises `CannotJail` if the path does not exist (`missing/..`),
+    or if it goes through a symlink in /proc (`/proc/self/cwd`), whose target can depend on the
+    process that reads it.
     """
     if not os.path.exists(path):
         raise CannotJail(f"{path} does not exist")

@@ -52,7 +52,10 @@ def add_directories(
 
 
 def add_proc(of: Table, stage: str) -> None:
-    """Mount a masked /proc. The caller must be inside the new PID namespace."""
+    """Mount /proc in the jail's root directory `stage`, hiding entries that describe the host.
+
+    The caller must be inside the new PID namespace.
+    """
     proc = f"{stage}/proc"
     empty = f"{stage}/.empty"
     os.mkdir(proc)

@@ -21,7 +21,7 @@ _MAP_ANONYMOUS = 0x20
 
 
 def gather_file(of: seccomp.Table, descriptor: int) -> None:
-    """Collapse a memfd's contents into huge pages."""
+    """Ask the kernel to back the memfd `descriptor` with huge pages. Failures are ignored."""
     size = os.fstat(descriptor).st_size
     map_ = of.numbers["mmap"]
     with contextlib.suppress(OSError):
@@ -38,7 +38,7 @@ def gather_file(of: seccomp.Table, descriptor: int) -> None:
 
 
 def gather_heap(of: seccomp.Table) -> None:
-    """Collapse this process's heap into huge pages."""
+    """Ask the kernel to back this process's heap with huge pages. Failures are ignored."""
     with contextlib.suppress(OSError):
         for line in Path("/proc/self/maps").read_bytes().splitlines():
             if line.endswith(b"[heap]"):

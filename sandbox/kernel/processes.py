@@ -139,8 +139,9 @@ def die_with(parent_pid: int) -> None:
 def limit_memory(more_bytes: int) -> None:
     """Limit this process to its current memory use plus `more_bytes`. Call `die_with` first.
 
-    RLIMIT_AS counts every mapping, whereas RLIMIT_DATA would miss stacks and pages that are made
-    read-only after a write. macOS ignores or rejects both.
+    On Linux this sets RLIMIT_AS, because RLIMIT_DATA would miss stacks and pages that are made
+    read-only after a write. macOS enforces neither limit, so there the watchdog thread that
+    `die_with` starts enforces it.
     """
     if not libc.LINUX:
         _watchdog.resident_bytes_max = _peak_bytes() + MAPPED_BYTES_MAX + more_bytes

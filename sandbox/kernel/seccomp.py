@@ -239,9 +239,10 @@ def forking_calls(of: Table) -> Program:
 
 
 def ask_before_fork(of: Table) -> Program:
-    """Return a seccomp filter under which a listener must approve `clone` and PR_SET_PDEATHSIG.
+    """Return a seccomp filter that defers `clone` and `prctl(PR_SET_PDEATHSIG)` to a supervisor.
 
-    It is for template processes, from which workers are forked.
+    Each of these calls blocks until the holder of the seccomp notification descriptor approves it.
+    The filter is for template processes, from which workers are forked.
     """
     numbers = forking_numbers(of)
     return [
@@ -264,7 +265,10 @@ def after_fork(of: Table, *, own_pid: int) -> Program:
 
 
 def no_new_code(of: Table, *, is_last: bool = True) -> Program:
-    """Return a seccomp filter that forbids new executable memory after the agent is loaded."""
+    """Return a seccomp filter that forbids new executable memory after the agent is loaded.
+
+    With `is_last`, it also forbids installing further seccomp filters.
+    """
     program = preamble(of)
     for name in ("mmap", "mprotect"):
         program += unless_any_bit(of.numbers[name], 2, _PROT_EXEC)

@@ -56,7 +56,11 @@ def main(plan: MachinePlan) -> int:
 
 
 def qemu_command(plan: MachinePlan, channel: int) -> list[str]:
-    """Build the QEMU command: a console, `channel`, and read-only access to the jail's files."""
+    """Return the QEMU command line that boots the microVM described by `plan`.
+
+    The VM gets a serial console, a virtio port connected to the socket descriptor `channel`, and
+    read-only access to the files in QEMU's jail.
+    """
     cmdline = f"{_KERNEL_CMDLINE} AGENT_UID={os.getuid()} AGENT_GID={os.getgid()}"
     if plan.accelerator == "kvm":
         processor = "-accel kvm -cpu host"
@@ -162,7 +166,10 @@ class HostEnd:
             ) from refused
 
     def _ask(self, port: int, query: bytes) -> None:
-        """Forward a DNS query with a new ID, since two clients may have chosen the same one."""
+        """Forward a DNS query from the VM's UDP port `port` to the node's resolver.
+
+        The query gets a new ID, because two clients in the VM may have chosen the same one.
+        """
         self._asked = (self._asked + 1) % (1 << 16)
         self._questions[self._asked] = (port, query[:2])
         if len(self._questions) > QUESTIONS_MAX:

@@ -38,7 +38,10 @@ RECIPE: Final = hashlib.sha256(repr((_INIT, _MODULES)).encode()).hexdigest()
 
 
 def manifest_of(directory: Path) -> str | None:
-    """Return the manifest of the image in `directory`; None if this release cannot use it."""
+    """Return the manifest text of the microVM image in `directory`.
+
+    Return None if the image is missing or incomplete, or was built from a different RECIPE.
+    """
     try:
         text = (directory / MANIFEST).read_text(errors="replace")
     except OSError:
@@ -73,7 +76,11 @@ def build(directory: Path, packages: Sequence[Path] = ()) -> None:
 
 
 def _download(into: Path) -> list[Path]:
-    """Fetch the packages; apt checks their signatures. The smaller cloud kernel has no 9p."""
+    """Download Debian's kernel and busybox packages to the directory `into`, and return them.
+
+    apt verifies their signatures. This uses the standard kernel, because the smaller cloud kernel
+    lacks the 9p file system that the VM needs.
+    """
     depends = _run("apt-cache", "depends", "linux-image-amd64", cwd=into)
     kernel = re.search(r"linux-image-\d\S{1,99}", depends)
     if kernel is None:
@@ -101,7 +108,11 @@ def _read(tree: Path, pattern: str) -> bytes:
 
 
 def _kernel(tree: Path) -> bytes:
-    """Return the kernel, decompressing xz here because an emulated guest would take seconds."""
+    """Return the kernel image from the unpacked packages in `tree`.
+
+    An xz-compressed kernel is decompressed here, because an emulated VM would take seconds to do
+    it.
+    """
     packed = _read(tree, "boot/vmlinuz-*")
     # setup_sects and payload_offset, of the kernel's Documentation/arch/x86/boot.rst
     start = (int.from_bytes(packed[0x1F1:0x1F2]) + 1) * 512

@@ -260,7 +260,10 @@ def _blocks_after_the_text(answer: Answer) -> Iterator[Json]:
 
 
 def _input(arguments: str) -> Json:
-    """Parse a model's tool arguments. If not a JSON object, wrap the raw string in one."""
+    """Parse a model's tool call `arguments` into the `input` object of a `tool_use` block.
+
+    If the string is not a JSON object, return `{"arguments": arguments}`.
+    """
     try:
         found = ArgumentReader().read(arguments)
     except MalformedInput:

@@ -173,7 +173,7 @@ def _content(content: object) -> tuple[str, list[Json]]:
 
 
 def image_in(url: object) -> Json:
-    """Return the image in a `data:` URL; raise MalformedInput for any other."""
+    """Convert a base64 `data:` URL to a prompt image. Raises MalformedInput for any other URL."""
     media, comma, data = url.partition(";base64,") if isinstance(url, str) else ("", "", "")
     if not comma or not media.startswith(_DATA_URL):
         # The provider would fetch any other URL, outside the gate.

@@ -50,10 +50,13 @@ class Stage(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Piece:
-    """A fragment of a model's streamed text, located at `holder[key]` in a provider's event.
+    """A fragment of a model's streamed text within one of the provider's events.
 
-    A response can stream several texts, and `channel` identifies the one that this fragment
-    continues. `event_with` builds an event that appends a given string to that text.
+    Attributes:
+        channel: Identifies the text that the fragment belongs to, since one response can stream
+            several, such as its reply and its reasoning.
+        holder, key: The fragment is the string at `holder[key]`.
+        event_with: Builds a new event that appends a given string to the same text.
     """
 
     channel: tuple[object, ...]

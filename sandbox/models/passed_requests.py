@@ -202,10 +202,13 @@ def _leaves(body: Json) -> Iterator[str]:
 
 
 class _Check:
-    """Copies the forwardable parts of one request body. Methods raise `MalformedInput`.
+    """Validates a client's model request, and copies the parts that are safe to forward.
+
+    Methods raise `MalformedInput`.
 
     Attributes:
-        images: (object, key, data) for each image. The copy temporarily holds a hash instead.
+        images: (object, key, data) for each image found. In the copy, `object[key]` holds the
+            image's hash until the caller puts `data` back.
     """
 
     def __init__(self, api: ModelApi) -> None:

@@ -105,7 +105,11 @@ class ProgramRequest:
         return {**answer["passed"], **cost}
 
     def text(self, part: str, encode: Callable[[object], bytes]) -> bytes:
-        """Encode a newly received chunk as server-sent events."""
+        """Encode `part`, the next chunk of the model's reply, as server-sent events for the client.
+
+        `encode` serializes an event's JSON data. If the provider's own events are being relayed,
+        `part` is already in that format and is sent unchanged.
+        """
         if self.original.is_relayed:
             return part.encode()
         return b"".join(line_of(event, encode) for event in self._writer.text(part))

@@ -200,7 +200,11 @@ def refuse_keys(body: Json, *keys: str) -> None:
 
 
 async def request_in(data: bytes | bytearray, read: Callable[[object], RequestT]) -> RequestT:
-    """Parse a possibly large body with `read`, without blocking. Raises `MalformedInput`."""
+    """Decode the JSON request body `data`, and return the result of calling `read` on it.
+
+    A large body is processed incrementally or in a thread, so that it does not block the event
+    loop. Raises `MalformedInput`.
+    """
     if len(data) <= BODY_BYTES_MAX and guest_json.values_in(bytes(data)) <= VALUES_MAX:
         return await in_thread_if(
             partial(read, body_of(bytes(data))), is_long=len(data) > LONG_BYTES // 4
@@ -245,8 +249,9 @@ def body_of(data: bytes) -> Any:
 class ArgumentReader:
     """Parses the tool call arguments in one request, with a shared size limit.
 
-    Arguments are JSON inside a string, so `body_of` does not count their values. Each call may have
-    VALUES_MAX values and all together LONG_VALUES_MAX, which is checked before parsing.
+    Arguments are JSON nested inside a string, so they escape the limit that `body_of` puts on the
+    number of JSON values. This class allows VALUES_MAX values per tool call and LONG_VALUES_MAX per
+    request, and checks both limits before it parses.
     """
 
     def __init__(self) -> None:

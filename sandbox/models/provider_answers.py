@@ -317,7 +317,7 @@ class PartialAnswer:
         call.arguments.append(text)
 
     def _add(self, content: object) -> None:
-        """Add content that is either a string or a list of parts."""
+        """Append `content`, a string or a list of content parts, to the response text."""
         for part in content if isinstance(content, list) else [content]:
             self.feed_text(part.get("text") if isinstance(part, dict) else part)
 

@@ -53,7 +53,11 @@ def without_images(prompt: Prompt, nonce: bytes) -> tuple[Prompt, dict[str, str]
 
 
 def written(body: Table, images: Mapping[str, str], *, is_long: bool = False) -> bytes:
-    """Serialize `body` as JSON, substituting each image for its placeholder at most once."""
+    """Serialize `body` as JSON, and put back the images that `without_images` took out.
+
+    `images` maps each placeholder to its base64 data. Only the first occurrence of a placeholder is
+    replaced.
+    """
     text = guest_json.write(body, is_long=is_long)
     left = dict(images)
     if not left:

@@ -24,9 +24,11 @@ def is_worth_marks(prompt: Prompt) -> bool:
 
 
 def with_marks(body: Table, prompt: Prompt) -> Table:
-    """Add cache breakpoints after the system prompt and the last two user or tool turns.
+    """Return a copy of the model request `body` with prompt cache breakpoints added.
 
-    The provider only looks back 20 blocks, so the previous request's breakpoint is repeated.
+    One goes after the system prompt. If the conversation is likely to continue, one also goes after
+    each of the last two user or tool turns. The earlier of these repeats the previous request's
+    breakpoint, because the provider only searches 20 blocks back for a cached prefix.
     """
     marked = dict(body)
     if _can_be_marked(body.get("system")):

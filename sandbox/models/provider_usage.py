@@ -74,7 +74,10 @@ class TokenCounts:
             self.tokens_out = max(self.tokens_out, total - self.tokens_in)
 
     def _feed_anthropic(self, usage: dict[str, Any]) -> None:
-        """Read Anthropic's usage, whose `input_tokens` exclude the cache. Fields are optional."""
+        """Update the token counts from Anthropic's `usage` object, whose fields are all optional.
+
+        Its `input_tokens` excludes cache reads and writes, so they are added to get the total.
+        """
         if usage.get("input_tokens") is None:
             self.tokens_out = _plausible(usage.get("output_tokens"))
             return

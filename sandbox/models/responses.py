@@ -93,9 +93,10 @@ def read_responses(body: object) -> ModelRequest:
 
 
 def optional_tools(body: Json) -> tuple[str, ...]:
-    """Return the types of provider-side tools that may be dropped from this request.
+    """Return the types of provider-side tools, such as web search, to drop instead of refuse.
 
-    There are none unless the request also offers tools that the client runs itself.
+    Codex includes these tools by default, but works without them. They are only dropped if the
+    request also offers tools that the client runs itself; otherwise the result is empty.
     """
     has_own = any(
         tool.get("type") in ("function", "custom", "namespace") for tool in _offered(body)

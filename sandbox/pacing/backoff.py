@@ -17,7 +17,7 @@ class Backoff:
     >>> [Backoff(1.0, 5.0, jitter=0).pause_s(failures) for failures in range(5)]
     [1.0, 1.0, 2.0, 4.0, 5.0]
 
-    Use no jitter where no other node waits for the same thing, as for this node's disk.
+    Set `jitter` to 0 if other nodes cannot be retrying the same operation, as for a local write.
     """
 
     first_s: float

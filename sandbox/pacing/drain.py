@@ -53,7 +53,11 @@ class OpenActs:
 
     @contextmanager
     def act(self, agent: str, what: str, *, is_admitted: bool = False) -> Iterator[None]:
-        """Track the block as an in-flight action, with the human-readable description `what`."""
+        """Track the `with` block as an external action that a graceful shutdown must wait for.
+
+        `what` describes the action for display. With `is_admitted`, an action that is queued may
+        still start after the shutdown has begun.
+        """
         act = _Act(self, agent, what, is_admitted=is_admitted)
         self._acts.add(act)
         token = _current.set(act)
@@ -105,7 +109,7 @@ class OpenActs:
             self._changed.notify()
 
     def close(self) -> None:
-        """Permanently stop admitting actions, because the node is shutting down."""
+        """Permanently prevent all agents from starting external actions, as the node shuts down."""
         self._drains.append(None)
 
     async def wait_arrived(self, agent: str | None = None) -> None:

@@ -70,7 +70,7 @@ async def send_stream(
 
 
 class _PieceSender:
-    """Sends the headers once, then serializes chunk writes."""
+    """Writes the chunks of a streamed HTTP response one at a time, sending the headers first."""
 
     def __init__(self, begin: Callable[[], Awaitable[None]], send: Write) -> None:
         self.lock = trio.Lock()

@@ -6,10 +6,12 @@ import trio
 class Signal:
     """An auto-resetting event that tells waiters to recheck some state.
 
-    A notification stays pending until a `wait` consumes it, so a loop that works between waits
-    misses none. Notifications may be coalesced, and wakeups may be spurious. With several waiters,
-    any of them may consume the pending notification, so each must check and `wait` without a
-    checkpoint in between, or use `watch`.
+    A notification stays pending until a `wait` consumes it, so one that arrives while the waiter is
+    busy is not lost. Notifications may be coalesced, and wakeups may be spurious.
+
+    If several tasks wait, one of them may consume a notification that another needed. Each must
+    therefore either use `watch`, or call `wait` right after checking the state, with no trio
+    checkpoint in between.
     """
 
     __slots__ = ("_event",)

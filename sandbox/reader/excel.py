@@ -82,8 +82,7 @@ class _Workbook:
     def learn_texts(self, part: str) -> Iterator[Block]:
         """Load the workbook's shared strings from the ZIP member `part`.
 
-        This is an empty generator, so that it can be wrapped like the parsers, whose errors become
-        warnings.
+        This yields nothing. It is a generator so that `guarded` can turn its errors into warnings.
         """
         self._texts += map(_rich_text, self._archive.elements(part, "si"))
         yield from ()
@@ -91,8 +90,7 @@ class _Workbook:
     def learn_formats(self, part: str) -> Iterator[Block]:
         """Load the workbook's date and strikethrough styles from the ZIP member `part`.
 
-        This is an empty generator, so that it can be wrapped like the parsers, whose errors become
-        warnings.
+        This yields nothing. It is a generator so that `guarded` can turn its errors into warnings.
         """
         root = self._archive.tree(part)
         kinds = {**dict.fromkeys(_DATES, "date"), _DURATION: "duration"}
@@ -181,7 +179,11 @@ class _Workbook:
         return str(datetime(*start) + timedelta(seconds=seconds)).removesuffix(" 00:00:00")
 
     def _beside(self, part: str, *, is_bare: bool) -> Iterator[Block]:
-        """Yield the comments, the text boxes and the charts of a sheet."""
+        """Yield the comments, text boxes and charts of the sheet in the ZIP member `part`.
+
+        `is_bare` means that the sheet has few rows. Any images may then be its main content, so a
+        warning says that they were not read.
+        """
         for kind, name in dict.fromkeys(self._archive.related(part).values()):
             if kind == "comments":
                 comments = self._archive.tree(name).iterfind(".//{*}comment")

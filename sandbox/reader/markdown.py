@@ -63,10 +63,11 @@ def _may_be_markup(line: str) -> bool:
 
 
 def _opening_lines(block: Token, lines: int) -> int:
-    """Return the length of a Markdown block's header, in lines.
+    """Return how many of a Markdown block's first lines are needed to parse its continuation.
 
-    This is 2 for a table, 1 for a code fence that is still open after `lines` lines, and otherwise
-    0. Markdown is parsed in batches, and the header is repeated if the block continues in the next.
+    Markdown is parsed in batches. If a block continues past the current batch, which is `lines`
+    lines long, its opening lines are repeated at the start of the next batch. The result is 2 for a
+    table, 1 for an unclosed code fence, and otherwise 0.
     """
     if block.type == "fence":
         return int(block.content.count("\n") == lines - 1)  # it is not closed
@@ -98,5 +99,8 @@ def _lines_of(token: Token) -> tuple[int, int]:
 
 
 def _cells(line: str) -> list[str]:
-    """Split a table row ourselves, because the parser drops cells past the header's width."""
+    """Split a Markdown table row into cells.
+
+    The Markdown parser is not used for this, because it drops any cells beyond the header's width.
+    """
     return [cell.replace("\\|", "|") for cell in _BAR.split(line.strip().removeprefix("|"))]

@@ -83,7 +83,11 @@ class _Walk:
         self._cells: set[Element] = set()  # cells already consumed by their table
 
     def enter(self, element: Element, marks: int, *, keeps_lines: bool) -> _Steps:
-        """Collect the text and children of `element`."""
+        """Collect the text of `element`, and yield a generator for each child that needs a visit.
+
+        `marks` are the formatting flags inherited from the parent. `keeps_lines` preserves line
+        breaks, as inside `<pre>`.
+        """
         dialect = self._dialect
         name = name_of(element)
         marks = dialect.marks_of(element, marks)

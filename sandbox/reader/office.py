@@ -267,8 +267,7 @@ class _WordStyles:
     def read(self, archive: Archive, main: str) -> Iterator[Block]:
         """Load the styles of the Word document in the ZIP member `main`.
 
-        This is an empty generator, so that it can be wrapped like the parsers, whose errors become
-        warnings.
+        This yields nothing. It is a generator so that `guarded` can turn its errors into warnings.
         """
         for kind, name in archive.related(main).values():
             for style in archive.tree(name).iterfind("{*}style") if kind == "styles" else ():

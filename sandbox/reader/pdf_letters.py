@@ -161,9 +161,11 @@ def _false_blanks(letters: Any, text: str, start: int, end: int) -> list[int]:
 
 
 def unknown_in(letters: Any, text: str) -> int:
-    """Count the characters on a page that have no Unicode mapping.
+    """Count the characters on a PDF page that have no Unicode mapping.
 
-    A full check doubles the page's cost, so it only runs if a sample or a math symbol suggests it.
+    `letters` is PDFium's text page, and `text` is its extracted text. Checking every character
+    doubles the time spent on the page, so this returns 0 unless a sample of the characters includes
+    an unmapped one, or `text` contains math symbols.
     """
     count = letters.count_chars()
     is_unknown = partial(raw.FPDFText_HasUnicodeMapError, letters.raw)

@@ -32,7 +32,10 @@ def notes_on(page: Any, letters: Any, form: Any) -> Iterator[str | Remark]:
 
 
 def has_drawn_notes(page: Any) -> bool:
-    """Return whether a stamp or text annotation has its text only in its appearance stream."""
+    """Return whether a PDF page has an annotation whose text is drawn but cannot be extracted.
+
+    This applies to stamps, watermarks and free-text annotations that have no `Contents` entry.
+    """
     with _annotations(page) as annotations:
         return any(kind in _DRAWN and not _entry(annot, b"Contents") for kind, annot in annotations)
 

@@ -75,7 +75,7 @@ When = Literal["always", "medium", "high", "never"]
 
 
 class Tier(StrEnum):
-    """The three tiers of risk."""
+    """The risk level of a host call, which determines whether the call needs approval."""
 
     LOW = "low"
     MEDIUM = "medium"
@@ -507,8 +507,8 @@ class Approval(Record):
             it cannot be approved, because no one can review it in full.
         request_bytes: The untruncated length of the request.
         changed_ms: The time of the latest change.
-        why: The reason for a withdrawal. Release 0.3 lacks the next three fields, and stores all
-            of its reasons here as text.
+        why: The reason for a withdrawal. Records from release 0.3 have no `objection`, `always` or
+            `is_public`, and keep all of their explanations in this field.
         objection: Why the data that the task has read makes approval necessary, or None.
         always: What the "always allow" rule covers, if the user created one when answering.
         is_public: The task has read no private data, so notifications may quote the request.
@@ -593,7 +593,7 @@ class Approval(Record):
                 assert_never(self.state)
 
     def at(self, now_ms: int) -> Self:
-        """Return the approval as of `now_ms`, marked as expired if it has expired."""
+        """Return this request as of `now_ms`: expired, if it is still open and its time is up."""
         if not self.is_open or now_ms < self.expires_ms:
             return self
         return self._with_state(ApprovalState.EXPIRED, now_ms)
@@ -665,7 +665,7 @@ class Approval(Record):
         return self._with_state(ApprovalState.USED, now_ms)
 
     def withdrawn(self, why: str, *, now_ms: int) -> Self:
-        """Return the approval as withdrawn; a closed one is returned unchanged."""
+        """Return this request marked as withdrawn, or unchanged if it is no longer open."""
         if not self.is_open:
             return self
         return replace(self._with_state(ApprovalState.WITHDRAWN, now_ms), why=bounded(why))

@@ -20,7 +20,8 @@ def bound_arguments(
 ) -> dict[str, object]:
     """Return the arguments of a tool call that must equal those in an allow rule's `where` clause.
 
-    This omits free-text arguments such as `body`, and those at the paths in `free`.
+    This omits free-text arguments such as `body`. It also omits the scalar values at the key paths
+    in `free`, which the rule allows to vary.
 
     >>> bound_arguments({"to": "ann", "body": "Hi", "edits": [{"old": "a"}]}, [("edits", "old")])
     {'to': 'ann'}
@@ -59,6 +60,10 @@ def digest_of(arguments: object) -> str:
 
 
 def printable_json(value: object) -> str:
-    """Return one line of JSON, which escapes non-ASCII characters only if some are invisible."""
+    """Format `value` as one line of JSON that is safe to display.
+
+    Non-ASCII characters are kept, unless any character is unprintable. Then all of them are
+    escaped.
+    """
     text = json.dumps(value, ensure_ascii=False)
     return text if text.isprintable() else json.dumps(value)

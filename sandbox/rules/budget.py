@@ -296,9 +296,9 @@ class Reservation:
     def commit(self, actual: Money) -> tuple["Reservation", int]:
         """Record that the call cost `actual`.
 
-        Return the updated reservation, and the change in the day's spending in micro-units. A
-        reservation that is already committed, or marked as having an unknown outcome, keeps that
-        state, and its amount can only grow.
+        Return the updated reservation, and the change in the day's spending in micro-units. If the
+        reservation was already committed, or its outcome was marked unknown, its state does not
+        change, and its amount is only updated if `actual` is higher.
         """
         assert actual.currency == self.money.currency, "currencies are never mixed"
         match self.state:

@@ -63,8 +63,8 @@ def leaves_of(
 ) -> tuple[ArgumentLeaf, ...]:
     """Flatten a tool call's nested arguments into strings, each with its path.
 
-    `names` are the argument names in the tool's schema, or None if unknown. An undeclared name is
-    itself included in the result.
+    `names` are the argument names in the tool's schema, or None if unknown. An argument name that
+    is not in `names` is returned as a string too, because an agent could hide data in it.
     """
     found: list[ArgumentLeaf] = []
     for key, value in arguments.items():
@@ -224,9 +224,10 @@ def _is_plain(value: str) -> bool:
 
 
 def check_destinations(values: Sequence[str]) -> None:
-    """Raise MalformedInput unless these tool argument values can be written into allow rules.
+    """Raise MalformedInput unless these tool argument values can be saved as allow rules.
 
-    An agent chose the values, so none may look like a pattern to the user who reads the rule.
+    There must not be too many values, and each must be short and printable. Wildcards are rejected,
+    because an agent chose the values and could use one to widen the rule.
     """
     distinct = dict.fromkeys(values)
     if len(distinct) > VALUES_MAX:

@@ -103,7 +103,7 @@ class Url:
 
     @property
     def origin(self) -> str:
-        """Scheme, host and port, to which connections and secrets are bound."""
+        """The URL's scheme, host and non-default port, such as `https://example.org:8443`."""
         port = "" if self.port == PORTS.get(self.scheme) else f":{self.port}"
         return f"{self.scheme}://{self.netloc_host}{port}"
 

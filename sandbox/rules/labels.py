@@ -148,11 +148,10 @@ def believed(
 ) -> Label:
     """Return the data flow label of a message from `agent` on `node`.
 
-    `is_outside` and `is_private` are that node's claims that the agent read untrusted or private
-    data.
-
-    A node that falsely claims to have no private data only harms itself. A claim to have no
-    untrusted input is only believed from this node and from nodes in `trusted`.
+    `is_outside` and `is_private` are that node's claims that the agent has read untrusted or
+    private data. `is_private` is always believed, because a false claim only exposes the sender's
+    own data. The message counts as untrusted whatever `is_outside` says, unless `node` is this node
+    or is listed in `rules.trusted`.
     """
     is_trusted = node == "self" or f"peer:{node}" in rules.trusted
     source = f"agent:{node}/{agent}"

@@ -78,7 +78,10 @@ class _Finder:
         return any(self._is_address(value) and not self._is_typed(value) for value in _quoted(text))
 
     def _is_excused(self, word: str) -> bool:
-        """Return whether `word` is a link that the user typed, plus punctuation or Markdown."""
+        """Return whether `word` contains only links that the user typed.
+
+        The link may be surrounded by punctuation, or be the target of a Markdown link.
+        """
         label, _, target = word.rpartition("](")
         if not self._is_typed_within(target):
             return False
@@ -116,7 +119,10 @@ class _Finder:
 
 
 def _quoted(text: str) -> Iterator[str]:
-    """Yield the quoted markup values that contain spaces, each of which could be a single URL."""
+    """Yield the quoted values in HTML or Markdown that contain spaces.
+
+    Such a value can be one URL, which splitting `text` into words would miss.
+    """
     if _MARKUP.search(text):
         values = ("".join(found.groups("")) for found in _QUOTED_VALUE.finditer(text))
         yield from (value for value in values if " " in value)

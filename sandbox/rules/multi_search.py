@@ -27,8 +27,9 @@ def matcher(patterns: Sequence[bytes]) -> Matcher:
 class _Automaton:
     """A pure-Python Aho-Corasick matcher, which does one table lookup per byte of input.
 
-    The patterns are secrets, and an agent can time the search. `bytes.find` or a prefilter would be
-    faster, but would do extra work for a partly correct guess.
+    The patterns are secrets, so the search time must not reveal partial matches. `bytes.find` or a
+    prefilter would be faster, but takes longer on a partly correct guess, which would let an agent
+    recover a secret by timing its calls.
     """
 
     def __init__(self, patterns: Sequence[bytes]) -> None:

@@ -177,9 +177,11 @@ def _remedy(permissions: Permissions, use: Use | None) -> str:
 
 
 def _all_missing(permissions: Permissions, use: Use, agent: "AgentSpec") -> str:
-    """Return the extra `--cap` and `--spend` flags that a caller needs to use `agent` fully.
+    """Return hint text with the other flags that a requester needs to use all of `agent`.
 
-    The text goes in a refusal's hint, and also names the narrower flag for the call `use` alone.
+    The text has a `--cap` flag for each missing capability except that of the refused call `use`,
+    and `--spend` if a budget is missing. It ends with the narrow `--cap` flag that would allow only
+    the refused call. Return "" if there is nothing to add to the hint.
     """
     held = {cap.capability for cap in permissions.caps}
     others = sorted(agent.capabilities - held - {use.capability})
@@ -227,9 +229,10 @@ def _cap(text: str, store: TrustStore) -> CapRight:
 
 
 def claimed_hops(chain: Sequence[str], node: str) -> int:
-    """Return how many leading hops of a task's delegation chain cannot be verified by `node`.
+    """Return how many hops at the start of a task's delegation chain `node` cannot verify.
 
-    A node can only vouch for its own hops at the end, and for the peer that sent it the task.
+    `node` can verify the hops at the end of the chain that ran on itself, and the hops just before
+    those that ran on the peer that sent it the task. Any earlier hops are only that peer's claims.
 
     >>> claimed_hops(["ann", "ann/client.ed", "bob/z", "ann/front"], "ann")
     2
@@ -261,6 +264,6 @@ def principal_of(sender: str, chain: Sequence[str], token: bytes) -> str:
 def client_in(chain: Sequence[str]) -> str:
     """Return the entry in a task's delegation chain for the API client that started it, or "".
 
-    The task's `originator` field cannot identify a client, because it holds the client's node.
+    Use this rather than the task's `originator`, which only names the node that the client called.
     """
     return next((hop for hop in chain if hop.partition("/")[2].startswith(CLIENT)), "")

@@ -176,9 +176,9 @@ class Search:
                 yield SecretHit(start, start + _common(spelling, text, end - start), watch)
 
     def escaped_hits(self, data: bytes) -> Iterator[SecretHit]:
-        """Yield the secrets found after percent-decoding `data`, with their original offsets.
+        """Yield the secrets that appear in `data` once its percent escapes are decoded.
 
-        Data that contains no `%` is not searched.
+        The offsets refer to the undecoded `data`. If `data` contains no `%`, nothing is yielded.
         """
         hits = list(self.hits(_unquoted(data))) if b"%" in data else []
         if not hits:
@@ -235,9 +235,10 @@ class Mask:
 class Redactor:
     """Redacts secrets from a stream. The output does not depend on how the input is chunked.
 
-    Data is scanned in batches of `scan_bytes`; smaller batches lower latency but cost more. `hits`
-    counts matches by secret name, including those from `text`, which redacts standalone strings
-    such as headers and errors.
+    Attributes:
+        scan_bytes: How much data is buffered before it is scanned. Smaller values lower latency,
+            but use more CPU time.
+        hits: The number of matches per secret name, in the stream and in calls to `text`.
 
     Args:
         search: The secrets to look for.
@@ -272,8 +273,9 @@ class Redactor:
     def flowing(self) -> Self:
         """Switch to low-latency mode, which emits each word as soon as it is complete.
 
-        Buffering never depends on whether a word starts like a secret. If it did, someone who
-        controls the text could recover a secret one character at a time.
+        Every incomplete word is held back, not only one that looks like the start of a secret.
+        Otherwise, someone who controls the text could recover a secret one character at a time by
+        watching which prefixes are delayed.
         """
         assert not self._with_parts, "a percent-encoded secret may have breaks in it"
         self._is_flowing = True
@@ -351,9 +353,10 @@ def _common(spelling: bytes, text: bytes, known: int) -> int:
 def _redact_until(
     data: bytes, found: list[tuple[int, int]], *, cut: int, covered: int
 ) -> tuple[bytes, int]:
-    """Return redacted `data` up to `cut`, and how far the last redaction extends past `cut`.
+    """Redact `data` up to the offset `cut`, replacing each byte range in `found` with MARK.
 
-    The first `covered` bytes belong to a redaction that was already emitted.
+    Return the result, and the number of bytes by which the last range extends past `cut`. Pass that
+    number as `covered` with the next batch, whose first `covered` bytes are then skipped.
     """
     pieces: list[bytes] = []
     done = covered
@@ -366,10 +369,11 @@ def _redact_until(
 
 
 def _unquoted(text: bytes) -> bytes:
-    """Return `text` on one line with percent escapes decoded; only for searching.
+    """Decode the percent escapes in `text`, for searching only, because the result is lossy.
 
-    `urllib.parse.unquote_to_bytes` runs Python code for each escape, 180 ms for 512 KiB of `%`; the
-    decoder of quoted-printable does the same in C. A `%` without an escape becomes `=`.
+    Line breaks are not preserved, and a `%` that does not start an escape becomes `=`. This uses
+    the quoted-printable decoder, which is written in C, because `urllib.parse.unquote_to_bytes`
+    takes 180 ms for 512 KiB of `%`.
     """
     for _ in range(2):  # the first pass leaves every second pair of %%%%
         text = text.replace(b"%%", b"\xfe%")
@@ -397,7 +401,7 @@ def _base64_cores(text: bytes) -> Iterator[bytes]:
 
 
 def _escaped(text: bytes) -> Iterator[bytes]:
-    """Yield `text` as written by encoders that escape only special characters."""
+    """Yield `text` with its special characters escaped in the common JSON, HTML and URL styles."""
     plain = text.decode("ascii")
     in_json = json.dumps(plain)[1:-1]
     slashed = in_json.replace("/", "\\/")
@@ -412,7 +416,7 @@ def _escaped(text: bytes) -> Iterator[bytes]:
 
 
 def _fully_escaped(text: bytes) -> Iterator[bytes]:
-    """Yield `text` as written by encoders that change every character."""
+    """Yield `text` with every character encoded: as hex, UTF-16, or URL, JSON or HTML escapes."""
     digits = text.hex()
     pairs = [digits[at : at + 2] for at in range(0, len(digits), 2)]
     yield digits.encode()
@@ -633,9 +637,11 @@ def texts_of(value: str, formats: Iterable[str]) -> tuple[bytes, ...]:
 
 
 def guessed_texts(value: str, formats: Iterable[str]) -> tuple[str, ...]:
-    """Return the parts of `value` that an attacker must guess, such as a Basic auth password.
+    """Return the parts of the secret `value` that an attacker would have to guess.
 
-    Some servers take an API key as the user name with no password. Then the whole pair counts.
+    `formats` are the header templates in which the secret is sent. For HTTP Basic authentication,
+    the part is the password, or the whole `user:` string if the password is empty (some servers
+    take an API key as the user name). For other formats, it is `value` itself.
     """
     pairs = [_pair(value, format_) for format_ in formats]
     return tuple({(pair.partition(":")[2] or pair) if pair else value: None for pair in pairs})

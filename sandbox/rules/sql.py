@@ -199,7 +199,7 @@ TABLE_FUNCTIONS = frozenset({"json_each", "json_tree"})
 
 @dataclass(frozen=True, slots=True)
 class Statement:
-    """One statement and the values of its parameters."""
+    """A SQL statement and the values of its parameters."""
 
     sql: str
     parameters: tuple[Value, ...]

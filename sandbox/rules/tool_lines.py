@@ -43,10 +43,10 @@ _UNSAFE_CHARS: Final = frozenset('\\%$`;|<>*?:@"{}')
 
 @dataclass(frozen=True, slots=True)
 class ToolLine:
-    """A rule that exempts calls to an MCP tool from approval.
+    """An allow rule that exempts some calls to an MCP tool from approval.
 
-    A rule that only names the tool (`scope`) applies after untrusted input, but not after the task
-    has read private data.
+    If the rule only names the tool (`scope`) and does not restrict the arguments, it exempts calls
+    by a task that has read untrusted data, but not by a task that has read private data.
 
     >>> rule = ToolLine.parse("call-tool files/edit with any edits.text,mode in /my notes")
     >>> rule.free, rule.folder
@@ -163,10 +163,11 @@ def covers(
     typed: str,
     has_network: bool,
 ) -> bool:
-    """Return whether the `with any ... to` and `in` rules in `allow` exempt a call from approval.
+    """Return whether rules that name destinations or directories exempt a tool call from approval.
 
+    These are the rules of the forms `TOOL with any ARGUMENTS to VALUE` and `TOOL in DIRECTORY`.
     Each argument value must match a rule's destination or directory, unless it is free text or the
-    matching rules list it after `with any`.
+    matching rules list the argument after `with any`.
 
     Args:
         allow: The agent's allow rules.
@@ -195,10 +196,11 @@ def covers_bound(
     typed: str,
     has_network: bool,
 ) -> bool:
-    """Return whether one `where` or `exactly` rule in `allow` matches a tool call's arguments.
+    """Return whether a single rule in `allow` matches all of a tool call's `arguments`.
 
-    A single rule must match the whole call. `scope` identifies the tool, and `typed` is the user's
-    own text, whose links the call may repeat.
+    This checks the rules that give the arguments as JSON (`where`) or as a hash (`exactly`). Under
+    a `where` rule, the call's free text may only contain links that the user typed. The other
+    parameters are as for `covers`.
     """
     if scope + EXACTLY + bindings.digest_of(arguments) in allow:
         return True
@@ -249,7 +251,8 @@ def unbound_warnings(allow: Iterable[str]) -> list[str]:
 class _FolderTree:
     """A node in a trie of the directories that a tool's allow rules name.
 
-    `mask` is 0 for an intermediate directory that no rule names.
+    `mask` is the directory's bitmask, as described in `_LineIndex`. It is 0 for an intermediate
+    directory that no rule names.
     """
 
     path: str = ""
@@ -260,9 +263,10 @@ class _FolderTree:
 class _LineIndex:
     """An index of one tool's allow rules, which matches a call in one pass over its arguments.
 
-    A rule's `with any` clause lists arguments that may have any value. Each distinct list is
-    assigned one bit. Each allowed destination or directory has a mask, with a bit set for every
-    list that is a subset of the `with any` clause of one of its rules.
+    A rule's `with any` clause names a set of arguments that may have any value. Each distinct set
+    is assigned one bit, and each allowed destination or directory gets a bitmask. A set's bit is on
+    in that mask if some rule for the destination leaves at least those arguments unconstrained.
+    Matching a call then only takes a bitwise AND of the masks of its argument values.
     """
 
     def __init__(self, lines: Sequence[ToolLine]) -> None:
@@ -281,9 +285,11 @@ class _LineIndex:
             self._add(line)
 
     def covering(self, leaves: Sequence[ArgumentLeaf]) -> list[frozenset[KeyPath]]:
-        """Return each set of unconstrained (`with any`) arguments that makes a tool call allowed.
+        """Return the sets of unconstrained arguments under which the rules allow a tool call.
 
-        A set qualifies if all the call's other values, given in `leaves`, match a rule.
+        Each candidate set comes from a rule's `with any` clause. It is returned if every value in
+        `leaves` outside that set, apart from free text, matches an allowed destination or
+        directory.
         """
         covered = sum(self._bits.values())
         # An interpretation that leaves no destination at all needs a `to default` rule.

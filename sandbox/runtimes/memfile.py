@@ -35,7 +35,10 @@ class Memfile:
 
     @classmethod
     async def written(cls, data: bytes) -> Self:
-        """Create the file in a thread, because writing 50 MB can take over 0.1 s."""
+        """Return a new `Memfile` containing `data`.
+
+        The file is written in a thread, because 50 MB can take over 0.1 s.
+        """
         return await trio.to_thread.run_sync(cls, data)
 
     def __enter__(self) -> Self:
@@ -50,7 +53,7 @@ class Memfile:
         self.close()
 
     def close(self) -> None:
-        """Close the descriptor; children keep theirs."""
+        """Close this process's descriptor for the file. Child processes can still use theirs."""
         os.close(self.descriptor)
 
 

@@ -56,7 +56,10 @@ def answer(task: akshi.Task) -> str | akshi.Parts:
 
 
 def _read_for_node(order: akshi.Json) -> akshi.Parts:
-    """Index for a few seconds, and tell the node whether another task is needed."""
+    """Run one round of background indexing, as requested by the node in `order`.
+
+    Return a progress report, and data that tells the node whether to request another round.
+    """
     names = allowed_folders() if order["has_folders"] else []
     if not changes.begin():
         return [{"text": "another task reads"}, {"data": {"has_more": True}}]
@@ -72,7 +75,11 @@ def _read_for_node(order: akshi.Json) -> akshi.Parts:
 
 
 def _status(names: Sequence[str], *, reads_on: bool) -> str:
-    """Index changed files and return a report. Only `reads_on` waits for background indexing."""
+    """Index new and changed files in the folders `names`, and return a status report.
+
+    Indexing is skipped if files are already queued for background indexing. `reads_on` (the user's
+    `read on` command) indexes even then, runs for longer, and retries files that had errors.
+    """
     index = Index(names)
     if reads_on or not index.counts.waiting:
         wait_s = READ_ON_S if reads_on else WRITER_WAIT_S if index.exists else FIRST_WAIT_S
@@ -129,9 +136,10 @@ def _exchanges(history: Sequence[akshi.Message]) -> list[Exchange]:
 def _worded(
     question: str, passages: Sequence[Passage], earlier: Sequence[Exchange]
 ) -> tuple[str, Sequence[Passage]]:
-    """Return the model's answer and the passages that it was given. Raises Fault.
+    """Ask the model to answer `question` from `passages` and the `earlier` conversation.
 
-    A prompt that is rejected as invalid is usually too long, so it is retried with less context.
+    Return the answer and the passages that the model was given. A prompt that is rejected as
+    invalid is usually too long, so it is retried with less context. Raises Fault.
     """
     while True:
         shown = "\n\n".join(f"From {passage.place}:\n{passage.text}" for passage in passages)
@@ -152,7 +160,11 @@ def _worded(
 
 
 def _reply(messages: Sequence[tuple[str, str]]) -> akshi.Reply:
-    """Return the model's whole answer, or its start if it repeats itself. Raises Fault."""
+    """Stream the model's reply to `messages`, and return it. Raises Fault.
+
+    If the reply hits the initial token limit, the model is asked to continue, unless it is stuck
+    repeating itself. In that case the reply ends with a note that says so.
+    """
     try:
         first = akshi.inference.prompt(messages, max_tokens=FIRST_TOKENS_MAX, stream=True)
     except akshi.Fault as fault:
@@ -179,7 +191,11 @@ def _reply(messages: Sequence[tuple[str, str]]) -> akshi.Reply:
 
 
 def _sources(question: str, text: str, passages: Sequence[Passage]) -> str:
-    """List the passages that contributed a word to the answer that was not in the question."""
+    """Return the list of sources to show below the model's answer, `text`.
+
+    A passage counts as a source if it shares a keyword with the answer that is not in `question`.
+    If no passage does, all are listed as "Closest passages".
+    """
     new = subjects_of(text) - subjects_of(question)
     used = [passage for passage in passages if new & subjects_of(passage.text)]
     places = dict.fromkeys(passage.place for passage in used or passages)

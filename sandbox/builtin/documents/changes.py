@@ -152,7 +152,11 @@ def add_entries(folder: int, listing: DirectoryListing, entries: Sequence[Listed
 
 
 def _insert_json(sql: str, first: str, values: Sequence[Sequence[Any]]) -> None:
-    """Run `sql` on JSON batches of `values`, splitting large batches and skipping secrets."""
+    """Run `sql` with the parameters `first` (?1) and `values` encoded as a JSON array (?2).
+
+    If `values` is too large, or the node rejects it for containing a secret, it is split in half
+    and retried. A single row that still fails is skipped.
+    """
     text = json.dumps(values) if len(values) <= _DELETED_AT_ONCE else ""
     is_small = 0 < len(text) < 100_000
     if values and not (is_small and _unless_secret(sql, first, text)) and len(values) > 1:

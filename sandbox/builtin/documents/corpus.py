@@ -64,7 +64,10 @@ class Documents:
         return {path: why for path, why in known if path not in self.outdated} | self._problems
 
     def has_changed(self, paths: Iterable[str]) -> bool:
-        """Return whether any of these files differs from the index, and read those that do."""
+        """Return whether any of the files in `paths` is newly found to differ from the index.
+
+        The text of the changed files is read into `fresh`.
+        """
         changed: list[ListedName] = []
         before = len(self.outdated)
         for path in sorted(set(paths) - self.outdated):
@@ -108,9 +111,10 @@ class Documents:
         return [entry for entry in new if entry.state == State.WAITING]
 
     def _read(self, entries: Sequence[ListedName]) -> None:
-        """Read the files in `entries` until time runs out.
+        """Read the files in `entries` until time runs out or FRESH_CHARS_MAX characters are read.
 
-        Files whose names match the user's question go first, and ties are ordered by size.
+        Files whose paths contain a keyword from the question go first. Within each group, smaller
+        files go first.
         """
         end_ms = akshi.task.now() + 1_000 * self._seconds if entries else 0
         for entry in sorted(entries, key=lambda file: (not self.is_named(file.path), file.size)):

@@ -43,7 +43,10 @@ _KINDS = {
 
 
 class State(IntEnum):
-    """The indexing state of a directory entry. The first three states count as documents."""
+    """The indexing state of a directory entry.
+
+    Entries that are WAITING, READ or REFUSED count as documents. The others are skipped.
+    """
 
     WAITING = 0
     READ = 1  # read as far as possible; not retried until the file changes

@@ -46,10 +46,11 @@ def cosine(first: bytes, second: bytes) -> float:
 
 
 def by_sentence(asked: bytes, texts: Sequence[str]) -> dict[str, float]:
-    """Score each multi-sentence passage by its sentence most similar to the embedding `asked`.
+    """Score each of `texts` by the cosine similarity of its best sentence to a question.
 
-    The embedding of a passage about five topics is close to none of them. Only the first
-    SENTENCES_MAX sentences are compared. Raises Fault.
+    `asked` is the question's embedding. This finds passages that cover several topics, whose
+    overall embedding is not close to any one topic. Texts with a single sentence are omitted, and
+    only about SENTENCES_MAX sentences are compared in total. Raises Fault.
     """
     parts = [(text, part) for text in texts if (some := _sentences(text))[1:] for part in some]
     found: dict[str, float] = {}

@@ -18,7 +18,7 @@ _ROW_BREAKS = ("\n", " | ", " ")
 
 @dataclass(frozen=True)
 class Passage:
-    """A part of a file; `page` is 0 if the file has no pages."""
+    """A searchable excerpt of a file. `page` is 0 if the file has no pages."""
 
     path: str
     page: int
@@ -35,7 +35,11 @@ class Passage:
 
 
 def passages_of(path: str, document: "akshi.Document") -> Iterator[Passage]:
-    """Yield the text in parts of about PASSAGE_CHARS, cut at paragraphs, sentences or rows."""
+    """Split `document` into passages of about PASSAGE_CHARS characters.
+
+    Passages end at paragraph, sentence or row boundaries. Each starts with its section's heading
+    and table header, if any.
+    """
     for section in document.sections:
         context = (section.heading[-_HEADING_CHARS_MAX:], section.header[:_HEADER_CHARS_MAX])
         above = "".join(f"{line}\n" for line in context if line)

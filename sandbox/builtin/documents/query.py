@@ -84,9 +84,11 @@ _WITH_FILES = _set("read indexed list show see access available kennst hast gele
 
 
 class Form(NamedTuple):
-    """An index term that can match a word, or a term prefix if `is_prefix` is true.
+    """One way to look up a question's word in the search index, such as by its stem.
 
     Attributes:
+        term: The index term to search for.
+        is_prefix: Whether `term` also matches longer terms that start with it.
         weight: The term's weight in the score.
         proof: The confidence, from 0 to 1, that a matching passage contains the word itself.
     """
@@ -145,7 +147,11 @@ class Word:
 
 
 def _joined(base: str) -> list[str]:
-    """Return the variants of an Arabic or Hebrew word with other one-letter prefixes, or none."""
+    """Return variants of an Arabic or Hebrew word with a one-letter prefix added or changed.
+
+    A variant may also have the word's prefix removed. Return an empty list for words in other
+    scripts.
+    """
     letters = next((some for first, last, some in _JOINED if first <= base[0] <= last), "")
     cores = [base, base[1:]] if base[0] in letters and len(base) >= _HEAD_CHARS else [base]
     return [prefix + core for core in cores for prefix in ("", *letters) if prefix + core != base]

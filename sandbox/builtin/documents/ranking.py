@@ -31,9 +31,10 @@ class Fit(NamedTuple):
 
 
 class WordRanking:
-    """Scores passages against a question.
+    """Scores passages by how well they match a question's `words`.
 
-    `counts` has each term's frequency in `total` passages.
+    `counts` gives the number of passages that contain each search term, and `total` is the number
+    of passages in the collection.
     """
 
     def __init__(self, words: Sequence[Word], counts: Mapping[Form, int], total: int) -> None:
@@ -52,7 +53,7 @@ class WordRanking:
     def absent(self) -> list[Word]:
         """The question's keywords that occur in none of the documents.
 
-        In a small collection, only names and numbers are reported.
+        If there are fewer than SOME_PASSAGES passages, only names and numbers are included.
         """
         return [
             word
@@ -93,8 +94,9 @@ class WordRanking:
     def fit(self, passage: Passage, *, with_earlier: bool) -> Fit:
         """Measure how well `passage` covers the question's words.
 
-        The result is the best fit among the whole question, each sentence that contains a
-        top-weighted word and, if `with_earlier`, the earlier questions.
+        Several groups of words are tried, and the best result is returned: the whole question, each
+        of its sentences that contains a word of the highest weight and, if `with_earlier` is true,
+        the words from the conversation's earlier questions.
         """
         asked = [word for word in self._words if not word.is_small]
         most = max((word.weight for word in asked if word.sentence >= 0), default=0.0)
@@ -117,9 +119,10 @@ class WordRanking:
         return Fit(found / whole, found) if whole else Fit()
 
     def _telling(self, word: Word, count: int, *, is_found: bool) -> float:
-        """Return how much a word's presence or absence says about a passage's relevance.
+        """Return the weight of `word` as evidence for or against a passage's relevance.
 
-        `count` is the word's frequency in the corpus. A rare word scores about 1.
+        `is_found` says whether the passage contains the word, and `count` is the number of passages
+        in the collection that do. A rare word weighs about 1.
         """
         size = min(math.log(self._total + 1) / math.log(MANY_PASSAGES), 1.0)
         rarity = min(self._idf(count) / self._idf(1), 1.0)

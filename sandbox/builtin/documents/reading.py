@@ -40,7 +40,10 @@ class TextRead:
 
 
 def read_piece(path: str, after: str = "", problem: str = "") -> TextRead:
-    """Read the chunk of a file at cursor `after`, appending any warnings to `problem`."""
+    """Extract the next chunk of text from the file `path`, starting at the cursor `after`.
+
+    `problem` holds the warnings from earlier chunks. The result has them, plus any new ones.
+    """
     try:
         document = akshi.files.text(path, after=after)
     except akshi.Fault as fault:
@@ -112,7 +115,11 @@ class IndexUpdate:
         return self._now_ms < self._end_ms and has_room
 
     def _list(self) -> None:
-        """Sync the index's file list, deleting before adding because the index may be full."""
+        """Scan the folders, and update the index's list of files to match.
+
+        In each directory, outdated entries are deleted before new ones are added, to free space.
+        Raises IndexFull if some entries did not fit.
+        """
         gone = self._index.digests()
         is_full = False
         for name, folder in self._index.ids.items():
@@ -136,7 +143,7 @@ class IndexUpdate:
             raise changes.IndexFull
 
     def _read(self) -> bool:
-        """Read waiting files, and return True if none is left."""
+        """Index the queued files until time runs out. Return True if all of them were indexed."""
         counting = (
             f"SELECT count(*), total(state > 0) FROM entries WHERE state < 3 AND {self._seen}"
         )

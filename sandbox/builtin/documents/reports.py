@@ -60,7 +60,8 @@ def status(index: Index) -> str:
 def unread(corpus: Documents, sources: Collection[str], *, is_whole: bool) -> str:
     """Return a note for the user about the files that could not be read or are not indexed yet.
 
-    Unless `is_whole`, it only names files that are in `sources` or whose path matches the question.
+    With `is_whole`, any unreadable file may be named. Otherwise only the relevant ones are: those
+    among the paths `sources`, and those whose path contains a keyword from the question.
     """
     problems = corpus.problems
     fitting = {path for path in problems if path in sources or corpus.is_named(path)}

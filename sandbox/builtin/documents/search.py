@@ -126,8 +126,9 @@ def _cosines(
 ) -> dict[Passage, float] | None:
     """Return the passages closest to the question's embedding, with scores, or None on failure.
 
-    A score is a cosine similarity, rescaled so that unrelated text gets 0. With `looks_closer`,
-    weak matches are also scored sentence by sentence.
+    `vector` is the result of `_vector`. A score is a cosine similarity, rescaled so that unrelated
+    text gets 0. If `looks_closer` is true and no passage is a strong match, the passages are also
+    scored sentence by sentence.
     """
     if vector is None:
         return None
@@ -173,9 +174,11 @@ def _near(corpus: Documents, near: dict[Passage, float], *, lacks_name: bool) ->
 def _merged(
     corpus: Documents, by_words: list[Passage], fit: Fit, near: list[Passage] | None
 ) -> list[Passage]:
-    """Interleave keyword and semantic matches.
+    """Merge the keyword matches `by_words` and the semantic matches `near` into one ranking.
 
-    Strong keyword matches come first, because the embedding model may not know the language.
+    `fit` is the strength of the keyword match, and `near` is None if semantic search is
+    unavailable. A strong keyword match comes first, because the embedding model may not know the
+    documents' language. Weak keyword matches are mostly dropped.
     """
     counts = corpus.index.counts
     if near is None:

@@ -118,7 +118,9 @@ _known = _Known()
 
 
 def terms_of(text: str) -> str:
-    """Return each word's stem and each long word's reversed suffix, all padded with spaces.
+    """Convert `text` to the space-separated terms that the search index stores for it.
+
+    The terms are each word's stem and, for a long word, `~` followed by its last letters reversed.
 
     >>> terms_of("Die Kaltmiete: 940")
     ' die  kaltmi  ~teimtlak  940 '

@@ -16,7 +16,10 @@ _OWN_HOSTS: Final = frozenset({"0.0.0.0", "::", "localhost", "127.0.0.1", "::1"}
 
 
 class Interface:
-    """An A2A endpoint. Callers always use the 1.0 format, which is translated if necessary."""
+    """An A2A server's endpoint: its URL, transport binding and protocol version.
+
+    The methods take and return A2A 1.0 messages, and translate them if the server speaks 0.3.
+    """
 
     def __init__(self, url: str, binding: str, version: str) -> None:
         self.url = url

@@ -33,7 +33,9 @@ def why_not_copyable(repository: Path, name: str) -> str:
 
 
 def copy_files(repository: Path, clone: Path, names: Sequence[str]) -> None:
-    """Copy the files `names`, and mark them to be left out of branches and patches. Blocks.
+    """Copy the git-ignored files `names` from the owner's `repository` into the agent's `clone`.
+
+    The copies are excluded from the agent's commits and patches. This does blocking I/O.
 
     Raises:
         PortRefused: a file is missing or unsafe to copy.

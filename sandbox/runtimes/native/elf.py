@@ -12,7 +12,10 @@ _PATH_BYTES_MAX: Final = 4_096
 
 
 def loader_of(path: str) -> str | None:
-    """Return the loader's path, or None if the file is static, unreadable or not valid ELF."""
+    """Return the path of the dynamic loader (PT_INTERP) that the executable at `path` requests.
+
+    Return None if the file is statically linked, unreadable or not valid ELF.
+    """
     try:
         # Without O_NONBLOCK, opening a FIFO would block until it has a writer.
         with os.fdopen(os.open(path, os.O_RDONLY | os.O_NONBLOCK), "rb") as file:

@@ -138,14 +138,17 @@ class NativeImage:
         return self.machine.around(program, a2a_port=self.a2a_port)
 
     def _for_tools(self, program: JailPolicy) -> JailPolicy:
-        """Add the settings that route Cargo and Maven through the node."""
+        """Return the policy `program` plus settings that route Cargo and Maven through the node."""
         files, variables = tool_settings(dict(self.environment), self.authority.pem)
         return program._replace(
             files=(*program.files, *files.items()), env=(*program.env, *variables.items())
         )
 
     def _behind_client(self, program: JailPolicy) -> JailPolicy:
-        """Wrap `program` so that the jail runs the ACP client, which then starts the program."""
+        """Return the policy `program`, changed to run our Agent Client Protocol (ACP) client.
+
+        The client runs inside the jail, and starts the original command as its child.
+        """
         python = os.path.realpath(
             _SYSTEM_PYTHON if os.access(_SYSTEM_PYTHON, os.X_OK) else sys.executable
         )

@@ -118,11 +118,11 @@ class _Session:
                 self._record(task.text)
 
     def _record_leftovers(self, task: Task) -> None:
-        """Commit the files that an interrupted turn left behind, as the user may have fetched them.
+        """Commit any changes that an interrupted task left in the working tree, before `task` runs.
 
-        This is skipped if `task` is the interrupted task and nothing has been fetched since it
-        began. Otherwise its half-finished work would have to be merged with each of the agent's
-        later commits.
+        The user may have fetched those changes already, so later commits must descend from them.
+        Nothing is committed if `task` is a retry of the interrupted task and the user has not
+        fetched since it began, because that would only add half-finished work to the history.
         """
         with suppress(OSError):
             if self._unfetched.read_bytes() == task.id.encode():
@@ -336,9 +336,10 @@ class _AgentProcess:
         return result.get("stopReason")
 
     def call(self, method: str, params: Json, turn: _Turn | None = None) -> Json:
-        """Send a JSON-RPC request and return its result.
+        """Send a JSON-RPC request to the coding agent, and return its result.
 
-        Without a `turn`, session updates are dropped, because they only replay earlier turns.
+        Session updates that arrive in the meantime are passed to `turn`. If `turn` is None, they
+        are dropped, because the agent is then only replaying the session's history.
         """
         self._number += 1
         self._send(id=self._number, method=method, params=params)
@@ -470,10 +471,10 @@ class _Turn:
         self._has_paused = True
 
     def flush(self, *, ends_line: bool = False) -> None:
-        """Stream the text that has accumulated since the last flush.
+        """Send the task's sender the text that has accumulated since the last flush.
 
-        The node's secret redactor buffers the last word of an unfinished line. `ends_line` releases
-        that word by sending the next paragraph's first newline early.
+        The node holds back the last word of an unfinished line, to check it for secrets. Set
+        `ends_line` to append a newline if there is none, so that the word is delivered immediately.
         """
         text = self.text
         if ends_line and text and not text.endswith("\n"):

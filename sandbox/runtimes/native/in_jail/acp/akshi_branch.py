@@ -54,9 +54,12 @@ def answer_request(project: Path, request: object, bundle: bytes) -> tuple[str, 
 def record_turn(project: Path, message: str | None, bytes_max: int = TURN_BYTES_MAX) -> None:
     """Commit the working tree to `refs/akshi/turns`, leaving the agent's branch and index alone.
 
-    The commit's subject is the first line of the user's `message`. If `message` is None, the commit
-    is identical to the one that `task checkout` would get now, so that later turns descend from it.
-    The largest changes are left out until the rest fit in `bytes_max`. Raises GitFailed.
+    The commit's subject is the first line of the user's `message`. Pass None to record leftover
+    changes instead: the commit then has a fixed subject and date, so it has the same ID as the one
+    that `task checkout` creates for the same files, and later commits descend from what the user
+    fetched.
+
+    If the changes exceed `bytes_max`, the largest files are left out. Raises GitFailed.
     """
     with snapshot_of(project) as snapshot:
         parents = _parents(snapshot)

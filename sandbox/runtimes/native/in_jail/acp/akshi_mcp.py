@@ -82,7 +82,11 @@ def url_hash(url: str) -> str:
 
 
 def session_entries(servers: Mapping[str, str], *, has_http: bool) -> list[dict[str, Any]]:
-    """Return the `mcpServers` parameter of an ACP session."""
+    """Return the `mcpServers` parameter of an ACP session, given `servers` as {name: URL}.
+
+    Unless the coding agent supports MCP over HTTP (`has_http`), each entry runs this module as a
+    stdio relay to the URL.
+    """
     if has_http:
         return [
             {"type": "http", "name": name, "url": url, "headers": []}
@@ -121,7 +125,7 @@ def with_long_timeouts(
 
 
 def _package_of(argv: tuple[str, ...]) -> str:
-    """Return which of the known agents `argv` starts, or an empty string."""
+    """Return the package name of the coding agent that `argv` starts, or "" if it is unknown."""
     programs = " ".join(word.rpartition("node_modules/")[2] for word in argv[:2])
     return next((package for package in _PROJECT_SETTINGS if package in programs), "")
 

@@ -92,7 +92,10 @@ def _fits(part: Json) -> bool:
 
 
 def _content(part: Json) -> tuple[str, bytes]:
-    """Return a part's kind and content, downloading it if it is a blob. Links have no content."""
+    """Return the kind of an A2A message part, such as "text" or "raw", and its content as bytes.
+
+    A part that refers to the node's blob store is downloaded. Any other URL gives ("url", b"").
+    """
     if "text" in part:
         return "text", part["text"].encode(errors="replace")
     if "data" in part:
@@ -114,7 +117,7 @@ def _file_name(given: str) -> str:
 
 
 def _stored(data: bytes) -> str:
-    """Store a blob, and return its URL."""
+    """Upload `data` to the node's blob store, and return the blob's URL."""
     url = b""
     for offset in range(0, len(data), _PIECE_BYTES):
         url = _request("PUT", f"/{len(data)}/{offset}", data[offset : offset + _PIECE_BYTES])
