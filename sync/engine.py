@@ -95,7 +95,10 @@ class EngineOutput(Protocol):
         """
 
     def refused(self, peer: bytes, why: str) -> None:
-        """Tell the operator that an envelope was refused; the peer may be honest."""
+        """Tell the operator that a signed message from `peer` was rejected for the reason `why`.
+
+        Unlike `misbehaved`, this does not imply that the peer violated the protocol.
+        """
 
     def fork_found(self, fork: journal_events.ForkFound) -> None: ...
 
@@ -106,8 +109,9 @@ class EngineOutput(Protocol):
         """
 
     def for_people(self, peer: bytes, opened: envelope.Envelope) -> None:
-        """Deliver a verified message from `peer` about an operator approval or an audit log
-        check.
+        """Deliver a verified message from `peer` that is addressed to this node's operator.
+
+        Such messages concern approvals or audit log checks, rather than tasks or journals.
         """
 
     def flush_soon(self) -> None:
@@ -288,7 +292,7 @@ class SyncEngine:
     def flush(self) -> None:
         """Send batched work: acknowledgments for each peer, and newly written journal entries.
 
-        Batching needs only one signature per peer and one per log.
+        Sending them in batches takes only one signature per peer and one per journal log.
         """
         now = self._clock()
         is_settled = not (self._is_stale or self._full or self.journals.may_have_unsealed)
@@ -329,7 +333,7 @@ class SyncEngine:
         self.handle_journal_event(LinkDown(peer))
 
     def send_waiting(self, peer: bytes) -> None:
-        """Send queued journal responses to `peer`, in order, until the link is full."""
+        """Send the queued journal responses to `peer`, in order, until its send queue is full."""
         answers = self._answers.get(peer)
         while answers and self._output.send(peer, SYNC, answers[0]):
             answers.popleft()
@@ -397,10 +401,10 @@ class SyncEngine:
         return ReadMessages(peer, now, events, complaints, handled)
 
     def take(self, read: ReadMessages, *, is_late: Callable[[], bool]) -> TakenMessages:
-        """Apply the messages that `read` verified, in the caller's transaction.
+        """Apply messages that the `read` method has verified, in the caller's transaction.
 
-        It stops early if `is_late()` is true after a journal message. It can be retried after a
-        rollback.
+        Stop early if `is_late()` is true after a journal message. After a rollback, this may be
+        called again with the same messages.
         """
         complaints = list(read.complaints)
         handled = read.handled

@@ -53,8 +53,8 @@ class StorageUnavailable(StoreError):
 class StoreFull(StorageUnavailable):
     """The disk is full. Acknowledged data is safe, but nothing new is accepted.
 
-    Storing a peer's revocation catches this and retries with the disk reserve. Other callers should
-    catch `StorageUnavailable`.
+    Urgent writes, such as revocations, catch this error, free the node's reserved disk space and
+    retry. Other callers should catch `StorageUnavailable`.
     """
 
     hint = "free disk space; a running node recovers automatically, otherwise: akshi-node run"
@@ -63,8 +63,8 @@ class StoreFull(StorageUnavailable):
 class StoreReadOnly(StorageUnavailable):
     """The database, its directory or its file system is read-only.
 
-    `Database` catches it to create tables through a second connection. Other callers catch
-    `StorageUnavailable`.
+    A read-only `Database` catches this error, and opens a writable connection to create missing
+    tables. Other callers should catch `StorageUnavailable`.
     """
 
     hint = "make the home directory writable, then: akshi-node doctor"

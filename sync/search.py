@@ -135,7 +135,10 @@ class SearchIndex:
     def catch_up(
         self, source: Database, *, budget_s: float, first: str = "", embeds: bool = True
     ) -> bool:
-        """Index new entries of `source` for at most `budget_s`, starting with the journal `first`.
+        """Add new journal entries from the database `source` to the index, for at most `budget_s`.
+
+        The journal named `first` is indexed first. If `embeds` is false, no embeddings are
+        computed.
 
         Returns:
             True if all entries are indexed. False if more remain or another thread is indexing.

@@ -336,7 +336,11 @@ def _program() -> str:
 
 
 def _named_directory(session: Session) -> Path | None:
-    """Return the value of --home, or None if it is the home of the user's real node."""
+    """Return the testnet directory that the user chose with --home, or None.
+
+    If --home is absent or names the default node home, return None, so that the testnet never uses
+    the real node's directory.
+    """
     path = session.home.path
     return None if path == Home.find(None, os.environ).path else path
 

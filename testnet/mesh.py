@@ -254,7 +254,11 @@ def running_mesh(
 
 
 def _peer_budget(config: Config) -> str | None:
-    """Return the sum of the agents' daily budgets, so that a peer's tasks can use paid models."""
+    """Return the daily spending limit to grant each peer, or None if no agent has a budget.
+
+    It is the sum of the agents' daily budgets, so that a peer's tasks can use paid models. Only
+    budgets in the same currency as the first one are counted.
+    """
     budgets = [spec.spend.daily for spec in config.agents if spec.spend and spec.spend.daily.micro]
     if not budgets:
         return None

@@ -59,7 +59,10 @@ def work(parameters: ChildParameters, load: Load) -> NoReturn:
 def compile_component(
     parameters: ChildParameters, compile_: Compile, jail: ChooseJail | None = None
 ) -> NoReturn:
-    """Run a compiler process: send the machine code in chunks, then exit."""
+    """Run a compiler process: compile a WebAssembly component, send the machine code, and exit.
+
+    `jail` optionally chooses the kind of sandbox, given the component's bytes.
+    """
 
     def choose_jail(wasm: bytes) -> confine.Jail:
         chosen = jail(wasm) if jail else confine.Jail.WORKER

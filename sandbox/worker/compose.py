@@ -114,7 +114,10 @@ def _around(module: bytes) -> bytes:
 
 
 def calls(module: bytes, interface: str, function: str) -> bool:
-    """Return whether a core module or the WASI adapter imports this host function."""
+    """Return whether the host function `function` of `interface` is imported by `module`.
+
+    `module` is a core WebAssembly module. Imports of the WASI adapter count as well.
+    """
     imported = _name(interface) + _name(function) + _MODULE_FUNCTION
     return imported in module or imported in ADAPTER
 
@@ -166,9 +169,7 @@ class _Composition:
         return self._next()
 
     def instance_of(self, instance: int, name: str) -> int:
-        """Add an alias for the interface that `instance` exports as `name`, and return its
-        index.
-        """
+        """Alias the interface that `instance` exports as `name`, and return the alias's index."""
         self._wasm += _list(_ALIASES, [_INSTANCE + b"\0" + _number(instance) + _name(name)])
         return self._next()
 

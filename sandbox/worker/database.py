@@ -129,7 +129,7 @@ class _TaskConnection:
 
 
 class Sessions:
-    """The connections of all current tasks of this database."""
+    """Manages one SQLite connection for each task that is using an agent's database."""
 
     def __init__(
         self,

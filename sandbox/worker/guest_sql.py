@@ -243,7 +243,10 @@ class GuestSql:
         return bool(self._execute_own(f"{_GET} WHERE task = ?", (task_id,)))
 
     def forget(self, task_id: bytes) -> None:
-        """Delete a task's commit record, once node.db has recorded the result."""
+        """Delete the task result that `commit` stored in the agent's database for crash recovery.
+
+        Call this once the node's own database has recorded the result.
+        """
         self._execute_own(_DROP, (task_id,))
 
     def check(self) -> list[str]:
@@ -257,7 +260,8 @@ class GuestSql:
     def misses_changes(self, log: int) -> bool:
         """Return whether the WAL contains commits that SQLite ignores because of corruption.
 
-        Call this before the first write. A corrupt WAL is then reset, so it is reported only once.
+        `log` is the WAL's file descriptor. Call this before the first write. A corrupt WAL is
+        truncated, so it is reported only once.
         """
         read, _ = self._db.wal_checkpoint("main", apsw.SQLITE_CHECKPOINT_NOOP)
         if commits_behind(log, read) <= 1:  # one torn commit is normal if the process was killed
@@ -283,7 +287,11 @@ class GuestSql:
             raise self._error(failure) from failure
 
     def _error(self, failure: apsw.Error) -> ActFailed:
-        """Convert a SQLite error to `ChangesLost`, or to `unavailable` if it may be transient."""
+        """Convert a SQLite error to the `ActFailed` exception to raise.
+
+        A transient error gets the fault code "unavailable", provided that the transaction has
+        survived. Anything else becomes `ChangesLost`.
+        """
         if self.is_lost or not isinstance(failure, _TRANSIENT_ERRORS):
             return ChangesLost(str(failure))
         return _unavailable(str(failure))

@@ -22,7 +22,10 @@ RUNTIME_SHA256: Final = "00ced0e8ac2014ae7df861289319f090e7e23a047b165a6304b0572
 
 
 def jail_for_compiling(wasm: bytes) -> confine.Jail:
-    """Choose the compiler's jail. Threads are only allowed for the bundled Python runtime."""
+    """Return the kind of sandbox in which to compile the WebAssembly component `wasm`.
+
+    Only the bundled Python runtime gets the sandbox that allows threads.
+    """
     import hashlib  # not in the zygote, where OpenSSL would add 15 mappings to every fork
 
     is_ours = hashlib.sha256(wasm).hexdigest() == RUNTIME_SHA256

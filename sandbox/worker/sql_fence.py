@@ -111,7 +111,10 @@ class Fence:
     """Enforces the SQL allowlist on a connection. `denied` explains the last refusal."""
 
     def __init__(self, db: apsw.Connection, *, pages: int, durability: str) -> None:
-        """Set up the connection. Raises ActFailed for a newer file, or apsw.Error."""
+        """Restrict the SQLite connection `db` for untrusted SQL, and limit its size to `pages`.
+
+        Raises ActFailed if a later release wrote the database, and apsw.Error if SQLite fails.
+        """
         self.denied = ""
         self._allowed: frozenset[int] | None = None  # None: the node's own statements run
         self._db = db
@@ -140,7 +143,11 @@ class Fence:
         db.authorizer = self._authorize
 
     def check_joins(self, sql: str) -> None:
-        """Raise `ActFailed` if `sql` could join an internal table, bypassing the authorizer."""
+        """Raise `ActFailed` if `sql` might use a NATURAL or USING join on one of the node's tables.
+
+        SQLite does not ask its authorizer about the columns of such a join, so the statement's text
+        has to be checked instead.
+        """
         low = sql.lower()
         self._names_pragma = _OF_FTS5 in low
         if ("natural" in low or "using" in low) and any(map(self._is_ours, _WORD.findall(low))):
@@ -234,7 +241,10 @@ def _is_altering(action: int, table: str | None) -> bool:
 
 
 def _check_format(db: apsw.Connection) -> None:
-    """Refuse a database of a later release, before anything else is read or changed."""
+    """Raise `ActFailed` if a later release of akshi-node wrote the database.
+
+    Call this before anything else is read or changed.
+    """
     db.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1)
     db.set_busy_timeout(BUSY_MS)
     found = db.pragma("user_version")

@@ -76,7 +76,11 @@ def serve(
 
 
 class _ForkingCalls(GuestCalls):
-    """A host call handler that forks at the first call, and resumes the guest in each child."""
+    """Handles a Python agent's host calls in the pre-initialized process that tasks fork from.
+
+    At the agent's first host call, the process pauses and begins forking one child per task. Each
+    child completes the call and continues running the agent.
+    """
 
     def __init__(self, channel: Channel, forking: Forking) -> None:
         super().__init__(channel, "")

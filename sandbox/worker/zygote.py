@@ -285,7 +285,10 @@ def _threads() -> int:
 
 
 def prepare() -> None:
-    """Prepare this process: tie it to the node, ignore the terminal, disable core dumps."""
+    """Set up the fork server's process: ignore Ctrl-C, lower its priority and disable core dumps.
+
+    On Linux, also have the kernel kill it when the node exits.
+    """
     signal.pthread_sigmask(signal.SIG_SETMASK, ())  # the node blocks signals for its watchdog
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     signal.signal(STOP, signal.SIG_IGN)  # a child may get this signal before it has a handler

@@ -303,7 +303,11 @@ def _subtrees_match(database: SqlConnection, log: Log, holes: Sequence[Hole]) ->
 def _subtrees(
     database: SqlConnection, log: Log, holes: Sequence[Hole], size: int
 ) -> Iterator[tuple[int, bytes]]:
-    """Yield (number, root) for each complete Merkle subtree in a log's first `size` entries."""
+    """Yield (block number, Merkle root) for each full block in a log's first `size` entries.
+
+    A block is an aligned range of SUBTREE entries. Blocks that end in `holes`, the ranges of
+    missing entries, are skipped.
+    """
     holes = [hole for hole in holes if hole.end <= size]
     begins = [Frontier(), *(hole.after for hole in holes)]
     for begin, end in zip(begins, [*(hole.start for hole in holes), size], strict=True):

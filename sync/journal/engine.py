@@ -243,9 +243,9 @@ class JournalWriter:
         self._store.keep_attestation(agent, node, attestation, is_mutual=True)
 
     def accept_fork(self, author: bytes) -> None:
-        """Tolerate the conflicting histories (forks) that `author` is known to have signed.
+        """Record that the operator accepts the conflicting log histories that `author` has signed.
 
-        This makes the author's later logs visible again.
+        The author's later logs, which were hidden because of the conflict, become visible again.
         """
         self._store.accept_forks(author)
 
@@ -306,7 +306,10 @@ class JournalWriter:
             )
 
     def _own_log(self, journal: str, author: bytes) -> Log:
-        """Return the author's log for the current process run, creating it on first use."""
+        """Return the log to which `author` appends `journal` entries, creating it on first use.
+
+        An author starts a new log each time that the node starts.
+        """
         log = self._store.own_log(journal, author, self._run)
         if log is not None:
             return log
@@ -679,7 +682,10 @@ class JournalEngine(JournalWriter):
         return effects
 
     def _is_closed_to(self, link: JournalLink, log: Log) -> bool:
-        """Return whether `log` belongs to a former fleet member and this peer may not update it."""
+        """Return whether the peer on `link` is barred from extending a former fleet member's log.
+
+        Return False if `log` was not written by a former fleet member or one of its agents.
+        """
         admission = self._sharing.admission
         name = log.name
         is_taken = admission.takes(name.journal, name.author, EntrySource(link.peer))
@@ -885,11 +891,12 @@ class JournalEngine(JournalWriter):
 
 
 def _held(log: Log) -> int:
-    """Return the number of entries in `log` that need not be requested from peers.
+    """Return the size of `log` to compare with a peer's, when deciding whether to request more.
 
-    If the author signed two conflicting histories (a fork) and all entries before the fork are
-    stored, return SIZE_MAX so that no more are requested. The minimum is 1, because an empty log is
-    requested as if it had one entry, and a proof of a fork satisfies that request.
+    This is normally the number of entries. If the author signed two conflicting histories and all
+    entries before the conflict are stored, it is SIZE_MAX, so that no more are requested. The
+    minimum is 1: an empty log is requested as if it had one entry, and storing a proof of such a
+    conflict must satisfy that request.
     """
     is_whole = log.frozen_at is not None and log.size >= log.frozen_at
     return SIZE_MAX if is_whole else max(log.size, 1)

@@ -45,9 +45,9 @@ class MemberPolicy(Protocol):
         """Return whether `peer` may supply any current or former fleet member's entries."""
 
     def only_writes(self, peer: bytes, journal: str) -> bool:
-        """Return whether this node contributes to `journal` without reading others' entries.
+        """Return whether this node is write-only for `journal` when it syncs with `peer`.
 
-        In that case, it asks `peer` only for the logs that this node wrote itself.
+        A write-only node contributes entries, but asks `peer` only for logs that it wrote itself.
         """
 
 

@@ -43,7 +43,7 @@ class NothingNew:
 class Gap:
     """Received entries could not be appended, because earlier ones are missing from our log.
 
-    `size` is the number of entries that a peer has.
+    `size` is the index just past the received entries, so the sender has at least that many.
     """
 
     size: int
@@ -114,7 +114,10 @@ class Admission:
         return self.admits_node(journal, node) or self._store.membership(node) is not None
 
     def takes(self, journal: str, author: bytes, source: EntrySource) -> bool:
-        """Return whether new entries of `author` are stored if they come from `source`."""
+        """Return whether this node accepts `author`'s entries in `journal` from `source`.
+
+        `source` is the sending peer, and the fleet membership certificate sent with the entries.
+        """
         return self.admits(journal, author) or self._takes_member(
             journal, self._store.node_of(author), source
         )
@@ -183,7 +186,11 @@ class Admission:
                 self._new_author = log.author
 
     def forget_unused(self) -> None:
-        """Delete the most recently stored agent attestation, unless that agent has a stored log."""
+        """Delete the attestation that `take_attestation` last stored, if its agent has no log.
+
+        An attestation states which node runs an agent. Agent keys cost nothing to create, so unused
+        attestations could otherwise fill the disk.
+        """
         if self._new_author is not None:
             self._store.forget_attestation(self._new_author)
             self._new_author = None

@@ -48,9 +48,9 @@ class JournalRetention:
         return count
 
     def _too_old(self, journal: str, before_ms: int, now_ms: int) -> Iterator[tuple[Log, int]]:
-        """Yield (log, index) pairs, where the entries before the index are too old.
+        """Yield (log, index of the first entry to keep) for logs with entries before `before_ms`.
 
-        An entry with a future timestamp is treated as being as old as the next plausible one.
+        An entry dated in the future is removed only if a later entry in its log is too old.
         """
         before = time_at(before_ms)
         due = due_until(now_ms)

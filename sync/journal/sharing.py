@@ -70,7 +70,10 @@ class Sharing:
         self.refresh()
 
     def refresh(self, *, beyond: int = 0) -> None:
-        """Update the cache of log states if more than `beyond` logs have changed."""
+        """Reload the cached summaries of the journal logs that have changed.
+
+        Do nothing unless more than `beyond` logs have changed.
+        """
         if len(self._store.changed) <= beyond:
             return
         for key, state in sorted(self._store.changed_states().items()):
@@ -108,8 +111,8 @@ class Sharing:
     def send_names(self, link: "JournalLink") -> Effect:
         """Build the outgoing message that tells a peer which journals this node shares with it.
 
-        On receiving it, the peer forgets which authors this node has rejected. This node therefore
-        clears its own record of those rejections too.
+        The message also makes the peer offer entries again from authors that this node rejected
+        earlier. This node's record of the rejections that it sent is therefore cleared.
         """
         link.refusals_sent.clear()
         link.asked.clear()
@@ -182,7 +185,10 @@ class Sharing:
         )
 
     def is_level(self, link: "JournalLink", journal: str) -> bool:
-        """Return whether the peer is in sync on `journal`, and has refused none of our logs."""
+        """Return whether `journal` is in sync with the peer on `link`.
+
+        It is not if the peer has refused entries written by this node or its agents.
+        """
         refused = (author for name, author in link.refused if name == journal)
         return (
             link.is_level
@@ -322,7 +328,11 @@ class LinkBudget:
     repeated: dict[Writer, None] = field(default_factory=dict)
 
     def may_serve(self, log: bytes, start: int) -> bool:
-        """Count a request for `log`'s entries from `start`. Return False if it recurs too often."""
+        """Count a request for `log`'s entries from index `start`, and return whether to serve it.
+
+        Return False if the peer has repeated this request too often, or made too many different
+        ones, in the current period.
+        """
         if len(self.served) >= KNOWN_MAX:
             return False
         count = self.served[log, start] = self.served.get((log, start), 0) + 1
@@ -434,7 +444,10 @@ class JournalLink:
 
 
 def remember(table: dict[Writer, None], key: Writer) -> bool:
-    """Add `key` to a bounded table; return False if the table has it already."""
+    """Add `key` to the ordered set `table`, evicting the oldest key if the set is full.
+
+    Return False if `key` was already present.
+    """
     if key in table:
         return False
     if len(table) >= REFUSED_MAX:

@@ -468,10 +468,11 @@ class JournalStore:
             )
 
     def stretch(self, log: Log, start: int) -> Stretch | None:
-        """Return a batch of `log`'s entries from index `start`, to send to a peer, or None.
+        """Return the next batch of `log`'s entries to send to a peer, beginning at index `start`.
 
-        The batch is as long as fits in one message, and ends where a signature can verify it. If
-        entry `start` is missing locally, the batch begins after the gap and may be empty.
+        The batch fits in one message, and ends at a signed checkpoint or fork proof, so that the
+        peer can verify it. Return None if there is no such batch. If entry `start` is missing
+        locally, the batch begins after the gap and may be empty.
         """
         base = None
         end = log.size
@@ -784,7 +785,10 @@ class JournalStore:
         return int(total) + rest
 
     def _holds_common(self, log: Log, proof: ForkProof) -> bool:
-        """Return whether our entries match the prefix that the fork's two branches share."""
+        """Return whether our copy of `log` matches the entries before the conflict in `proof`.
+
+        `proof` shows that the author signed two histories, and records their common prefix.
+        """
         if proof.frontier is None or proof.index < log.whole_from:
             return False
         if proof.index > log.size:
@@ -914,7 +918,7 @@ class JournalStore:
         self._db.execute("DELETE FROM journal_unsealed")
 
     def last_time(self, until: int) -> int:
-        """Return the latest time of any entry up to `until`."""
+        """Return the latest timestamp in any journal that is not after `until`, or 0 if none is."""
         found = 0
         for (journal,) in self._db.rows("SELECT id FROM journal_names"):
             last = self._db.value(
@@ -1002,9 +1006,10 @@ class JournalStore:
 
 
 def complete_subtrees(edge: Frontier, leaves: Sequence[bytes]) -> Iterator[tuple[int, bytes]]:
-    """Yield (number, root hash) for each Merkle subtree that appending `leaves` completes.
+    """Yield (block number, Merkle root) for each block that appending `leaves` completes.
 
-    `edge` is the tree's frontier before the append.
+    A block is an aligned range of SUBTREE leaves. `edge` is the tree's Merkle frontier before the
+    append.
     """
     begun = edge.size % SUBTREE
     # The last peaks belong to the incomplete subtree.

@@ -167,8 +167,10 @@ class JournalView:
         return [_seen(row) for row in rows]
 
     def _of_one_time(self, journal: str, start: Sequence[Any], limit: int) -> list[ViewedEntry]:
-        """Return the entries after the position `start` that share its timestamp, without
-        sorting.
+        """Return up to `limit` entries that follow the position `start` and share its timestamp.
+
+        `start` is (time, author, epoch, sequence number). The logs are read one by one in journal
+        order, so that the entries need no sorting.
         """
         time, author, epoch, seq = start
         logs = self._db.rows(
@@ -236,7 +238,7 @@ class JournalView:
         return [name for (name,) in self._db.rows("SELECT name FROM journal_names ORDER BY name")]
 
     def is_author(self, key: bytes) -> bool:
-        """Return whether `key` wrote a stored log, or is the node of an agent that is an author."""
+        """Return whether `key` wrote a stored log, or is a node that runs an agent that did."""
         sql = (
             "SELECT 1 FROM journal_logs WHERE author = ?1 UNION ALL"
             " SELECT 1 FROM journal_attestations WHERE node = ?1 LIMIT 1"
@@ -300,10 +302,11 @@ class JournalView:
         return {author for (author,) in rows}
 
     def shown(self, journal: str, *, besides: bytes, now_ms: int) -> dict[bytes, int]:
-        """Count the visible entries in each log of `journal`, skipping the author `besides`.
+        """Map each log ID in `journal` to its number of visible entries.
 
-        The counts include entries that have since been removed. Entries with future timestamps are
-        excluded, but only the first `AHEAD_MAX` of them, to bound the work.
+        Logs by the author `besides` are omitted. Entries that this node has since removed are still
+        counted. Entries dated in the future are subtracted, up to `AHEAD_MAX` of them to bound the
+        work.
         """
         ahead: dict[int, int] = dict(
             self._db.rows(

@@ -63,7 +63,7 @@ class Wants:
         return len(self._wants)
 
     def note(self, log: bytes, peer: bytes, size: int) -> None:
-        """Remember that `peer` has `size` entries of `log`, more than this node."""
+        """Record that `peer` has `size` entries of `log`, so that we can request those we lack."""
         if log in self._skipped:
             return
         want = self._wants.get(log)

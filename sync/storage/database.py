@@ -552,9 +552,7 @@ class Database:
         return self._connection.serialize("main")
 
     def restore(self, image: bytes) -> None:
-        """Replace an in-memory database with `image`, to simulate losing commits in a power
-        loss.
-        """
+        """Replace an in-memory database with an earlier `image()`, to simulate a power loss."""
         assert self.in_memory, "a file is restored by copying it"
         assert self._depth == 0, "not inside a transaction"
         self._connection.deserialize("main", image)

@@ -127,11 +127,12 @@ def _pools(database: "Database") -> None:
 
 
 def _labels(database: "Database") -> None:
-    """Format 10: mark the database as having tables, such as data labels, that 0.2 would ignore.
+    """Format 10: lock out release 0.2, which would ignore newer tables such as data flow labels.
 
-    This also records whether the node and its agents keep the default settings of release 0.2 or
-    0.3. Both releases wrote format 9, but only 0.3 created `kept_defaults`, so they must be told
-    apart before startup creates that table. See akshi_mesh/compat/kept_defaults.py.
+    An upgraded node keeps the default settings of its previous release, so this also records
+    whether that was 0.2 or 0.3. Both wrote format 9, but only 0.3 created the `kept_defaults`
+    table, so they must be told apart before startup creates that table. See
+    akshi_mesh/compat/kept_defaults.py.
     """
     is_unstarted = not _columns(database, "peer_support")  # only offline commands have run
     has_records = is_unstarted and _columns(database, "agent_records")
@@ -163,7 +164,8 @@ def _assistant_memory(database: "Database") -> None:
     and tool history, lose the schedules and notifications, and replay a stored HTTP response as an
     empty one.
 
-    Started tasks keep their upload limit: see OLD_UPLOADS_MARK in sync/tasks/running.py.
+    This also marks the tasks that have already made host calls, so that they are replayed with the
+    old upload size limit. See OLD_UPLOADS_MARK in sync/tasks/running.py.
     """
     if _columns(database, "task_calls"):
         database.execute(

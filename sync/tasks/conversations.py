@@ -139,7 +139,8 @@ class QuestionTable:
     def by_reply_id(self, task_id: bytes, message_id: str) -> StoredQuestion | None:
         """Return the task's question whose reply has this message ID, or None.
 
-        This matches a JSON prefix, so it is reliable only for replies that this node serialized.
+        The lookup assumes that `messageId` is the first key in the reply's JSON, which is only
+        guaranteed for replies that this node serialized.
         """
         head = f'{{"messageId":{json.dumps(message_id, ensure_ascii=False)},'
         return self._one(task_id, "AND substr(reply, 1, length(?2)) = ?2", head)
@@ -153,7 +154,7 @@ class QuestionTable:
         return self._where(task_id, "ORDER BY number DESC LIMIT ?", count)[::-1]
 
     def offered(self, task_id: bytes) -> list[StoredQuestion]:
-        """Return the task's questions for which the question or its reply is awaiting delivery."""
+        """Return the task's questions whose question or reply message is still in the outbox."""
         return self._where(task_id, "AND outbox IS NOT NULL")
 
     def names(self, task_id: bytes, text: str) -> bool:
@@ -213,10 +214,10 @@ class OwnerRetention(NamedTuple):
         return {account_of_client(None), OF_DEVICES, *map(account_of_peer, self.nodes())}
 
     def covers(self, conversation: Conversation) -> bool:
-        """Return whether the owner's retention limits apply to `conversation`.
+        """Return whether the node owner's retention limits apply to `conversation`.
 
-        They apply to conversations that the owner named, and to the receiving agent's copies of
-        them.
+        They apply if the owner started the conversation and gave it a name, instead of using a task
+        ID as its context ID. That includes the copy that is stored for the receiving agent.
         """
         if TASK_ID.fullmatch(conversation.context_id):
             return False
@@ -371,7 +372,10 @@ class ConversationTable:
         return [row[0] for row in self._db.rows(sql, (key,))]
 
     def of_single_tasks(self, peer: bytes, task_ids: Sequence[bytes]) -> list[bytes]:
-        """Return the conversation keys of these tasks, which were sent without a context id."""
+        """Return the keys of the conversations with `peer` whose context ID is one of `task_ids`.
+
+        A task that is sent without a context ID starts a conversation named after its own ID.
+        """
         rows = self._db.rows(
             "SELECT key FROM conversations WHERE peer = ?"
             " AND context_id IN (SELECT value FROM json_each(?))",
@@ -401,9 +405,7 @@ class ConversationTable:
         return None if age_ms is None else conversation.updated_ms + age_ms
 
     def owner_bytes(self) -> int:
-        """Return the highest usage, in bytes, among the node owner's conversation storage
-        quotas.
-        """
+        """Return the bytes used in the fullest storage quota for the owner's conversations."""
         owner = self.owner_retention
         return max(map(self._size_of, owner.accounts())) if owner else 0
 

@@ -114,7 +114,10 @@ def with_metadata(message: str, metadata: Mapping[str, Any]) -> str:
 
 
 def carried(own_id: str | None, history: Sequence[Mapping[str, Any]]) -> Json:
-    """Return A2A metadata that passes an API client's message ID and history to the receiver."""
+    """Return A2A metadata that passes an API client's message ID and history to the receiver.
+
+    `own_id` is the message ID that the client chose, if any.
+    """
     ours = {"messageId": own_id, "history": list(history)}
     return {OURS: given} if (given := {key: value for key, value in ours.items() if value}) else {}
 

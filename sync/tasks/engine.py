@@ -284,7 +284,10 @@ class TaskEngine:
         return self._sender.cancel(task_id, now)
 
     def give_up(self, queue: OrderQueue, why: str, now: Moment) -> list[Effect]:
-        """Reject a batch of the tasks in `queue`, because no node in their pool can accept them."""
+        """Reject a batch of the tasks in `queue`, with the reason `why`.
+
+        The tasks were sent to a pool (the nodes with a given tag), and no node in it can run them.
+        """
         return self._sender.give_up(queue, why, now)
 
     def move(
@@ -351,7 +354,11 @@ class TaskEngine:
         self._receiver.asking.note_reader(task_id)
 
     def release(self, client: str, now: Moment) -> list[Effect]:
-        """Cancel a removed API client's tasks and subtasks, and remove its name from them."""
+        """Clean up after the API client `client` was removed.
+
+        Its unfinished tasks and subtasks are cancelled, its tasks are no longer attributed to it,
+        and its conversations are closed.
+        """
         unfinished = self._store.sent.release(client)
         self._store.conversations.close(account_of_client(client))
         return [effect for task_id in unfinished for effect in self.cancel(task_id, now)]
@@ -444,7 +451,10 @@ class TaskEngine:
                 raise MalformedTask(f"a {envelope.kind.value} is not a task message")
 
     def _receipts(self, envelope: Envelope, now: Moment) -> list[Effect]:
-        """Dispatch each acknowledgment in a receipt to the component that sent the envelope."""
+        """Process a peer's receipt, which acknowledges or defers messages from our outbox.
+
+        Then send the peer any further messages for which there is now room.
+        """
         effects: list[Effect] = []
         signed: list[Outgoing] = []
         for receipt in ReceiptBody.decode(envelope.body).receipts:
@@ -476,7 +486,10 @@ class TaskEngine:
         return effects + self._outbox.pump(envelope.author, now)
 
     def _waits_for_mail(self, now: Moment) -> bool:
-        """Return whether an overdue task's result may be unread in our mailbox on a broker."""
+        """Return whether to postpone expiring overdue tasks until our mailbox on a broker is read.
+
+        The unread messages in that mailbox may include the tasks' results.
+        """
         if not self.mail.is_used:
             return False
         next_ms = self._store.sent.next_expiry_ms(self._limits.result_grace_ms)

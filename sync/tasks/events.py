@@ -38,7 +38,7 @@ class PeerHello:
 
 @dataclass(frozen=True, slots=True)
 class EnvelopeArrived:
-    """`peer` sent a verified envelope about tasks, addressed to this node."""
+    """An event: `peer` sent this node a signed message about a task, and it passed verification."""
 
     peer: bytes
     envelope: Envelope
@@ -260,9 +260,10 @@ class Changed:
 
 @dataclass(frozen=True, slots=True)
 class DropStaged:
-    """An instruction to discard the uncommitted changes of a task that ended while not running.
+    """An instruction to discard a task's uncommitted changes, in the current transaction.
 
-    Perform it in the current transaction.
+    It is issued when a task ends while it is not running, for example by being cancelled while
+    suspended.
     """
 
     task_id: bytes

@@ -91,7 +91,10 @@ class OutgoingMail:
         self._linked_through: dict[bytes, int] = {}
 
     def load(self, last_number: int) -> None:
-        """Rebuild the in-memory state. `last_number` is the outbox's last row."""
+        """Rebuild the in-memory state from the database.
+
+        `last_number` is the highest row number in the outbox.
+        """
         self._peers = {peer for (peer,) in self._db.rows("SELECT DISTINCT peer FROM tasks_posted")}
         self._after.clear()
         self._lines.clear()
@@ -105,7 +108,10 @@ class OutgoingMail:
     # --- what the outbox reports ----------------------------------------------------------------
 
     def added(self, row: Outgoing) -> None:
-        """Handle a new outbox envelope that could not be sent over a link immediately."""
+        """Arrange to send the new outbox message `row` through the broker, if its peer uses one.
+
+        Call this if the message could not be sent over a live connection immediately.
+        """
         if self.serves(row.peer):
             # The task may already be in the mailbox, so a cancellation bypasses the window.
             if row.kind is Kind.CANCEL and self._window(row.peer)[0] < 2 * self._limits.window:
@@ -113,8 +119,9 @@ class OutgoingMail:
             self.notify(row.peer)
 
     def answered(self, peer: bytes, number: int) -> None:
-        """Stop resending outbox row `number` to `peer`'s mailbox; it was acknowledged or
-        dropped.
+        """Stop resending outbox row `number` to `peer`'s mailbox on the broker.
+
+        Call this once the message has been acknowledged or dropped.
         """
         if peer in self._peers:
             self._again.get(peer, set()).add(number)
@@ -125,7 +132,10 @@ class OutgoingMail:
             self.notify(peer)
 
     def rest(self, row: Outgoing, now: Moment, reason: str) -> None:
-        """Schedule an early resend of the envelope `row`, which a busy peer deferred."""
+        """Schedule the message `row` to be resent through the broker after BUSY_PAUSE_MS.
+
+        Call this if the peer responded that it is busy. `reason` is the explanation that it gave.
+        """
         if row.peer in self._peers:
             self._db.execute(
                 "UPDATE tasks_posted SET again_ms = ?, reason = ? WHERE peer = ? AND number = ?",
@@ -184,7 +194,10 @@ class OutgoingMail:
         return MailBatch(rows, has_more=has_more or bool(rows))
 
     def stored(self, rows: Sequence[Outgoing], now: Moment) -> list[Effect]:
-        """Note that a broker stored these envelopes."""
+        """Record that a broker has stored the messages `rows`, and schedule their next resend.
+
+        Return a `Changed` effect for each task among them.
+        """
         for row in rows:
             sql = "SELECT posts FROM tasks_posted WHERE peer = ? AND id = ?"
             if (posts := self._db.value(sql, (row.peer, row.id))) is not None:
@@ -196,7 +209,7 @@ class OutgoingMail:
         return [Changed(row.task_id) for row in rows if row.kind is Kind.TASK]
 
     def post_all_again(self) -> None:
-        """Mark all posted envelopes for resending, after a broker lost its messages."""
+        """Resend all unacknowledged messages left with a broker, after the broker lost data."""
         self._db.execute("UPDATE tasks_posted SET again_ms = 0")
         for peer in sorted(self._peers):
             self.notify(peer)

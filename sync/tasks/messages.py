@@ -230,8 +230,9 @@ def task_id_of(envelope: Envelope) -> bytes:
 
 
 def check_task(body: TaskBody, author: bytes) -> None:
-    """Raise MalformedTask unless the agent name is valid and the delegation chain ends at
-    `author`.
+    """Raise MalformedTask if the task's agent name or delegation chain is invalid.
+
+    A nonempty chain must end at `author`, the node that signed the task.
     """
     if not AGENT.fullmatch(body.agent):
         raise MalformedTask("the agent name is invalid")

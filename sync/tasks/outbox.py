@@ -87,11 +87,15 @@ class Outbox:
         task_id: bytes | None = None,
         needs_flush: bool = True,
     ) -> tuple[Outgoing, list[Effect]]:
-        """Sign and store an envelope for reliable delivery, sending it now if the window allows.
+        """Sign a message for `peer`, and store it for reliable delivery.
 
-        `about` is the related task's ID, or None if the envelope is itself a task. Retransmission
-        stops at `until_ms`. Pass `task_id` for a pool task, whose ID differs from its envelope's.
-        If `needs_flush` is false, the envelope may be sent before it is fsynced.
+        It is sent immediately if the peer is connected and flow control allows. Return the outbox
+        row and the side effects to perform.
+
+        `about` is the ID of the task that the message concerns, or None if the message is itself a
+        new task. Retransmission stops at `until_ms`. Pass `task_id` for a task sent to a pool of
+        nodes, because its ID differs from the message's. If `needs_flush` is false, the message may
+        be sent before it is fsynced.
         """
         if needs_flush:
             self._store.database.require_flush()
@@ -232,10 +236,11 @@ class _Link:
 
 
 class Delivery:
-    """Track each peer's unacknowledged envelopes and their retry times, without I/O.
+    """Tracks each peer's unacknowledged messages (envelopes) and their retry times, without I/O.
 
-    A link's state is dropped when it closes, and a new link rereads the outbox in order. At most
-    `window` envelopes per peer are in flight. Deferred ones are bounded by the outbox's size.
+    At most `limits.window` messages per peer are in flight. Messages that a busy peer has deferred
+    do not count toward that limit. When a connection closes, its state is dropped, and the next
+    connection rereads the outbox in order.
     """
 
     def __init__(self, limits: TaskLimits, random: Randomness) -> None:
@@ -420,7 +425,7 @@ class Delivery:
         heapq.heappush(self._heap, (at, peer, attempt.number, id_))
 
     def _pause_s(self, failures: int) -> float:
-        """Return `retry_s`, doubled for each failure up to `retry_s_max`, with jitter."""
+        """Return the delay before the next retransmission: exponential backoff with jitter."""
         whole = min(self._limits.retry_s_max, self._limits.retry_s * 2.0 ** min(failures, 16))
         return whole * (0.75 + 0.25 * self._random.random())
 
@@ -439,12 +444,12 @@ class _Noted:
 class PendingReceipts:
     """Batches acknowledgments for a short time, so that one signed receipt covers many.
 
-    Refusals are sent without delay. If a task's result is ready first, its acknowledgment is
-    dropped, because the result implies it. The peer's other tasks are then likely to finish quickly
-    too, so their acknowledgments are delayed a little longer.
+    Refusals are sent without delay. If a task finishes before its acknowledgment is sent, the
+    acknowledgment is dropped, because the result implies it. The same peer's other tasks are then
+    likely to finish quickly too, so their acknowledgments are delayed a little longer.
 
     Add an acknowledgment only in the transaction that stores the acknowledged message. It replaces
-    any earlier one for that message. A lost receipt costs the sender one retry.
+    any earlier one for that message. If a receipt is lost, the sender merely retransmits.
     """
 
     def __init__(self, delay_s: float) -> None:

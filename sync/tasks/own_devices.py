@@ -47,7 +47,10 @@ class OwnDevices:
         return peer != self._me and self.is_own(peer)
 
     def share(self, device: bytes) -> bool:
-        """Return whether the conversations that `device` started belong to this node's owner."""
+        """Return whether `device` is this node, or another current or former device of its owner.
+
+        If so, the conversations that `device` started belong to this node's owner.
+        """
         return device == self._me or self.is_own(device) or device in self.former()
 
     def refusal(self, peer: bytes, named: DeviceContext | None) -> str | None:

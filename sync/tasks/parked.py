@@ -128,8 +128,9 @@ class ParkedTasks:
         return None if row is None else (row[0], row[1])
 
     def note_turn(self, agent: str, task_id: bytes) -> None:
-        """Record which task last used the agent's storage, so that it is replayed first after a
-        restart.
+        """Record that the task `task_id` holds the lock on `agent`'s database and journal.
+
+        After a restart, that task is replayed before the agent's other tasks.
         """
         self._db.execute("INSERT OR REPLACE INTO tasks_turn VALUES (?, ?)", (agent, task_id))
 

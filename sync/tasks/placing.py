@@ -145,10 +145,10 @@ class Placing:
         return [Changed(task.id), *effects, *sending]
 
     def settle(self, task: SentTask) -> None:
-        """Remove a pool task from the assignment queue, and unblock the rest of its conversation.
+        """Stop trying to assign `task` to a node in its pool, and unblock its conversation.
 
-        Call this once the task has finished, or the node that it was assigned to may have received
-        it.
+        Later tasks in the conversation are routed to the same node, if `task` was assigned to one.
+        Call this once the task has finished, or once its assigned node may have received it.
         """
         order = self.orders.get(task.id)
         if order is None:

@@ -59,8 +59,8 @@ class NewReply(NamedTuple):
 def reply_key(task_id: bytes) -> bytes:
     """Return the key of the event that wakes a suspended task when its question gets a reply.
 
-    The bare task ID cannot be used: that key wakes those who wait for the task's questions or
-    result.
+    This differs from the bare task ID, which is the key on which a parent task waits for this
+    task's questions or result.
     """
     return b"reply " + task_id
 
@@ -241,7 +241,10 @@ class Asking(_QuestionSide):
         return [*notice, *self._take_reply(task, question, message, now)]
 
     def reply_arrived(self, envelope: Envelope, now: Moment) -> list[Effect]:
-        """Store the first reply to a question."""
+        """Handle a reply from a task's sender to the agent's question, and acknowledge it.
+
+        The reply is ignored if the question has already been answered.
+        """
         task_id = envelope.in_reply_to
         assert task_id is not None, "reply envelopes always have in_reply_to"
         body = ReplyBody.decode(envelope.body)
@@ -303,7 +306,10 @@ class Asking(_QuestionSide):
         return self._store.conversations.task_with(self._conversation(task).key, text)
 
     def note_reader(self, task_id: bytes) -> None:
-        """Mark a task as part of an ongoing conversation, even if it has no context ID."""
+        """Record that the agent running this task has read its conversation history.
+
+        The task is then stored as part of a conversation, even if it has no context ID.
+        """
         self._readers.add(task_id)
 
     def ended(self, task: ReceivedTask, result: str, now: Moment) -> None:

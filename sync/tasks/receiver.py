@@ -390,10 +390,10 @@ class TaskReceiver:
         return self._outbox.send_once(Kind.PROGRESS, body, peer=task.peer, now=now, about=task.id)
 
     def trust_lost(self, peer: bytes, now: Moment) -> list[Effect]:
-        """Stop all tasks that the peer sent, directly or through other nodes.
+        """Stop all tasks from `peer`, which is no longer trusted, including those delegated onward.
 
-        Delegated tasks were limited by this peer's permissions. If they kept running, only the
-        intermediaries' permissions would apply.
+        A task that reached this node through other nodes was limited by `peer`'s permissions. If it
+        kept running, only the intermediaries' permissions would apply.
         """
         effects: list[Effect] = []
         self._to_free[peer] = 0
@@ -563,8 +563,10 @@ class TaskReceiver:
     def _has_room(self, peer: bytes, agent: str, *, is_of_agents: bool) -> bool:
         """Return whether the agent's queue can accept another task from `peer`.
 
-        For fairness, a peer must have fewer queued tasks than the queue has free slots. All local
-        agents together count as one peer, and the node's owner gets extra capacity.
+        For fairness, a peer must have fewer queued tasks than the queue has free slots.
+        `is_of_agents` means that an agent or API client, rather than a user, sent the task. All
+        local agents together count as one peer, while this node's owner may exceed the queue's
+        limit slightly.
         """
         if self._store.parked.counts[agent] >= self._limits.parked_max:
             return False
@@ -652,10 +654,10 @@ class TaskReceiver:
         return None
 
     def _next_task(self, agent: str) -> ReceivedTask | None:
-        """Return the agent's next queued task, taking turns fairly among senders.
+        """Return the agent's next queued task, chosen round-robin among senders, or None.
 
-        It rotates among the nodes whose quotas are charged, then among the peers that share a
-        quota, then among the originating agents or API clients.
+        The round-robin has three nested levels: the quota that a task counts against, the peer that
+        sent it, and the agent or API client that originated it.
         """
         turns: list[_Turn] = [
             ((self._sponsor(peer), bool(origin)), peer, origin)
@@ -674,10 +676,10 @@ class TaskReceiver:
         return None
 
     def _round_robin_key(self, agent: str, turn: _Turn) -> list[tuple[bool, Any]]:
-        """Return a sort key for choosing among the agent's task queues in round-robin order.
+        """Return a sort key that orders the agent's task queues for round-robin scheduling.
 
-        `turn` is a queue's quota owner, peer and origin. At each of these levels, values after the
-        one chosen last sort first.
+        `turn` identifies a queue by (quota, peer, originating agent or API client). For each of the
+        three, the order starts just after the most recently served value and wraps around.
         """
         place = []
         for depth, step in enumerate(turn):
@@ -846,7 +848,11 @@ class _Offer:
 
 
 def _repeatable(task: ReceivedTask, now: Moment) -> str:
-    """Return the result to resend, or a failure if its content was dropped after delivery."""
+    """Return the A2A Task JSON to send in response to a duplicate of the finished `task`.
+
+    This is the stored result. If its output was deleted after delivery, it is a failure that says
+    so.
+    """
     assert task.result is not None, "an accepted task has a result once it finishes"
     if task.final_state is not TaskState.COMPLETED or '"artifacts":[' in task.result:
         return task.result

@@ -123,7 +123,10 @@ class ReceivedTask(NamedTuple):
 
     @property
     def context(self) -> DeviceContext:
-        """The conversation's originating node and name. The name defaults to the task's ID."""
+        """Identifies this task's conversation by the node that started it, and by its name.
+
+        For a task without a context ID, the name is the task's ID.
+        """
         return self.named_context or DeviceContext(self.peer, self.context_id or self.id.hex())
 
     @property

@@ -98,10 +98,11 @@ class RunningTasks:
         self._to_free: set[bytes] = set()  # finished tasks that may still have recorded calls
 
     def load(self) -> dict[bytes, str]:
-        """At startup, count a crash for every task that is still marked as running.
+        """Load the state at startup, and return the paused tasks with the reason for each pause.
 
-        The count restarts at 1 if the task has recorded more host calls since its last crash. A
-        task is paused when it reaches DEATHS_MAX. Return the paused tasks and their reasons.
+        A task that is still marked as running was interrupted by a crash, so its crash count is
+        incremented. The count restarts at 1 if the task has recorded more host calls since its
+        previous crash. A task is paused once its count reaches DEATHS_MAX.
         """
         with self._db.transaction():
             self._db.execute(
@@ -282,9 +283,10 @@ class RunningTasks:
         )
 
     def conclude(self, task_id: bytes, number: int, answer: bytes) -> None:
-        """Replace a recorded call's placeholder with its final result.
+        """Store the result of the task's host call `number`, which was recorded before it finished.
 
-        The per-task limits do not apply, because the side effect has already happened.
+        The per-task storage limits do not apply, because the call's side effect has already
+        happened.
 
         Raises:
             TooManyCalls: The result exceeds ANSWER_BYTES_MAX.

@@ -151,10 +151,11 @@ class TaskSender:
         self._offered_at = math.inf  # the commit count when acknowledged tasks were requeued
 
     def load(self) -> None:
-        """Requeue acknowledged tasks once per process, in case their results were lost locally.
+        """At startup, queue the acknowledged but unfinished tasks to be sent again.
 
-        After a power loss or a restore, peers may believe that we have results that are no longer
-        in our database.
+        A power loss or a restore may have erased results that peers consider delivered. Receiving
+        the task again makes a peer resend its result. Repeated calls do nothing once this has been
+        committed.
         """
         commits = self._store.commits
         if commits <= self._offered_at:  # not offered yet, or that transaction failed
@@ -457,9 +458,7 @@ class TaskSender:
         return self._store.sent.purge(before_ms, keep, _SWEEP_ROWS) == _SWEEP_ROWS
 
     def _sealed_expiry_ms(self, task: SentTask) -> int:
-        """Return the expiry in an unfinished task's envelope, which is the one that the peer
-        enforces.
-        """
+        """Return the expiry in an unfinished task's signed message, which the peer enforces."""
         offered = None if task.outbox is None else self._store.outbox.get(task.peer, task.outbox)
         return task.expires_ms if offered is None else offered.until_ms
 

@@ -330,7 +330,10 @@ class SentTable:
         return count
 
     def next_expiry_ms(self, grace_ms: int) -> int | None:
-        """Return when the next task must end: at its expiry, plus `grace_ms` if acknowledged."""
+        """Return the earliest deadline among the unfinished sent tasks, or None if there are none.
+
+        A task's deadline is its expiry time, plus `grace_ms` if the peer has acknowledged it.
+        """
         queued, acknowledged = (
             self._db.value(
                 "SELECT min(expires_ms) FROM tasks_sent WHERE ended_ms IS NULL AND counted = ?",
@@ -390,9 +393,10 @@ class SentTable:
         self._on_end(task_id)
 
     def of_conversation(self, target: bytes, agent: str, context_id: str) -> list[bytes]:
-        """Return the owner's tasks in a conversation with a node or pool.
+        """Return the IDs of the tasks that the node's owner sent to `agent` in one conversation.
 
-        This is a full table scan.
+        `target` is the key of the node, or pool of nodes, that they were sent to. This is a full
+        table scan.
         """
         rows = self._db.rows(
             "SELECT id FROM tasks_sent WHERE context_id = ? AND agent = ?"
@@ -747,11 +751,17 @@ class OutboxTable:
         return self._db.value(sql, (peer,)) is not None
 
     def peers(self) -> list[bytes]:
-        """Return the peers with an envelope that is not acknowledged, or with an open task."""
+        """Return the peers that have any message in the outbox.
+
+        That includes acknowledged tasks, which stay in the outbox until they finish.
+        """
         return [peer for (peer,) in self._db.rows("SELECT DISTINCT peer FROM tasks_outbox")]
 
     def overdue(self, before_ms: int, limit: int) -> list[Outgoing]:
-        """Return expired envelopes other than tasks, whose expiry is tracked in tasks_sent."""
+        """Return up to `limit` outbox messages that expired at `before_ms` or earlier.
+
+        Messages that carry a task are excluded, because `SentTable` tracks their expiry.
+        """
         return self._where("kind <> 'task' AND until_ms <= ? LIMIT ?", before_ms, limit)
 
     def last_number(self) -> int:

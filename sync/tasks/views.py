@@ -132,10 +132,11 @@ class TaskViews:
         raise UnknownTask(task_id)
 
     def of_own_device(self, task_id: bytes) -> ReceivedTask | None:
-        """Return a received task if the node's owner sent it from another device, or else None.
+        """Return the received task `task_id` if the node's owner sent it from another device.
 
-        Tasks sent by agents or API clients do not count. A finished task no longer records who sent
-        it, so it counts if it is part of one of the owner's conversations from that device.
+        Otherwise return None, including for tasks from that device's agents or API clients. A
+        finished task no longer has the delegation chain that tells these apart, so it qualifies if
+        it is stored in one of the owner's conversations from that device.
         """
         task = self._store.received.get(task_id)
         devices = self._receiver.devices
@@ -229,7 +230,10 @@ class TaskViews:
         return None if found is None else found[0]
 
     def missed(self, view: TaskView, *, after: int) -> list[ProgressUpdate]:
-        """Return a task's buffered progress updates between versions `after` and `view.step`."""
+        """Return the task's buffered progress updates that a watcher missed.
+
+        These are the updates whose step counter is strictly between `after` and `view.step`.
+        """
         return self._store.recent_progress.between(view.id, after, view.step)
 
     def made_by(self, task_id: bytes, *, limit: int) -> list[TaskView]:

@@ -157,7 +157,11 @@ class Oracle:
         self._replies.add((task_id, reply))
 
     def reply_taken(self, task_id: bytes, question: str, reply: str) -> None:
-        """Check that a reply belongs to the question, and is the same in every attempt."""
+        """Check that a simulated agent got a reply that was really sent for its `question`.
+
+        Unless the simulation loses data or clones a node, every attempt at the task must also get
+        the same reply.
+        """
         message = f"{short(task_id)} asked {question!r} and got {reply!r}"
         self.check(reply.rpartition("!")[0] == question, message)
         is_given = reply.endswith("!agent") or (task_id, reply) in self._replies

@@ -142,7 +142,10 @@ class Site:
         yield from (key.public_key for key in self.agent_keys.values())
 
     def configure_agents(self, everybody: list["Site"]) -> None:
-        """Configure the agents: any agent may send tasks to any worker."""
+        """Configure this machine's simulated agents, and trust the other machines in `everybody`.
+
+        Each agent may send tasks to the agent named "worker" on any machine.
+        """
         peers = tuple(f"{site.did}/{WORKER}" for site in everybody)
         granted = frozenset({Capability.A2A, Capability.HTTP_FETCH, Capability.JOURNAL})
         self.specs = {

@@ -306,7 +306,7 @@ class World:
         self.agenda.now_s = until_s
 
     def _stay_offline(self) -> None:
-        """Let `OFFLINE_S` pass with all links down, which is cheap to simulate, then reconnect."""
+        """Disconnect all simulated nodes for `OFFLINE_S` of simulated time, then reconnect them."""
         self.trace.note("world", "sleeps")
         self.faults.isolate()
         self._until(self.agenda.now_s + OFFLINE_S)

@@ -130,9 +130,7 @@ class MicrovmHost:
         return Microvm(MachinePlan(self._qemu, str(self.image), accelerator), self._python)
 
     def known(self) -> MicrovmSupport:
-        """Return whether microVMs work on this host, from cached test results and without
-        booting.
-        """
+        """Return whether microVMs work on this host, using only cached results of test boots."""
         if (missing := self._missing()) is not None:
             return missing
         self._load()

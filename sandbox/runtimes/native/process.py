@@ -157,9 +157,10 @@ class ProgramProcess:
 
     @property
     def is_serial(self) -> bool:
-        """Whether the program is a long-running server whose agent must run one task at a time.
+        """Whether the program is a long-running server that handles only one task at a time.
 
-        Always false for an agent with per-conversation workspaces.
+        Always false for a coding agent, which runs a separate process in each conversation's
+        workspace.
         """
         return self._table.stays.is_set() and not (self._table.overlaps or self.workspace)
 
@@ -180,7 +181,10 @@ class ProgramProcess:
         return is_equal and (self._finder.names_tasks or not _has_files(task)) and self.has_room()
 
     def has_room(self) -> bool:
-        """Return whether another task with the same permissions could run concurrently."""
+        """Return whether this process could run one more task alongside its current tasks.
+
+        This assumes that the new task has the same permissions as they do.
+        """
         image = self.image
         running = self._table.tasks.values()
         if image.has_workers or self.workspace or not self._table.overlaps or self._finder.is_worn:
@@ -256,7 +260,7 @@ class ProgramProcess:
             self._program.kill()
 
     def kill_if_needless(self) -> None:
-        """Kill the program if all its tasks are killed. May be called from any thread."""
+        """Kill the program if it has tasks and the node has aborted all of them. Thread-safe."""
         running = list(self._table.tasks.values())
         if running and all(task.is_killed for task in running):
             self.kill()
@@ -414,10 +418,10 @@ class ProgramProcess:
 
 
 async def _end_after_carried(task: ProgramTask, outcome: GuestReturned) -> None:
-    """End `task` once the host calls that it may be making for other tasks have finished.
+    """End `task` with `outcome`, after waiting for the host calls in `task.carried` to finish.
 
-    A request without a task id is assigned to the likeliest task. If that guess was wrong, another
-    task still needs the result.
+    Those calls came from HTTP requests without a task ID, and were attributed to `task` by a guess.
+    If the guess was wrong, another task still needs their results.
     """
     try:
         for call in task.carried:

@@ -363,7 +363,11 @@ def _names(executable: Path) -> list[Path]:
 
 
 def _libraries(executable: Path) -> list[Path]:
-    """Return the library paths of a virtual environment, or of a separate Python or Node."""
+    """Return the library paths that the interpreter `executable` needs from its own installation.
+
+    This recognizes a Python virtual environment, and a Python or Node.js installation with `bin`
+    and `lib` directories. For anything else, the result is empty.
+    """
     if executable.parent.name != "bin":
         return []
     prefix = executable.parent.parent

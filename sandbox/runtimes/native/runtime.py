@@ -96,7 +96,11 @@ class NativeRuntime:
         )
 
     def _identity(self, agent: AgentSpec) -> tuple[bytes, str]:
-        """Return the metadata hash and the cached CID of an agent's files. Call in a thread."""
+        """Return a hash of the metadata of an agent's files, and the content ID of those files.
+
+        The content ID is recomputed only if the metadata has changed. This blocks, so call it in a
+        thread.
+        """
         folder = ProgramFolder(Path(agent.source))
         stamp = folder.stamp()
         key = (folder.path, agent.command)

@@ -54,7 +54,9 @@ def side_policy(module: str, *, library: str, hidden: Sequence[str]) -> JailPoli
 async def running_side(
     jail: JailPolicy, *, needs_jail: bool = False
 ) -> AsyncIterator[tuple[Any, str]]:
-    """Start a helper process. Yield it, and the reason it is unjailed ("" if it is jailed).
+    """Run a helper process during the block, in the sandbox `jail` if possible.
+
+    Yield the process, and the reason why it runs without a sandbox ("" if it has one).
 
     Raises:
         JailMissing: `needs_jail` is set, and it cannot start in a jail.

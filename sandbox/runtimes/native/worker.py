@@ -162,7 +162,10 @@ class NativeWorker:
             self.offer_slot()
 
     def offer_slot(self) -> None:
-        """Let the agent start its next task while this worker's task waits, if there is room."""
+        """Release this worker's concurrency slot while its task waits, so another task can start.
+
+        The slot is released only if the agent's processes have capacity for another task.
+        """
         task = self._task
         process = self._process
         if task is None or process is None or task.calls.has_ended:
@@ -192,10 +195,10 @@ class NativeWorker:
                 self._loop.run_sync_soon(_end_killed, task, process)
 
     async def wait(self) -> Exit:
-        """Return the exit status of this worker's process.
+        """Return the exit status of this worker's process, waiting for it only if it was killed.
 
-        This only waits if the process has been killed. One that is still running, such as for other
-        workers' tasks, is reported as killed by SIGKILL.
+        The process may still be running, for example because other workers share it. In that case,
+        return immediately with a status that says it was killed by SIGKILL.
         """
         if self._process is None:
             return Exit(signal=signal.SIGKILL)

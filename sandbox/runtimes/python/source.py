@@ -42,10 +42,11 @@ Module = tuple[bool, str, str]  # (is a package, file name, source text)
 
 @dataclass(frozen=True, slots=True)
 class Source:
-    """A Python agent's modules.
+    """The source code of a Python agent, ready to be compiled.
 
-    `order` is the JSON request for the runtime to compile them, and `own` is the SHA-256 of the
-    agent's files.
+    Attributes:
+        order: The modules, as a JSON compilation request for the WebAssembly Python runtime.
+        own: The SHA-256 of the agent's own files, from which its content ID is derived.
     """
 
     order: bytes
@@ -155,7 +156,7 @@ def sdk_source() -> Source:
 
 @cache
 def shared_digest() -> bytes:
-    """Return the SHA-256 of all that Python agents share: runtime, SDK and time zones."""
+    """Return one SHA-256 over the runtime, SDK and time zone data that all Python agents share."""
     zones = hashlib.sha256((GUEST / TIME_ZONES).read_bytes()).digest()
     return hashlib.sha256(runtime_digest() + sdk_source().own + zones).digest()
 

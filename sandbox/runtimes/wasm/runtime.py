@@ -133,10 +133,11 @@ class PythonImage:
 
 
 class WasmRuntime:
-    """The `Runtime` for components and Python files. It stores their code in `kept`.
+    """The `Runtime` that runs WebAssembly components and Python agents in worker processes.
 
-    `on_features` is called with each prepared agent's name and the optional WebAssembly features
-    that it needs.
+    `kept` optionally stores each version of an agent's code on disk. Whenever an agent is prepared
+    to run, `on_features` is called with its name and the optional WebAssembly features that it
+    needs.
     """
 
     def __init__(
@@ -190,7 +191,7 @@ class WasmRuntime:
 
     @staticmethod
     def as_released(code_id: str) -> str:
-        """Return an ID that selects the stored agent code `code_id` with release 0.1.0's SDK."""
+        """Return a variant of `code_id` for which `kept` loads the code with the 0.1.0 SDK."""
         return code_id + _AS_RELEASED
 
     async def keep_only(self, needed: Callable[[], Collection[str]]) -> None:
@@ -248,10 +249,12 @@ class WasmRuntime:
         return PythonImage(code.cid, code.manifest.digest, template)
 
     def early_call(self, cid: str) -> str:
-        """Describe the first import in the Python agent `cid` that calls the node, or return "".
+        """Describe the first call to the node that a Python agent makes during its imports.
 
-        Imports normally run once, in a process from which tasks are forked. That process stops at
-        such a call, so every task has to run the remaining imports.
+        `cid` is the content ID of the agent's code. Return "" if no such call is known.
+
+        Such a call slows tasks down. Imports normally run once, in a process from which tasks are
+        forked. That process must stop at the call, so every task has to run the remaining imports.
         """
         return self._early_calls.get(cid, "")
 
@@ -534,7 +537,11 @@ class Compiler:
     async def _bundle(
         self, runtime: CodePart, modules: CodePart, cache: CodeCache, path: Path
     ) -> bytes:
-        """Return the bytecode of `modules` for a runtime that is already loaded."""
+        """Compile the Python source `modules` to bytecode, or load the bytecode from `cache`.
+
+        `runtime` is the interpreter to compile with, which must already be loaded. `path` is only
+        used in error messages.
+        """
 
         async def compile_() -> bytes:
             order = await trio.to_thread.run_sync(modules.read)

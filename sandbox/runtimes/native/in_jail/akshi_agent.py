@@ -54,7 +54,10 @@ class RefusedByNode(Exception):
 
 @dataclass
 class TaskMessage:
-    """A reply from the sender, or an earlier message. `role` is "user" or "agent"."""
+    """A message in a task's conversation: a reply to the agent's question, or an earlier turn.
+
+    `role` is "user" or "agent".
+    """
 
     role: str
     parts: list[dict[str, Any]]

@@ -108,9 +108,9 @@ def _failed(why: str) -> GuestReturned:
 
 
 class _ServerTask:
-    """Tracks the task that an agent's A2A server runs for the node's `task`.
+    """Forwards the node's `task` to an agent's A2A server, and tracks its state on that server.
 
-    `running` holds all tasks on that server.
+    `running` is the shared set of all `_ServerTask` objects for the same server.
     """
 
     def __init__(self, link: A2ALink, task: ProgramTask, running: set["_ServerTask"]) -> None:
@@ -157,9 +157,9 @@ class _ServerTask:
             await trio.sleep(_SHOW_S)
 
     async def wait_after(self, timeout_s: float) -> None:
-        """Mark the task as waiting, `timeout_s` after the A2A server has begun it.
+        """Let the agent start another task once the A2A server has had this one for `timeout_s`.
 
-        This lets the agent's next task start.
+        This task keeps running, but is reported to the node as waiting.
         """
         await self._begun.wait()
         await trio.sleep(timeout_s)
@@ -206,7 +206,8 @@ class _ServerTask:
     def _is_working(self) -> bool:
         """Return whether the A2A server is still working on the task.
 
-        A server that still reports a question that was just answered counts as working.
+        Just after receiving a reply, a server may still report "input required" for the question
+        that was answered. That stale status counts as working.
         """
         if self._message is not None:
             return False

@@ -187,9 +187,10 @@ class TaskCalls(HostCalls):
         return opened
 
     async def mark(self) -> None:
-        """Record a dummy host call, so that a retry of this task cannot make any new calls.
+        """Make this task unsafe to retry, by recording a dummy host call in its replay log.
 
-        A retry must repeat every recorded call before making a new one, and never repeats this one.
+        A retried task must repeat every recorded call before it may make a new one. It never
+        repeats the dummy call, so any new call fails the retry.
         """
         # During a retry, use a different argument so that this cannot match the stored marker.
         await self.call(_MARK, 2 if self._read_earlier() else 1)
@@ -221,9 +222,9 @@ class TaskCalls(HostCalls):
             self.active_s = trio.current_time()
 
     def _read_earlier(self) -> bool:
-        """Return whether some host calls of earlier attempts remain to be repeated.
+        """Return whether this retried task has recorded host calls that it has not yet repeated.
 
-        The earlier calls are loaded on first use.
+        The calls recorded by earlier attempts are loaded on first use.
         """
         if self._next < 0:
             earlier = self._earlier_calls()
@@ -294,7 +295,10 @@ async def web(request: WebRequest, calls: HostCalls, *, is_index: bool = False) 
 async def _start_upload(
     fetch: dict[str, object], request: WebRequest, calls: HostCalls, store: BodyStore
 ) -> OpenCall:
-    """Store the large body of `request`, and start the call `fetch` with a reference to it."""
+    """Save the large body of `request` in `store`, and start the host call that sends the request.
+
+    `fetch` is that call's JSON argument. A reference to the stored body is added to it.
+    """
     try:
         with closing(store.writer()) as writer:
             for start in range(0, len(request.body), READ_BYTES):

@@ -49,7 +49,10 @@ _ID_BYTES: Final = 12
 async def ask_model(
     request: WebRequest, calls: HostCalls, routes: Collection[str], last: LastPrompt
 ) -> WebResponse:
-    """Handle a model API request through `inference`, and record a prompt's outcome in `last`.
+    """Handle an agent's OpenAI- or Anthropic-style API request through the node's model access.
+
+    `routes` contains the model names that the node has configured. For a prompt, success or failure
+    is recorded in `last`.
 
     Raises:
         MalformedInput: the method or path is not supported.
@@ -123,7 +126,12 @@ async def _embed(
 async def _write(
     calls: HostCalls, argument: bytes, asked: ProgramRequest, last: LastPrompt, write: Write
 ) -> StreamEnd[WebResponse] | None:
-    """Call the model, and stream its response as server-sent events."""
+    """Send the encoded prompt `argument` to the model, and stream server-sent events to `write`.
+
+    `asked` is the agent's parsed request, which determines the event format. Success or failure is
+    recorded in `last`. Return None on success. On failure, return the error both as an HTTP
+    response and as a final event.
+    """
     try:
         call = await calls.start(_PROMPT, argument, streams=True, original=asked.original)
         while text := await call.text():

@@ -41,7 +41,7 @@ class TaskFinder:
 
     @property
     def names_tasks(self) -> bool:
-        """Whether the agent has made requests, and every one of them identified its task."""
+        """Whether the agent has made HTTP requests, and all of them carried a task ID header."""
         return self._has_named and not self._has_unnamed
 
     def refuse_later(self, task: ProgramTask) -> None:
@@ -136,7 +136,8 @@ class _UnnamedCalls(HostCalls):
 async def _mark(task: ProgramTask) -> None:
     """Durably mark a task as unsafe to retry.
 
-    Requests without a task id may be recorded under another task, so a retry could repeat them.
+    An HTTP request without a task ID may be recorded in another task's replay log. A retry of this
+    task would then perform that request a second time.
     """
     if task.is_marked or task.calls.has_ended:
         return

@@ -40,7 +40,10 @@ def card_of(target: str, url: str) -> Json:
 
 
 async def ask_peer(request: WebRequest, calls: HostCalls, target: str) -> WebResponse:
-    """Handle an A2A JSON-RPC request. Raises MalformedInput if the body is not a JSON object."""
+    """Handle an A2A JSON-RPC request that a sandboxed agent addresses to the agent `target`.
+
+    Raises MalformedInput if the body is not a JSON object.
+    """
     message = table_of(body_of(request.body), "body")
     try:
         params = table_of(message.get("params"), "params")

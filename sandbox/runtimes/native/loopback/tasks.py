@@ -117,7 +117,9 @@ class ProgramTask:
 
 
 class TaskTable:
-    """One process's unfinished tasks. `finish` is called with each result.
+    """Holds an agent process's unfinished tasks, which the agent fetches and answers over HTTP.
+
+    `finish` is called with each task and the result that the agent submitted for it.
 
     Attributes:
         stays: set once the agent polls for a task, which shows that it is long-running.

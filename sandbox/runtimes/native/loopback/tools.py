@@ -104,7 +104,10 @@ async def _answer(request: WebRequest, message: object, server: ToolServer) -> W
 
 
 def tools_of_server(server: str, calls: HostCalls) -> ToolServer:
-    """Return a proxy for one of `[[agents.mcp_servers]]`, backed by the `mcp` capability."""
+    """Return an MCP server that forwards tool calls, through the node, to the MCP server `server`.
+
+    `server` is the name of an `[[agents.mcp_servers]]` entry in the node's configuration.
+    """
 
     async def list_tools() -> list[Json]:
         try:

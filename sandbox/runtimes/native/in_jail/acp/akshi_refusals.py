@@ -34,9 +34,9 @@ class RefusalWatch:
         self._due_s = time.monotonic() + POLL_S
 
     def poll(self) -> None:
-        """If model requests keep failing, report a progress step that says why the task waits.
+        """If a coding agent's model requests keep failing, tell the user why in a progress step.
 
-        Call this while the agent is idle.
+        Call this periodically while the agent is idle.
         """
         if time.monotonic() < self._due_s:
             return

@@ -24,7 +24,9 @@ _SMALL = 32_768  # context tokens; qwen.toml explains why slightly larger window
 
 
 class ModelSettings:
-    """Generates configuration files in `home` from the templates under `source`.
+    """Generates a coding agent's configuration files to match the model that it uses.
+
+    Templates under `source` are rendered to the corresponding paths under `home`.
 
     Attributes:
         takes_images: False if the agent is configured for a model without image input.
@@ -42,7 +44,11 @@ class ModelSettings:
         self._values: dict[str, object] = {}
 
     def has_changed(self) -> bool:
-        """Fetch the model's properties, and return whether the files need to be rewritten."""
+        """Fetch the model's properties, and return whether they changed since the last call.
+
+        If they did, call `write` to update the configuration files. Always return False if there
+        are no templates.
+        """
         if not self._templates:
             return False
         name = os.environ.get("OPENAI_MODEL") or "default"

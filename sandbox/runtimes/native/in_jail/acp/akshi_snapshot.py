@@ -69,10 +69,12 @@ class Snapshot:
     def versions(
         self, parents: list[str], start: str, bytes_max: int
     ) -> Iterator[tuple[str, list[str]]]:
-        """Yield alternative commits of the working tree, so the caller can pick one that fits.
+        """Yield candidate commits of the working tree, so the caller can pick a small enough one.
 
-        Each comes with notes on what it omits. The first ones build on `parents`, with and then
-        without large files. The others squash everything since the commit `start`.
+        Each item is (commit ID, notes for the user on what the commit omits). The candidates are,
+        in order: a commit on top of `parents`, the same without the largest files (to fit in
+        `bytes_max`), a commit that squashes everything since the commit `start`, and the same
+        without the largest files. Redundant candidates are skipped.
         """
         squashed = "The commits are too large, so one commit has all changes."
         for onto, subject in ((parents, UNCOMMITTED), ([start], ALL_CHANGES)):
@@ -147,9 +149,9 @@ class Snapshot:
         return self.git.word("write-tree"), large
 
     def _copied_files(self) -> list[str]:
-        """Return the private files that the `copy_files` setting put into the clone.
+        """Return the private files that the agent's `copy_files` setting copied into the clone.
 
-        Files that the owner has since committed are excluded.
+        Files that are tracked in the commit `base` are excluded.
         """
         try:
             names = os.fsdecode((self.git.folder / COPIED).read_bytes()).splitlines()

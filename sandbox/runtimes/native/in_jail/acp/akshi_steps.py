@@ -83,7 +83,11 @@ def step_of(call: Json) -> Json:
 
 
 def _title(call: Json, kind: str) -> str:
-    """Return a tool call's command or files, or else its title plus its search pattern or URL."""
+    """Return the title to display for a coding agent's tool call.
+
+    This is the command that it runs, or the files that it accesses. If neither is known, it is the
+    call's own title, followed by any search pattern or URL.
+    """
     command = _at(call, "rawInput", "command") or _at(call, "rawInput", "cmd")
     if isinstance(command, list):
         command = " ".join(map(str, command))
