@@ -404,7 +404,10 @@ def _messages(prompt: str | Sequence[tuple[str, str] | Json], images: Sequence[J
 
 
 def _pieces(table: Json) -> Iterator[str]:
-    """Yield a prompt as JSON fragments, avoiding the three copies of each image `json` makes."""
+    """Serialize the prompt `table` as JSON, yielding the text in fragments.
+
+    This saves memory, because `json.dumps` would make three copies of each image.
+    """
     key = next((key for key in ("messages", "images", "raw") if key in table), None)
     value = table.get(key or "")
     is_plain = isinstance(value, str) and '"' not in value and "\\" not in value
@@ -552,7 +555,11 @@ def _store_body(body: bytes) -> str:
 
 
 def _load_body(reference: str) -> bytes:
-    """Read a large response from the node. Any failure is `unknown`, as the request was sent."""
+    """Download a large HTTP response body that the node has stored under `reference`.
+
+    Any failure raises `Fault` with the code "unknown", because the HTTP request was already sent
+    and may have taken effect.
+    """
     size = int(reference.partition("/")[2])
     try:
         body = io.BytesIO(bytes(size))  # growing the buffer would need twice the memory
@@ -872,7 +879,10 @@ def agents(target: str, about: str = "") -> "Tool":
 
 
 def __getattr__(name: str) -> Any:
-    """Import the assistant lazily, because that takes about a seventh of a short task's time."""
+    """Import `Assistant`, `Tool` and `Unfinished` on first use.
+
+    Importing them eagerly would take about a seventh of a short task's running time.
+    """
     if name not in {"Assistant", "Tool", "Unfinished"}:
         raise AttributeError(f"module 'akshi' has no attribute {name!r}")
     import akshi_assistant

@@ -392,7 +392,11 @@ class Assistant:
 
 
 def _answer_schema(returns: Any) -> tuple[Json | None, bool]:
-    """Return the schema for the model's answer, and whether it wraps the type `returns`."""
+    """Return (JSON schema, is_wrapped) for a model answer of the type `returns`.
+
+    The schema is None for plain text. A type that is not a JSON object is wrapped in an object with
+    the single property "answer".
+    """
     schema = None if returns is str else schema_of(returns)
     if schema is None or schema.get("type") == "object":
         return schema, False
@@ -424,7 +428,11 @@ def _load_tool_history() -> dict[str, list[Json]]:
 
 
 def _save_tool_history(messages: list[Json]) -> None:
-    """Store a turn's tool calls and results, shortened to fit. A refusal is only logged."""
+    """Save this turn's tool calls and results on the node, for later turns of the conversation.
+
+    They are shortened to fit the size limit. If the node refuses to store them, a warning is
+    logged.
+    """
     rounds: list[list[Json]] = []  # each is one message with calls, followed by their results
     for message in messages:
         if message["role"] == "assistant":
@@ -464,7 +472,10 @@ def _is_tool_message(message: Json) -> bool:
 
 
 def _halve_longest_result(messages: list[Json]) -> bool:
-    """Truncate the longest tool result in place, keeping its markers. Return whether it shrank."""
+    """Halve the longest tool result in `messages`, in place. Return whether it got shorter.
+
+    The `<outside>` tags that mark the result as untrusted are preserved.
+    """
     results = [message for message in messages if message["role"] == "tool"]
     longest = max(results, key=lambda result: len(result["content"]), default=None)
     if longest is None or len(longest["content"]) < SHORT_CHARS:
@@ -560,7 +571,11 @@ class _Run:
         raise _at_limit(limit, f"{turns} turns")
 
     def _turns_left(self, turns: int) -> int:
-        """Return how many turns remain after `turns`, assuming that none makes a new call."""
+        """Return how many more model replies are allowed after the first `turns`.
+
+        For the `max_stalled_turns` limit, this assumes that no further reply contains a new tool
+        call.
+        """
         left = self._assistant._max_turns - turns
         max_stalled = self._assistant._max_stalled_turns
         return left if max_stalled is None else min(left, max_stalled - (turns - self._new_turns))
@@ -624,7 +639,11 @@ class _Run:
         return is_shorter
 
     def _shorten_tool_history(self) -> bool:
-        """Halve earlier turns' long tool results, or else drop them. False if none remain."""
+        """Shrink the tool history of earlier turns. Return False if there is none left to remove.
+
+        Long tool results are halved. If there are no long ones, all earlier tool calls and results
+        are dropped.
+        """
         earlier = self.messages[1 : 1 + self._remembered]
         halved = [message for message in earlier if _halve_longest_result([message])]
         if halved:
@@ -672,7 +691,11 @@ class _Run:
         return value_of(self._assistant._returns, value), None
 
     def _call(self, reply: Reply, *, is_last: bool) -> Iterator[Json]:
-        """Yield the message with the tool calls, and their results in the same order."""
+        """Run the tool calls in `reply`, and yield the messages to add to the prompt.
+
+        These are the model's own message, then one result per call, in order. If `is_last`, each
+        result also tells the model to answer without further tool calls.
+        """
         yield reply.message
         jobs = [partial(self._begin, call, at) for at, call in enumerate(reply.tool_calls)]
         begun = akshi._together(jobs) if self._assistant._overlaps else [job() for job in jobs]
@@ -704,7 +727,11 @@ class _Run:
 
 @dataclass(frozen=True)
 class _Reply:
-    """A pending reply from the sender. It is trusted like the task, so it is not marked."""
+    """A deferred `ask_user` call, which returns the reply from the task's sender.
+
+    Unlike other tool results, that reply is trusted, so it is not wrapped in untrusted-content
+    markers.
+    """
 
     ask: Callable[[], Any]
 
@@ -764,9 +791,10 @@ def _remembered(tag: str, principal: str) -> list[Json]:
 def _exchanges(
     history: Sequence[Message], calls: dict[str, list[Json]], *, reads: bool
 ) -> list[Json]:
-    """Convert a conversation's history to strictly alternating user and assistant messages.
+    """Convert a conversation's history to alternating user and assistant messages for a prompt.
 
-    `calls` has tool messages to insert after a user message, by that message's ID.
+    `calls` maps a user message's ID to the tool calls and results to insert after that message.
+    `reads` is passed to `_message_of`.
     """
     messages: list[Json] = []
     inserted: dict[int, list[Json]] = {}
@@ -807,7 +835,11 @@ def _kept(text: str) -> Json:
 
 
 def _message_of(parts: Parts, *, reads: bool) -> Json:
-    """Convert A2A parts to one user message. `reads` is whether file text is also included."""
+    """Convert A2A parts to one user message for a prompt.
+
+    Files other than images appear only by name. They are labeled "attached" if `reads` is true,
+    which means that the model gets their text separately, and "not shown" otherwise.
+    """
     texts = []
     images = []
     for part in parts:

@@ -87,7 +87,11 @@ class Attachments:
 
     @property
     def notice(self) -> str:
-        """A notice about unread content, to append to the answer. Empty if nothing is new."""
+        """A notice to append to the answer, listing attachment content that was not read, or "".
+
+        Files from earlier messages are listed only if reading them failed or their text was
+        truncated.
+        """
         lines = [
             f"\n- {file.name}: {problem}"
             for file in self._files
@@ -161,9 +165,9 @@ def _content(part: Json) -> object:
 
 
 def marked(source: str, text: str) -> str:
-    """Wrap untrusted text in `<outside>` markers.
+    """Wrap untrusted `text` from `source` in `<outside>` tags, so that a model can recognize it.
 
-    They contain its hash, so it cannot forge them.
+    The tags contain a hash of the text, so the text cannot contain a forged closing tag.
     """
     mark = hashlib.sha256(text.encode("utf-8", "replace")).hexdigest()[:16]
     return f"<outside {mark} from={source}>\n{text or '(nothing)'}\n</outside {mark}>"

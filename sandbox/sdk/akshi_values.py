@@ -15,7 +15,11 @@ IMAGE_TYPES = ("image/png", "image/jpeg", "image/gif", "image/webp")  # accepted
 
 @cache
 def default_of(name: str, *, today: bool) -> bool:
-    """Return the default `name` of the release in the agent's `defaults` setting, else `today`."""
+    """Return the default value of the SDK option `name`, which can differ between releases.
+
+    An agent's `defaults` setting can select an earlier release's values. Otherwise, return `today`,
+    the current release's value.
+    """
     if importlib.util.find_spec("akshi_kept_defaults") is None:  # the node adds this module
         return today
     return bool(getattr(importlib.import_module("akshi_kept_defaults"), name))
@@ -565,7 +569,11 @@ def _resource_in(block: Json) -> Json:
 
 
 def _is_redundant(data: Any, texts: list[str], *others: object) -> bool:
-    """Return whether `data` duplicates `texts`, even if wrapped in a single-property object."""
+    """Return whether the JSON value `data` only repeats what is already in `texts` or `others`.
+
+    Each text is compared both as a string and as parsed JSON. If `data` is an object with a single
+    property, that property's value is compared too.
+    """
     if not any(texts) and not any(others):
         return False
     values = list(map(_value_in, texts))

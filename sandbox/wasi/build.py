@@ -79,7 +79,10 @@ class PartNotBuilt(Exception):
 
 
 def build(part: str, work: Path) -> bytes:
-    """Build the adapter `part` in the directory `work`, which contains copies of its sources."""
+    """Build one of the WebAssembly components that give agents WASI support, and return its bytes.
+
+    `part` is a key of `SOURCES`, and `work` is a directory with copies of its source files.
+    """
     version = _write_worlds(work)
     if SOURCES[part][0].endswith(".wasm"):
         return _around_module(part, work)
@@ -104,7 +107,7 @@ def build(part: str, work: Path) -> bytes:
 
 
 def _write_worlds(work: Path) -> str:
-    """Write parts.wit with all packages, and return the WASI version suffix."""
+    """Write all WIT worlds and packages to `work`/parts.wit. Return "@" plus the WASI version."""
     wasi, program, akshi = (
         (work / "sandbox" / file).read_text()
         for file in ("wasi/wasi.wit", "wasi/program.wit", "wit/akshi.wit")
@@ -130,7 +133,12 @@ def _write_worlds(work: Path) -> str:
 
 
 def never(dummy: str, adapter: str) -> str:
-    """Generate trapping C stubs for methods of unobtainable WASI resources, such as files."""
+    """Generate C stubs for the WASI functions that the C source `adapter` does not implement.
+
+    `dummy` is a WAT module that exports every required function. The missing ones are methods of
+    resources that an agent can never obtain, such as files. The stubs trap, except that destructors
+    do nothing.
+    """
     have = set(re.findall(r'EXPORT\("([^"]+)" V "([^"]+)"\)', adapter))
     have |= {("http/types", name) for name in re.findall(r'^TYPES\("([^"]+)"\)', adapter, re.M)}
     types = dict(re.findall(r"\(func \(;(\d+);\) (\(type \d+\)[^\n]*)", dummy))

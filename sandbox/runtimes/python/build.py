@@ -34,11 +34,11 @@ SOURCES: Final = (
 
 
 class RuntimeNotBuilt(Exception):
-    """A tool refused."""
+    """A build tool failed while building the Python runtime."""
 
 
 def build(work: Path) -> bytes:
-    """Return the component, made in the empty folder `work`."""
+    """Build the CPython WebAssembly component in the empty directory `work`, and return it."""
     for source in SOURCES:
         shutil.copy(ROOT / source, work)
     # componentize-py takes the packages of the environment that it thinks it is in.
@@ -69,7 +69,11 @@ def _zig_cc(work: Path, *arguments: str) -> None:
 
 
 def _build_module(name: str, work: Path) -> None:
-    """Make a module in C, which uses Python's functions by their names."""
+    """Compile `name`.c in the directory `work` to a CPython extension module for WebAssembly.
+
+    References to the CPython API are left undefined, to be resolved when the module is linked to
+    the interpreter.
+    """
     target = ("-target", "wasm32-freestanding", "-fPIC", "-fvisibility=hidden", "-O2")
     _zig_cc(work, *target, "-c", f"{name}.c", "-o", f"{name}.o")
     linker = (sys.executable, "-m", "ziglang", "wasm-ld", "-shared", "--experimental-pic")
@@ -78,7 +82,7 @@ def _build_module(name: str, work: Path) -> None:
 
 
 def _build_adapter(work: Path) -> None:
-    """Make the component that exports exactly the WASI which bootstrap.wasm imports."""
+    """Build adapter.wasm, which exports exactly the WASI interfaces that bootstrap.wasm imports."""
     wit = _run(work, _script("wasm-tools"), "component", "wit", "bootstrap.wasm")
     wanted = re.findall(r"^  import (wasi:\S+);$", wit, re.MULTILINE)
     imports = ("akshi:agent/task@0.1.0", "akshi:program/end@0.1.0")
