@@ -813,7 +813,7 @@ def _trace_headers() -> list[tuple[bytes, bytes]]:
 def _blob_operations() -> Any:
     """Import the blob operations, or raise UsageError if that optional feature is absent."""
     if not has("blob", "operations"):
-        raise UsageError("this installation does not support large parts; send a shorter text")
+        raise UsageError("cannot transfer files or long text: the blob feature is not installed")
     from akshi_mesh.features.blob import operations as blob_operations
 
     return blob_operations

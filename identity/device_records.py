@@ -78,7 +78,7 @@ class DeviceRoster(_GroupRecord):
     def check(self) -> None:
         keys = [*(device.key for device in self.devices), *self.removed]
         if len(set(keys)) != len(keys):
-            raise ValueError("a key is listed twice")
+            raise ValueError("a key is listed twice in the device group's member list")
 
 
 @dataclass(frozen=True, slots=True)

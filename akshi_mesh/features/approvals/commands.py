@@ -289,7 +289,7 @@ def _answer(
             output.error(result["why"])
     done = output.plural(len(answered) - len(failed), "answer")
     if failed:
-        raise Refused(f"{done} given, {len(failed)} did not count")
+        raise Refused(f"{done} given, {len(failed)} did not count because of the errors above")
     if len(answered) > 1:
         output.note(f"{done} given")
 

@@ -100,7 +100,9 @@ class ApprovalAnswer(Record):
         if self.always and not self.approves:
             raise Malformed("approval message", "a denial cannot accept an 'always' rule")
         if self.is_shown and self.approves:
-            raise Malformed("approval message", "a 'shown' notice cannot also approve")
+            raise Malformed(
+                "approval message", "a notice that a request was shown cannot also approve it"
+            )
 
 
 class AlwaysOffer(NamedTuple):

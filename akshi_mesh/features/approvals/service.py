@@ -516,7 +516,8 @@ class ApprovalService:
         (choices_of if self.takes_choices(peer) else rule_of)(info)  # raises if no rule is possible
         if info["quorum"] > 1:
             raise Denied(
-                f"the request needs {info['quorum']} votes, so only {info['name']} can write a rule"
+                f"the request needs {info['quorum']} votes, so only {info['name']} can write a "
+                "rule that always allows it"
             )
         raise Denied(
             f"{info['name']} did not offer this node a rule: only its owner and own devices "

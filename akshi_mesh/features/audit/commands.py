@@ -146,7 +146,8 @@ def export(
     is_json = form == "json" or (form is None and directory is None)
     if is_json != (directory is None) or (not is_json and (agent or since or until)):
         raise UsageError(
-            "--format tiles needs a directory and no filters; --format json writes to stdout",
+            "cannot export with these options: --format tiles needs a directory and no filters; "
+            "--format json writes to stdout",
             hint="akshi-node audit export DIRECTORY",
         )
     now_ms = time.time_ns() // 1_000_000

@@ -71,7 +71,7 @@ class DeployOrder(Record):
         _check_name(self.agent)
         if not (self.kind is OrderKind.INSTALL) == bool(self.digest) == bool(self.size):
             raise Malformed(
-                FORMAT, "an install order must specify a package, and other orders must not"
+                FORMAT, "a deploy command must specify a package if, and only if, it installs one"
             )
 
 

@@ -85,7 +85,7 @@ def add(
     Example: akshi-node devices add laptop
     """
     if not has("invite", "operations") and (anywhere or relay or not paired):
-        raise UsageError("this installation has no invitations", hint="use only --paired")
+        raise UsageError("the invite feature is not installed", hint="use only --paired")
     identity = session.call(operations.check_add, name, paired=paired)
     founder = _founder(identity, own_name, other=name)
     code = format_recovery_code(secrets.token_bytes(SECRET_BYTES))  # only used with a founder

@@ -281,7 +281,7 @@ class DevicesService:
         if self._node.me in removing:
             raise BadRequest("a device cannot remove itself", hint="akshi-node devices leave")
         if removing & keeping:
-            raise BadRequest("a device cannot be both removed and kept")
+            raise BadRequest("a device cannot be both removed and kept with --keep")
         roster = group.next_roster(removing, me=self._node.me, keeping=keeping)
         staying = [device.key for device in roster.devices]
         dropped = [key for key in group.members() if key not in removing and key not in staying]

@@ -37,7 +37,8 @@ async def checked(host: FleetHost, typed: Proposal) -> Proposal | None:
         return None
     if not (typed.rights or typed.agents):
         raise BadRequest(
-            "specify what the invitation proposes: --allow a2a:AGENT, or --deploy AGENT"
+            "specify what the invitation proposes as permissions on each joining node: "
+            "--allow a2a:AGENT, or --deploy AGENT"
         )
     if typed.askers and not typed.rights:
         raise BadRequest("--asker needs a permission, such as --allow a2a:AGENT")

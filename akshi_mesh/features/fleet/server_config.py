@@ -255,7 +255,7 @@ def _check_certificates(urls: Sequence[BrokerUrl], certificates: Certificates) -
         raise BadRequest(f"{secured[0]} needs a certificate and its key", hint=hint)
     if not secured and certificates != Certificates():
         hint = "use a TLS URL with the certificate's hostname: --broker tls://HOST:4222"
-        raise BadRequest("no broker uses the certificate options, which need TLS", hint=hint)
+        raise BadRequest("certificate options were given, but no broker uses TLS", hint=hint)
 
 
 def _tls(certificates: Certificates, *, authority: str = "") -> str:

@@ -105,7 +105,9 @@ def use(
     except Malformed as malformed:
         raise UsageError(str(malformed)) from malformed
     except UnicodeDecodeError as failure:
-        raise UsageError(f"{file}: not a grant") from failure
+        raise UsageError(
+            f"{file}: not a grant: expected the text that `grant make` prints"
+        ) from failure
     grant = session.call(operations.use, chain)
     held = f"{_what(grant)} at {grant.issuer}, until {output.when(grant.until_ms)}"
     session.answer(grant, text=f"held: {held}")

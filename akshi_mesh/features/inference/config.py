@@ -53,7 +53,9 @@ def _extra_body(table: dict[str, Any]) -> str:
     try:
         return json.dumps(table, allow_nan=False)
     except TypeError as failure:
-        raise ValueError("JSON has no dates; write them in quotes") from failure
+        raise ValueError(
+            "this table is sent as JSON, and JSON has no dates; write them in quotes"
+        ) from failure
 
 
 Timeout = Annotated[float, Between(0, TIMEOUT_S_MAX), Fits(bool, "more than 0")]

@@ -222,7 +222,7 @@ def join(
         return
     if accept or start:
         raise UsageError(
-            "--start needs a fleet invitation, and --accept a fleet or device invitation"
+            "--start needs a fleet invitation, and --accept needs a fleet or device invitation"
         )
     if not direct and consent.agrees_to_line(session, line, yes=anywhere):
         joined = session.call(operations.join, line, name=name, anywhere=True)

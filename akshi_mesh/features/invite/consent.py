@@ -150,5 +150,5 @@ def _ask(session: Session, urls: Sequence[BrokerUrl], *, yes: bool, without_term
     for fact in (*(fact for lines in told for fact in lines[:2]), *told[0][2:]):
         output.note(fact)
     if not (yes or sys.stdin.isatty()):
-        raise UsageError(f"a relay needs your consent; {without_terminal}")
+        raise UsageError(f"connecting through a relay needs your consent; {without_terminal}")
     return yes or click.confirm(_QUESTION, err=True)

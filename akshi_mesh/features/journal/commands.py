@@ -63,7 +63,8 @@ def drop(
             f"permanently remove {output.plural(known.get(journal, 0), 'entry')} from {journal}?"
         )
         if journal in known and not (sys.stdin.isatty() and click.confirm(question, err=True)):
-            raise Refused("nothing was removed", hint=f"akshi-node journal drop {journal} --yes")
+            hint = f"akshi-node journal drop {journal} --yes"
+            raise Refused("nothing was removed, because the removal was not confirmed", hint=hint)
     dropped = session.call(operations.drop, journal)
     session.answer(dropped, text=f"{journal}: {output.plural(dropped.entries, 'entry')} removed")
     for peer in () if session.as_json else dropped.shared_with:

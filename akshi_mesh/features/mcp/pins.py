@@ -296,7 +296,8 @@ class Pins:
             pins = {tool: tools[tool].pin for tool in reads}
         except (ValueError, AttributeError, KeyError, RecursionError) as failure:
             raise BadRequest(
-                "expected tool definitions in JSON, and only their names in `reads`"
+                "expected tool definitions in JSON, and only their names in `reads` (the list of "
+                "read-only tools)"
             ) from failure
         with self.database.transaction(fsync=True):
             key = (agent, server)

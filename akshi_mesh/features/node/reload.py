@@ -77,7 +77,9 @@ class ConfigReload:
             ]
             if late:
                 why = f"{', '.join(late)} can only change when the node starts"
-                raise Denied(f"nothing has changed: {why}", hint="akshi-node restart")
+                raise Denied(
+                    f"could not reload, so nothing has changed: {why}", hint="akshi-node restart"
+                )
             self.check(after)
             self._record(found)
             await self.apply(after)
@@ -94,7 +96,9 @@ class ConfigReload:
         source = self.running().source
         config = await trio.to_thread.run_sync(self._read)
         if source is not None and config.source is None:
-            raise BadRequest(f"nothing has changed: {source}: no such file")
+            raise BadRequest(
+                f"could not read the configuration, so nothing has changed: {source}: no such file"
+            )
         return config
 
     async def on_signal(self) -> None:

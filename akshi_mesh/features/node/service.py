@@ -382,7 +382,7 @@ class NodeService:
         if listen is not None and listen.port != (self.bound and self.bound.port):
             found = await trio.to_thread.run_sync(port_finding, listen.host, listen.port)
             if not found["ok"]:
-                raise Denied(f"nothing has changed: {found['why']}", hint="akshi-node config check")
+                raise Denied(f"could not restart: {found['why']}", hint="akshi-node config check")
         if why := self.new_start.refusal():
             remedy = restart_by_hand(self._home, os.getpid())
             raise Denied(f"the node cannot restart itself: {why}", hint=remedy)

@@ -86,7 +86,7 @@ class Lock(Record):
 
     def check(self) -> None:
         if (self.salt is not None) != (self.kind is KeyKind.PASSPHRASE):
-            raise ValueError("the salt does not match the kind of key")
+            raise ValueError("the vault's key must have a salt if, and only if, it is a passphrase")
 
 
 @dataclass(frozen=True, slots=True)

@@ -380,7 +380,7 @@ def forget(
             name = shlex.quote(conversation)
             name += "" if device is None else f" --device {shlex.quote(device)}"
             hint = f"akshi-node task forget {agent} --conversation {name} --yes"
-            raise Refused("nothing was deleted", hint=hint)
+            raise Refused("nothing was deleted, because the deletion was not confirmed", hint=hint)
     done = session.call(operations.forget, target, context_id)
     where = "on both nodes" if done.is_done and not target.startswith("self/") else "on this node"
     session.answer(done, text=f"{conversation}: deleted {where}, with its messages and files")

@@ -222,7 +222,7 @@ def revoked(
     except IdentityError:
         is_revocation = False
     if not is_revocation:
-        raise UsageError(f"{file}: not a revocation")
+        raise UsageError(f"{file}: not a revocation; expected a node's revocation.cbor file")
     did = session.call(operations.revoked, data).did
     session.answer({"revoked": did}, text=f"permanently revoked: {did}")
 

@@ -293,7 +293,8 @@ class TrustService(TrustManager):
         author = self.find(who)
         if not self._has_forked(author):
             raise NotFound(
-                f"{who} has not forked any journal on this node", hint="akshi-node journal list"
+                f"{who} has not forked any journal on this node (a fork is a conflicting history)",
+                hint="akshi-node journal list",
             )
         # Remove and add again, so that a new fork by the same author also counts as a change.
         self.replace(self.store.without_accepted_fork(author))

@@ -107,8 +107,8 @@ def update(
         raise UsageError(f"{spec.name} has changed since the preview; review the package again")
     if terms.signer is None and (before is None or before.signer != package.manifest.signer):
         raise Refused(
-            f"{spec.name} did not come from this signer, whose code would get the agent's "
-            "permissions and data; if you trust the signer, add --signer "
+            f"the installed agent {spec.name} did not come from this signer, whose code would "
+            "get the agent's permissions and data; if you trust the signer, add --signer "
             f"{package.manifest.did}"
         )
     edit = node.edit()

@@ -70,10 +70,10 @@ def write_builtin(session: Session, builtin: str, choices: Choices) -> Installed
     needs = BUILTINS[builtin].needs
     allowed = read_allowed(from_here(session, (text.removesuffix(":") for text in choices.allow)))
     if choices.tier not in (None, 1) or choices.a2a_port:
-        raise UsageError(f"{builtin} runs in tier 1; omit --tier and --a2a-port")
+        raise UsageError(f"{builtin} runs in tier 1 (WebAssembly); omit --tier and --a2a-port")
     if not defaults_of(choices.defaults).overlaps:
         raise UsageError(
-            f"the built-in agent {builtin} cannot use the defaults of 0.1; omit --defaults"
+            f"the built-in agent {builtin} cannot use the defaults of release 0.1; omit --defaults"
         )
     if more := [capability for capability in allowed if capability not in needs]:
         raise UsageError(f"{builtin} does not use {more[0]}; omit --allow {more[0]}")

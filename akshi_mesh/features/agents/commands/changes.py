@@ -283,7 +283,9 @@ def _add_other(
         return _add_source(session, file, choices, command)
     _refuse_copy_env(choices)
     if command is not None or choices.a2a_port or choices.tier not in (None, 1):
-        raise UsageError("a package runs in tier 1; omit --tier, --command and --a2a-port")
+        raise UsageError(
+            "a package runs in tier 1 (WebAssembly); omit --tier, --command and --a2a-port"
+        )
     with packages.uploaded(session, file) as upload:
         return packages.add(session, upload, choices, file=file)
 

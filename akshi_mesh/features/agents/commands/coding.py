@@ -51,7 +51,8 @@ def write_coding_agent(
     """
     if choices.tier not in (None, 2) or choices.a2a_port or choices.signer:
         raise UsageError(
-            "an agent with a workspace runs in tier 2; omit --tier, --a2a-port and --signer"
+            "an agent with a workspace runs in tier 2 (as a jailed native process); "
+            "omit --tier, --a2a-port and --signer"
         )
     allowed: dict[Capability, tuple[str, ...]] = {
         Capability.INFERENCE: (),
@@ -120,7 +121,7 @@ def _confirm_recipe(recipe: CodingRecipe, choices: Choices, repository: str) -> 
     if not sys.stdin.isatty():
         raise Refused("nothing was installed; to confirm, add --accept-recipe")
     if not click.confirm("Install it?", err=True):
-        raise Refused("nothing was installed")
+        raise Refused("nothing was installed, because the installation was not confirmed")
 
 
 def _files_to_copy(repository: Path, typed: Sequence[str]) -> tuple[str, ...]:

@@ -49,7 +49,7 @@ def print_errors(session: Session, address: str, *, follow: bool, task: str) -> 
     from akshi_mesh.features.deploy import operations
 
     if follow:
-        raise UsageError("errors on another node cannot be followed; omit --follow")
+        raise UsageError("an agent's errors on another node cannot be followed live; omit --follow")
     node, _, agent = address.partition("/")
     lines = [
         line for line in session.call(operations.errors, node, agent) if line.task.startswith(task)

@@ -250,7 +250,8 @@ class _Entry:
         if new.world not in (None, "both") and not network:
             remedy = self._dialog.remedy("leave it set to both", options="omit --world")
             raise UsageError(
-                f"the world setting only applies to a server with network access; {remedy}"
+                "the world setting (what the server can reach) only applies to a server with "
+                f"network access; {remedy}"
             )
         data = _make_directory(
             server_data_folder(self._setup.home, self._agent, new.name), self._undo

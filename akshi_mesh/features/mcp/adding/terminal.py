@@ -97,7 +97,7 @@ def confirm_reads(
         before = [info.tool for info in infos if info.reads]
         named = steps.proposed_reads(texts, _setup(session).dialog, yes=yes, before=before)
         if named is None:
-            raise Refused("nothing was confirmed as read-only; list the tools, or add --yes")
+            raise Refused("no tool was confirmed as read-only; pass the tool names, or add --yes")
     steps.require_tools(named, pinned)
     pins = [pinned[tool].pin for tool in named]
     infos = session.call(operations.confirm_reads, agent, server, list(named), pins=pins)
