@@ -164,7 +164,7 @@ class Rig:
         return max(samples)
 
     def _many(self, agent: str, count: int) -> float:
-        """Return the seconds needed to complete `count` concurrent tasks."""
+        """Return the seconds needed to complete `count * self.scale` concurrent tasks."""
         self.client.ask(f"there/{agent}", "wait 0")
         began_s = time.perf_counter()
         self._send_all(agent, WAIT, int(count * self.scale), until="TASK_STATE_COMPLETED")

@@ -607,8 +607,9 @@ class Declaration:
         title: The human-readable name.
         purpose: A phrase that completes "the agent wants to".
         functions: The host functions that need the capability.
-        risks: The default risk level per field, as in `[risk]`. Unlisted fields are high risk.
-        covers: Returns an agent's configured targets, for display.
+        risks: The default risk level of each field of a call, such as `url` or `body`, in the
+            format of the `[risk]` section. Unlisted fields are high risk.
+        covers: Returns what an agent may access, such as its endpoints or directories, for display.
         section: The configuration section that the capability needs, if any.
     """
 

@@ -429,7 +429,7 @@ def _fully_escaped(text: bytes) -> Iterator[bytes]:
 
 @dataclass(frozen=True, slots=True)
 class SecretBinding:
-    """The endpoint, agent and header for which the secret `name` is used.
+    """A rule that adds the secret `name` to a header of matching HTTP requests.
 
     >>> binding = SecretBinding.parse("weather", "https://api.example.com/v1", methods=("GET",))
     >>> binding.covers("reader", Url.parse("https://api.example.com/v1/today"), "GET")
@@ -438,7 +438,8 @@ class SecretBinding:
     False
 
     Attributes:
-        endpoint: one host without `*`; http only if given explicitly.
+        endpoint: the URL prefix and methods to match. The host cannot be a wildcard, and the
+            scheme is https unless `http://` is given.
         agent: the only agent that uses it, or None for all agents of this node.
         format: the template for the header value, in printable ASCII. It contains one placeholder:
             `{}` for the secret, or `{base64}` for its base64 encoding.

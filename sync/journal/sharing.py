@@ -392,9 +392,9 @@ class JournalLink:
         return SendSync(self.peer, messages.encode(message))
 
     def answer_effect(self, answer: messages.Entries) -> SendSync:
-        """Return an instruction to send the requested entries `answer` to this peer.
+        """Return an instruction to send `answer`, the entries that this peer requested.
 
-        Their end position is recorded, because a pipelined request continues from there.
+        Also record where they end, so that the reply to a pipelined request can start there.
         """
         if len(self.answered) >= KNOWN_MAX:
             self.answered.clear()

@@ -127,7 +127,9 @@ def _pools(database: "Database") -> None:
 
 
 def _labels(database: "Database") -> None:
-    """Format 10: lock out release 0.2, which would ignore newer tables such as data flow labels.
+    """Migrate to format 10, which release 0.2 refuses to open.
+
+    That release would ignore newer tables, such as those for data flow labels.
 
     An upgraded node keeps the default settings of its previous release, so this also records
     whether that was 0.2 or 0.3. Both wrote format 9, but only 0.3 created the `kept_defaults`

@@ -159,7 +159,10 @@ class OutgoingMail:
         self.notify(peer)
 
     def peer_restarted(self, peer: bytes) -> None:
-        """Resend acknowledged tasks to `peer`'s mailbox, since its restart may have lost them."""
+        """Schedule the tasks that `peer` has acknowledged to be sent again through the broker.
+
+        Call this when `peer` has restarted, because it may have lost them.
+        """
         self._again[peer] = set()
         self._after.pop(peer, None)
         self.notify(peer)
@@ -231,7 +234,7 @@ class OutgoingMail:
         return "" if row is None or row.kept else "the broker's max_payload is too small"
 
     def has_any(self, peer: bytes) -> bool:
-        """Return whether any receipt or unacknowledged envelope is queued for `peer`."""
+        """Return whether `peer` may need mail: receipts, queued envelopes or tasks to resend."""
         is_known = peer in self._lines or peer in self._peers or peer in self._again
         return is_known or self._store.outbox.has_waiting(peer)
 

@@ -219,7 +219,7 @@ class World:
         self.on(process, f"cancels {task_id.hex()[:8]}", cancel)
 
     def reply_later(self, process: Process, task_id: bytes) -> None:
-        """Schedule a unique user reply to the task's open question, if it has one."""
+        """If the task has an open question, schedule a simulated user's reply with random text."""
 
         def reply() -> None:
             question = process.tables.questions.open(task_id)

@@ -24,7 +24,7 @@ class EditorView:
     def write(self, text: str) -> None:
         """Append `text` to the agent's message in the editor.
 
-        The end of the text may be held back until the next call to `write` or `pause`.
+        A possible Markdown image may be held back until its paragraph ends or `pause` is called.
         """
         if text:
             self._end_step()

@@ -52,7 +52,8 @@ def locked_out(status: "NodeStatus", config: "Config | None") -> list[str]:
     """Return the DIDs of peers that have no way to connect with this node.
 
     These are disconnected peers with no known address, so only they can start a connection. The
-    list is empty if this node has a broker, or listens on a non-loopback address.
+    list is empty if this node has a broker, or listens on a non-loopback address. Members of this
+    node's device group are left out.
     """
     if not _is_only_here(status) or (config is not None and config.mesh.brokers):
         return []

@@ -367,7 +367,7 @@ class TaskService:
             raise Denied(f"{did} is not a member of the fleet and is not trusted", hint=hint)
 
     def _refuse_changed_agent(self, name: str) -> None:
-        """Raise Denied if the agent cannot start until the owner approves its code."""
+        """Raise Denied if the agent's code may not run, for example after an unapproved change."""
         if name not in self.agents:
             return  # the engine reports unknown agents
         problem = self.supervisor.agent(name).module_problem

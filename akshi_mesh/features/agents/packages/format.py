@@ -144,7 +144,7 @@ class Manifest(Record):
         is_file = "/" not in self.main and self.main.endswith((".py", ".wasm"))
         if self.main and not (is_file and self.main in paths):
             raise Malformed(
-                FORMAT, "the main file is not a Python file or component in the package"
+                FORMAT, "the main file must be a .py or .wasm file at the package's top level"
             )
         try:
             for wanted in self.wants:
