@@ -120,6 +120,7 @@ LAYOUTS = {
     "16sH22x": ("ifreq", "ifr_name ifr_flags"),
     "=Ii": ("__user_cap_header_struct", "version pid"),
     "@ll": ("timeval", "tv_sec tv_usec"),
+    "ii": ("linger", "l_onoff l_linger"),
     "3i": ("ucred", "pid uid gid"),
     "=QqiI": ("seccomp_notif_resp", "id val error flags"),
     "=QIIiIQ6Q": (

@@ -253,7 +253,7 @@ class HostileRuntime:
 
     descriptors = frozenset()
 
-    def use(self, code):
+    def use(self, code, growth_bytes):
         pass
 
     def load(self, modules, own):
