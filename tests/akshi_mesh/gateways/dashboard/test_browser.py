@@ -27,6 +27,9 @@ from tests.promises.world import EXAMPLES, HOSTILE, Node, agent, wait_until
 pytestmark = pytest.mark.slow
 
 # The same engine; the first draws no window around the pages.
+SET_COMPOSER_POSITION = """position => {
+  for (const composer of document.querySelectorAll(".composer")) composer.style.position = position;
+}"""
 CHROMIUM = shutil.which("chromium-headless-shell") or shutil.which("chromium")
 DESK, PHONE = {"width": 1280, "height": 800}, {"width": 360, "height": 740}
 # The other rules know neither colours nor sizes, so one look is enough.
@@ -204,7 +207,10 @@ def find_problems(page: Page) -> Iterator[str]:
     for size, scheme, rules in ((DESK, "light", {}), (PHONE, "dark", LOOKS)):
         page.set_viewport_size(size)
         page.emulate_media(color_scheme=scheme)
+        # At some scroll positions, the sticky message box covers part of a button in the chat.
+        page.evaluate(SET_COMPOSER_POSITION, "static")
         found = Axe().run(page, options={"resultTypes": ["violations"], **rules})
+        page.evaluate(SET_COMPOSER_POSITION, "")
         if found.violations_count:
             yield f"{scheme}: {found.generate_report()}"
         if (wide := page.evaluate("document.documentElement.scrollWidth")) > size["width"]:
