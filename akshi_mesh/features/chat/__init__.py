@@ -1,4 +1,6 @@
-"""Chat with an agent in a terminal or an editor. Start with `commands.py`.
+"""Chat with an agent in a terminal or an editor.
+
+Start with `commands.py`.
 
     commands.py       the commands, and agent selection
     conversation.py   handles user input: messages, and commands such as /new

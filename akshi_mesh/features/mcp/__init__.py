@@ -1,4 +1,6 @@
-"""Connect agents to MCP servers, and approve the servers' tools. Start with `service.py`.
+"""Connect agents to MCP servers, and approve the servers' tools.
+
+Start with `service.py`.
 
 session.py      one session with a server, in any supported protocol revision
 transports.py   the stdio transport; http.py and endpoint.py are the HTTP transport

@@ -73,3 +73,9 @@ def test_headings_and_tried_words_name_commands_that_exist():
 def test_a_word_that_people_try_names_the_command_that_does_it(typed, hint, capsys):
     assert main(typed.split()) == 2
     assert capsys.readouterr().err.endswith(f"hint: akshi-node {hint}\n")
+
+
+def test_no_group_help_refers_to_a_source_file(capsys):
+    for path in groups(app):
+        assert main([*path, "--help"]) == 0
+        assert ".py`" not in capsys.readouterr().out, path
