@@ -62,6 +62,7 @@ class PeersService:
     wall_ms: Callable[[], int]
     broker_errors: Callable[[], Mapping[BrokerUrl, BrokerLost | None]] = dict
     broker_version: Callable[[BrokerUrl], str] = lambda _url: ""
+    former_devices: Callable[[], Mapping[bytes, str]] = dict
 
     def brokers(self) -> list[BrokerInfo]:
         """Return the state of each broker."""
@@ -76,9 +77,10 @@ class PeersService:
         """Record a connection attempt by an untrusted peer. The transport rate-limits calls.
 
         Nodes in the trust file are skipped: their trust expired or their key was revoked, which
-        `peers accept` cannot fix.
+        `peers accept` cannot fix. So are devices that were removed from the owner's group, so that
+        the owner is never invited to accept a stolen one.
         """
-        if self.trust.store.is_on_file(peer):
+        if self.trust.store.is_on_file(peer) or peer in self.former_devices():
             return
         now_ms = self.wall_ms()
         try:
@@ -190,6 +192,7 @@ def build(node: NodeContext) -> PeersService:
         wall_ms=wall_ms,
         broker_errors=node.links.brokers.errors,
         broker_version=node.links.brokers.version,
+        former_devices=node.trust.former_devices,
     )
     node.links.authenticator.on_stranger.fill(service.knocked)
     # Listen after the core does, so that a removed peer loses its link first.

@@ -64,6 +64,7 @@ def test_a_stolen_laptop_and_its_second_key_are_removed_everywhere():
             world.wait_until(lambda: devices_of(server)["desktop"].is_confirmed, "confirmation")
             assert not any(desktop.is_linked(stolen.did) for stolen in (laptop, thief))
             assert thief.join(leaked, "--accept").code != 0
+            assert server.must("peers", "pending", "--json").objects == []
             assert "was removed" in desktop.type("trust", "add", laptop.did).err
 
             assert "plans" in server.must("task", "conversations", "--all").out
