@@ -213,9 +213,15 @@ class TrustStore:
         """
         trusted = self._trusted.get(public_key)
         if trusted is None or right not in trusted.rights:
+            name = self.name_of(public_key)
+            for wider in sorted(trusted.rights if trusted else (), key=str):
+                if wider.covers(right.act, right.glob):
+                    raise TrustRefused(
+                        f"could not remove {right}: {name} has it as part of {wider}",
+                        hint=f"akshi-node trust remove {name} --right '{wider}'",
+                    )
             raise TrustRefused(
-                f"{self.name_of(public_key)} does not have the permission {right}",
-                hint="akshi-node trust list",
+                f"{name} does not have the permission {right}", hint="akshi-node trust list"
             )
         less = replace(trusted, rights=trusted.rights - {right})
         return self._with({**self._trusted, public_key: less})

@@ -67,6 +67,13 @@ def test_only_a_label_or_a_right_that_a_node_has_is_taken():
         store.without_right(BOB, ECHO)
 
 
+def test_removing_a_right_that_a_wildcard_covers_names_the_wildcard():
+    store = TrustStore().add(ANN, petname="ann", rights=[Right.parse("a2a:*")])
+    with pytest.raises(TrustRefused) as refused:
+        store.without_right(ANN, ECHO)
+    assert refused.value.hint == "akshi-node trust remove ann --right 'a2a:*'"
+
+
 def test_a_node_takes_neither_the_key_nor_the_name_of_a_fleet():
     store = TrustStore().with_fleet(Fleet(ACME, "acme"))
     with pytest.raises(TrustRefused, match="is a fleet"):
