@@ -6,6 +6,7 @@ owner can never be trusted again. This module also re-exports the types from `pe
 """
 
 import json
+import shlex
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from types import MappingProxyType
@@ -218,7 +219,7 @@ class TrustStore:
                 if wider.covers(right.act, right.glob):
                     raise TrustRefused(
                         f"could not remove {right}: {name} has it as part of {wider}",
-                        hint=f"akshi-node trust remove {name} --right '{wider}'",
+                        hint=f"akshi-node trust remove {name} --right {shlex.quote(str(wider))}",
                     )
             raise TrustRefused(
                 f"{name} does not have the permission {right}", hint="akshi-node trust list"
