@@ -215,7 +215,9 @@ def _defined(module):
 
 
 def python(names):
-    for place in names:
+    # Looking up an old name loads `identity.aliases`, which adds methods to two classes. With a
+    # set's random order, those methods would sometimes be missing.
+    for place in sorted(names):
         module, _, name = place.partition(":")
         with suppress(ImportError, AttributeError):
             yield from _value(getattr(__import__(module, fromlist=[name]), name), f"python {place}")

@@ -1,9 +1,12 @@
 """The chat of the dashboard in Chromium, with an agent on another node."""
 
+import time
+
 import pytest
 from playwright.sync_api import expect
 
 from akshi_mesh.features.approvals import operations as approvals
+from sandbox.rules.approvals import PAUSE_MS
 from tests.akshi_mesh.features.chat.world import two_nodes
 from tests.akshi_mesh.gateways.dashboard.test_browser import (
     PHONE,
@@ -94,6 +97,7 @@ def test_a_turn_is_denied_stopped_or_fails_on_a_phone(page, node):
     say(page, "note rum")
     press(page, "Deny")
     expect(last_answer(page)).to_contain_text("not saved")
+    time.sleep(PAUSE_MS / 1_000)  # until then, the agent could not ask in the next test either
     say(page, "fail")
     expect(page.locator("li.note.bad")).to_contain_text("no ink")
     say(page, "size " + "ø" * 40_000)
