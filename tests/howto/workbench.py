@@ -14,6 +14,7 @@ from pathlib import Path
 from unittest.mock import patch
 
 from akshi_mesh.features.node import commands as node_commands
+from akshi_mesh.process.home import Home
 from akshi_mesh.program.main import main
 from testnet.processes import COMMAND
 from tests.forks import Fork
@@ -78,6 +79,18 @@ def wait_until(claim: Callable[[], bool], what: str, log: Path) -> None:
         time.sleep(POLL_S)
 
 
+def running_homes(directory: Path) -> list[Path]:
+    """Return the homes under `directory` whose nodes are running."""
+    homes = []
+    for folder, _, files in os.walk(directory):
+        if "lock" in files and Path(folder).name == "run":
+            home = Path(folder).parent
+            holder = Home(home).lock_holder()
+            if holder is not None and holder.work == "node" and holder.is_running:
+                homes.append(home)
+    return homes
+
+
 class Workbench:
     """One page at work. What is typed is typed with its ports and ids exchanged for real ones."""
 
@@ -89,7 +102,6 @@ class Workbench:
         self._back = {other: port for port, other in ports.items()}
         self._elision = Elision()
         self._running: list[subprocess.Popen[bytes]] = []
-        self._detached: list[str] = []  # homes
         (directory / "examples").symlink_to(ROOT / "examples")
 
     def do(self, step: File | Step) -> None:
@@ -124,7 +136,6 @@ class Workbench:
             (self._here / ".venv").symlink_to(ROOT / ".venv")  # instead of making one
             return 0, ""
         if " --detach" in typed:  # which forks, so it has a process of its own
-            self._detached.append(typed.partition(" --home ")[2])
             typed = typed.replace("akshi-node", shlex.join(PATIENT), 1)
         # A second pytest in this process would remove the signal handlers of wasmtime's traps.
         elif re.match("akshi-node (?!agents test)", typed) and not _SHELL.search(typed):
@@ -170,10 +181,12 @@ class Workbench:
         return _exchange(printed.replace(str(self._directory), READER), self._back)
 
     def close(self) -> None:
-        """End what still runs, and only that."""
-        for home in self._detached:
-            _typed(["stop", "--home", home])
+        """End every process that the page started, so that its directory can be removed."""
         for process in self._running:
             with contextlib.suppress(ProcessLookupError):
                 os.killpg(process.pid, signal.SIGKILL)
             process.wait()
+        # Several commands start a node in the background, so look for locks instead of commands.
+        for home in running_homes(self._directory):
+            code, printed = _typed(["stop", "--home", str(home)])
+            assert code == 0, printed

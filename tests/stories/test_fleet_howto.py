@@ -10,7 +10,7 @@ import pytest
 from testnet.broker import find_nats_server
 from tests.brokers import needs_broker
 from tests.howto.page import Page
-from tests.howto.workbench import ROOT, Workbench, ports_for
+from tests.howto.workbench import ROOT, Workbench, ports_for, running_homes
 
 pytestmark = pytest.mark.slow
 
@@ -31,3 +31,5 @@ def test_the_page_does_what_it_says(monkeypatch):
         with closing(Workbench(page, directory, ports)) as bench:
             for step in page.steps:
                 bench.do(step)
+            assert {home.name for home in running_homes(directory)} == {"hq", "gpu-1", "ci"}
+        assert not running_homes(directory)
