@@ -31,6 +31,13 @@ class BadRequest(ControlError, UsageError):
     """The caller passed an invalid argument."""
 
 
+class WouldInherit(BadRequest):
+    """A new agent would get the data of an earlier agent with its name, which needs confirmation.
+
+    The dashboard offers a checkbox for this. Other clients see a plain `BadRequest`.
+    """
+
+
 class NotFound(ControlError, UsageError):
     """No such task, agent, journal or peer."""
 

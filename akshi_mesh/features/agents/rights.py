@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, ParamSpec, Protocol, TypeVar
 
-from akshi_mesh.api.errors import BadRequest, Denied
+from akshi_mesh.api.errors import BadRequest, Denied, WouldInherit
 from akshi_mesh.api.operation import Operation
 from akshi_mesh.config.agents import why_replaceable, why_reserved
 from akshi_mesh.config.load import DiskFiles, load_config
@@ -194,14 +194,14 @@ def refuse_journal_of_others(session: NodeAccess, name: str, allowed: Allowed) -
 
 
 def refuse_inheritance(session: NodeAccess, name: str, source: Path) -> None:
-    """Raise UsageError if a new agent would inherit data from a different agent of that name.
+    """Raise WouldInherit if a new agent would get data from a different agent of that name.
 
     The name may come from a file name, which an attacker could choose in order to get that data.
     """
     if not session.call(agents_operations.was_another, name, str(source)):
         return
     if kinds := " and ".join(left_behind(session, name)):
-        raise UsageError(
+        raise WouldInherit(
             f"an earlier agent {name} ran from another path, and this one would get its "
             f"{kinds}; choose another --name, or confirm with --inherit"
         )

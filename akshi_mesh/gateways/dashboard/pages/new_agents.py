@@ -2,6 +2,7 @@
 
 from starlette.responses import Response
 
+from akshi_mesh.api.errors import WouldInherit
 from akshi_mesh.features.agents import operations
 from akshi_mesh.gateways.dashboard.pages.models import routes_of
 from akshi_mesh.gateways.dashboard.view import Get, Post, View, pasted_path
@@ -19,6 +20,7 @@ async def new(view: View) -> Response:
         models=[route.name for route in routes],
         has_model=bool(routes),
         budget=currency and f"2.00{currency}",
+        would_inherit=isinstance(view.problem, WouldInherit),
     )
 
 

@@ -6,7 +6,7 @@ from typing import Final
 
 from starlette.responses import JSONResponse, Response
 
-from akshi_mesh.api.errors import BadRequest
+from akshi_mesh.api.errors import BadRequest, WouldInherit
 from akshi_mesh.feature import has
 from akshi_mesh.features.agents import operations
 from akshi_mesh.features.agents.operations import InstalledAgent, PackagePreview
@@ -76,6 +76,7 @@ async def _shown(view: View, key: str, *, is_own: bool) -> Response:
         package=preview,
         wanted=_wanted(preview.missing if preview.source else preview.wishes.rights),
         is_other_signer=_is_other_signer(preview),
+        would_inherit=isinstance(view.problem, WouldInherit),
     )
 
 

@@ -9,8 +9,9 @@ from contextlib import suppress
 import pytest
 import trio
 
-from akshi_mesh.api.errors import BadRequest
+from akshi_mesh.api.errors import BadRequest, WouldInherit
 from akshi_mesh.features.agents import operations as agents
+from akshi_mesh.features.agents.operations import AgentWishes, PackagePreview
 from akshi_mesh.features.audit import operations as audit
 from akshi_mesh.features.dashboard.config import DashboardConfig
 from akshi_mesh.features.deploy import operations as deploy
@@ -37,6 +38,30 @@ from tests.akshi_mesh.gateways.dashboard.pages.world import (
 from tests.akshi_mesh.gateways.dashboard.serving import serving
 
 KEY = "s3cr3t/Value+"
+PREVIEW = PackagePreview(
+    name="clerk",
+    version="1",
+    description="",
+    signer=PEER,
+    signer_name="bob",
+    digest="ab",
+    wishes=AgentWishes(),
+    has_libraries=[],
+    source="",
+    is_installed=False,
+    old_version="",
+    old_signer="",
+    old_wishes=AgentWishes(),
+    has=AgentWishes(),
+    deployer="",
+    left=[],
+    wants_more=[],
+    missing=[],
+    unused=[],
+    files=[],
+    libraries=[],
+    denied=AgentWishes(),
+)
 
 
 def node(changed):
@@ -153,6 +178,27 @@ async def test_each_page_with_a_refusal_offers_its_narrowest_rule(detail, comman
             offer = (await browser.ask(path)).text.partition('data-fragment="offers"')[2]
             offer = offer.partition("</section>")[0]
             assert (command in offer, field in offer, "this machine" in offer) == (True,) * 3, offer
+
+
+@pytest.mark.parametrize(
+    ("path", "form", "operation"),
+    [
+        ("/agents/~file", {"source": "/a.py"}, agents.add_file),
+        ("/agents/~builtin", {"builtin": "assistant"}, agents.add_builtin),
+        ("/packages/add", {"upload": "ab"}, agents.add),
+    ],
+)
+@pytest.mark.parametrize(
+    ("error", "is_offered"),
+    [(WouldInherit("the name has data"), True), (BadRequest("no file /a--inherit.py"), False)],
+)
+async def test_inheriting_is_offered_by_the_class_of_the_error(
+    path, form, operation, error, is_offered
+):
+    async with serving(node({operation: error, agents.preview: PREVIEW})) as browser:
+        await browser.log_in()
+        reply = await browser.ask(path, form={"csrf": await browser.csrf("/tasks"), **form})
+    assert (reply.status, 'name="inherit"' in reply.text) == (400, is_offered)
 
 
 async def test_the_words_of_an_agent_make_no_button():
