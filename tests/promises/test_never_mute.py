@@ -4,6 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from akshi_mesh.features.task import operations as task_operations
 from akshi_mesh.transport import handshake
 from akshi_mesh.transport.errors import DialFailed
 from tests.patient import PATIENT
@@ -105,6 +106,7 @@ def test_missing_right_has_a_hint(alice: Node, bob: Node) -> None:
     )
     assert f"hint: if it has an agent 'echo', on the other machine: {command}" in refused.err
     task = refused.err.split("task ", 1)[1].split()[0]
+    assert alice.process.client.call(task_operations.get, task)["refused_sender"] == str(alice.did)
     why = alice.must("why", task)
     assert command in why.out
     assert command in why.err

@@ -45,6 +45,8 @@ class TaskInfo(TypedDict):
             member is assigned.
         wait_reason: the code for `why` that the agent's node reported (approval, subtask, start
             or queue), or empty.
+        refused_sender: set if the task ended because its sender may not use the agent. It names
+            the sender as `trust add` does: a DID, or ``FLEET --tag TAG``.
         step_count: the number of the last step, if the task has `steps`.
     """
 
@@ -71,6 +73,7 @@ class TaskInfo(TypedDict):
     is_message: bool
     is_held: NotRequired[bool]  # interrupted, and waiting for `task resume`
     wait_reason: NotRequired[str]
+    refused_sender: NotRequired[str]
     step_count: NotRequired[int]
     piece: NotRequired[str]  # only from `wait` with `shown`
 

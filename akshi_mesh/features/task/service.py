@@ -641,6 +641,8 @@ class TaskService:
             "question": self._question(view),
             "is_message": [artifact["artifactId"] for artifact in artifacts] == [MESSAGE_ARTIFACT],
         }
+        if sender := self.explainer.refused_sender(view):
+            info["refused_sender"] = sender
         if count := self.mesh.tasks.views.steps.count(view.id):
             info["step_count"] = count
         return info

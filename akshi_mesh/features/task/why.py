@@ -25,7 +25,7 @@ from sandbox.agents.agent import Condition
 from sandbox.agents.supervisor import Supervisor
 from sandbox.formats.hints import RunOn
 from sandbox.rules.approvals import Approval, ApprovalState
-from sandbox.rules.remedies import allow_command, trust_command
+from sandbox.rules.remedies import MissingTrust, allow_command, trust_command
 from sync.clock import Moment
 from sync.engine import SyncEngine
 from sync.errors import UnknownTask
@@ -66,6 +66,11 @@ def quoted(name: str, words: str) -> str:
     return f'{name} says "{escape_text(cut.rstrip(), lines=is_traceback)}"'
 
 
+def _is_refused_by_peer(view: TaskView) -> bool:
+    # A refusal is sent and stored as text, so its prefix is part of the protocol.
+    return view.is_by_peer and view.reason.startswith(REFUSED_RIGHT)
+
+
 def hint_for_peer(view: TaskView, *, me: Did | str) -> str:
     """If a peer refused our task for lack of permission, return a hint on granting it, else "".
 
@@ -73,7 +78,7 @@ def hint_for_peer(view: TaskView, *, me: Did | str) -> str:
     never includes text from the peer. It starts with "if it has an agent", because peers do not
     reveal whether an agent exists.
     """
-    if view.is_by_peer and view.reason.startswith(REFUSED_RIGHT):
+    if _is_refused_by_peer(view):
         command = _grant(me, view.agent)
         return f"if it has an agent {view.agent!r}, {RunOn.OTHER_MACHINE} {command}"
     return ""
@@ -307,6 +312,23 @@ class Explainer:
         wait = _reported_wait(view)
         return wait if wait and why == self.placed(view, wait) else None
 
+    def refused_sender(self, view: TaskView) -> str:
+        """If a task ended because its sender may not use the agent, return the sender, else "".
+
+        The sender is named as in a `trust add` command: by DID, or as `FLEET --tag TAG`.
+        """
+        if _is_refused_by_peer(view):
+            return self._grantee_at(view.peer)
+        if view.state is not TaskState.FAILED:
+            return ""
+        # The permission may have been removed while the task was running.
+        is_ours = view.role == "sent"
+        senders = [str(self.did), *own_grantees(self.trust)] if is_ours else [str(Did(view.peer))]
+        only_agent = MissingTrust(caps=(), lacks_agent=True)
+        return next(
+            (who for who in senders if missing_trust_in(view.reason, who) == only_agent), ""
+        )
+
     def briefly(self, view: TaskView) -> tuple[str, str]:
         """Return (reason, hint) for a waiting or unsuccessful task. Either may be empty."""
         if view.state is TaskState.COMPLETED and not view.reason:
@@ -452,12 +474,14 @@ class Explainer:
         why, remedy = self.mail_error(view.peer)
         return why and f"the task is not posted: {why}" + (f" ({remedy})" if remedy else "")
 
+    def _grantee_at(self, peer: bytes) -> str:
+        """Return the arguments that identify this node in a `trust add` command on `peer`."""
+        return str(self.did) if self.trust.has_entry(peer) else as_grantee(self.trust, self.did)
+
     def _hint(self, view: TaskView) -> str:
         """Return a command that may fix a waiting or refused task, or an empty string."""
         if view.is_ended or view.role == "received":
-            is_peer = self.trust.has_entry(view.peer)
-            me = self.did if is_peer else as_grantee(self.trust, self.did)
-            return hint_for_peer(view, me=me) or hint_for_denied_call(
+            return hint_for_peer(view, me=self._grantee_at(view.peer)) or hint_for_denied_call(
                 view, me=self.did, as_member=own_grantees(self.trust) if view.role == "sent" else ()
             )
         if not self.trust.may_dial(view.peer) and view.peer != self.did.public_key:

@@ -82,20 +82,17 @@ async def offers_of_task(view: View, task: TaskInfo, lines: Iterable[AuditLine])
     `lines` are the task's audit records.
     """
     offers = await offers_of(view, lines)
-    # Only the command at the end of a hint is stable; the text before it is not.
-    _, program, arguments = task["hint"].partition("akshi-node ")
-    command = program + arguments
-    line = fleet_line_in(f" here; {command}")
+    sender = task.get("refused_sender")
     if task["direction"] == "sent":
-        # The peer's reason is stored in quotation marks.
+        # A peer sends its reason only as text, which `why` has in quotation marks.
         peer_reason = task["why"].removesuffix('"') if task["final"] else ""
         found = _commands(peer_reason, view.node["did"], task["agent"])
-        if not found and command == _for_task(view.node["did"], task):
-            found = {command: ""}
+        if not found and sender == view.node["did"]:
+            found = {_for_task(view.node["did"], task): ""}
         place = await _name_of(view, task["peer"])
         offers += [await _offer(view, *commands, place=place) for commands in found.items()]
-    elif command == _for_task(line or task["peer"], task):
-        offers.append(await _offer(view, command, ""))
+    elif sender:
+        offers.append(await _offer(view, _for_task(sender, task), ""))
     return offers
 
 
@@ -113,6 +110,7 @@ def _commands(why: str, sender: str, agent: str) -> dict[str, str]:
     """Return CLI commands that grant the permission that the error text `why` says is missing.
 
     The result is {narrowest command: broader alternative or ""}, or empty if no command helps.
+    Audit records and failed tasks store a refusal only as text, so there are no fields to read.
     """
     sender = fleet_line_in(why) or sender
     missing = missing_trust_in(why, sender)

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from akshi_mesh.features.task import commands
+from akshi_mesh.features.task import commands, why
 from akshi_mesh.features.task.why import (
     WORDS_CHARACTERS_MAX,
     Explainer,
@@ -132,3 +132,26 @@ def test_a_refused_call_has_a_hint_only_for_our_own_tags(who: str, is_ours: bool
     failed = REFUSED._replace(state=TaskState.FAILED, reason=f"no inference here; {command}")
     hint = hint_for_denied_call(failed, me=ME, as_member=["acme --tag ci", "acme --tag '*'"])
     assert hint == f"on the other machine: {command}" * is_ours
+
+
+@pytest.mark.parametrize(
+    ("role", "reason", "sender"),
+    [
+        ("sent", REFUSED.reason, str(ME)),
+        ("sent", "its queue is full", ""),
+        ("sent", f"not here; akshi-node trust add {ME} --allow a2a:reader", str(ME)),
+        ("received", f"not here; akshi-node trust add {PEER} --allow a2a:reader", str(PEER)),
+        ("received", f"not here; akshi-node trust add {PEER} --cap mcp", ""),
+        ("received", f"not here; akshi-node trust add {ME} --allow a2a:reader", ""),
+    ],
+)
+def test_a_task_names_its_sender_if_that_may_not_use_the_agent(
+    role: Any, reason: str, sender: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(why, "own_grantees", lambda _: [])
+    explainer: Any = object.__new__(Explainer)
+    explainer.did = ME
+    explainer.trust = SimpleNamespace(has_entry=lambda _: True)
+    state = TaskState.REJECTED if reason == REFUSED.reason else TaskState.FAILED
+    view = REFUSED._replace(role=role, state=state, reason=reason)
+    assert explainer.refused_sender(view) == sender

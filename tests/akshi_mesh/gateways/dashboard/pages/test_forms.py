@@ -35,7 +35,7 @@ from tests.akshi_mesh.gateways.dashboard.pages.world import (
     TASK_INFO,
     hostile_node,
 )
-from tests.akshi_mesh.gateways.dashboard.serving import serving
+from tests.akshi_mesh.gateways.dashboard.serving import STATUS, serving
 
 KEY = "s3cr3t/Value+"
 PREVIEW = PackagePreview(
@@ -178,6 +178,16 @@ async def test_each_page_with_a_refusal_offers_its_narrowest_rule(detail, comman
             offer = (await browser.ask(path)).text.partition('data-fragment="offers"')[2]
             offer = offer.partition("</section>")[0]
             assert (command in offer, field in offer, "this machine" in offer) == (True,) * 3, offer
+
+
+@pytest.mark.parametrize(("direction", "sender"), [("sent", STATUS["did"]), ("received", PEER)])
+async def test_a_refused_sender_is_offered_the_agent_whatever_the_hint_says(direction, sender):
+    refused = {"direction": direction, "final": True, "hint": "ask the owner"}
+    api = node({task.get: {**TASK_INFO, **refused, "refused_sender": sender}})
+    async with serving(api) as browser:
+        await browser.log_in()
+        text = (await browser.ask(f"/tasks/{TASK}")).text
+    assert f"akshi-node trust add {sender} --allow a2a:clerk" in text
 
 
 @pytest.mark.parametrize(
