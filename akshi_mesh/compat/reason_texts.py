@@ -28,7 +28,6 @@ _WANTS: Final = "; now it wants to "
 _LIST_CHARS_MAX: Final = 200
 _STORES: Final = re.compile(r"; the label stays with its ([a-z ]{1,40}) until: ")
 
-NO_MODEL_NOTE: Final = "'inference' is granted without [[router.routes]]"  # in `warnings`
 _NO_MODEL: Final = "no [router] is configured"
 
 _END_CHARS_MAX: Final = 2_000  # the end of a traceback

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from typing import Annotated, Any, ClassVar, Final, Literal
 
-from akshi_mesh.config.model import Config, Name
+from akshi_mesh.config.model import NO_MODEL_NOTE, Config, Name
 from akshi_mesh.config.section import Distinct, Fits, Parsed, Section, WrongValue
 from akshi_mesh.features.inference.providers import (
     CONCURRENCY_DEFAULT,
@@ -360,5 +360,4 @@ def check(root: Section, config: Config) -> None:
         return
     for number, spec in enumerate(config.agents):
         if Capability.INFERENCE in spec.capabilities:
-            why = "'inference' is granted without [[router.routes]], so there is no model to call"
-            root.note("agents", number, "capabilities", "inference", why=why)
+            root.note("agents", number, "capabilities", "inference", why=NO_MODEL_NOTE)

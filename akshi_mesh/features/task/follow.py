@@ -173,7 +173,7 @@ def _wait(
             if not _is_compiled_for(session, task):
                 wait_s -= step_s
             elif (compiled_s := compiled_s + step_s) % PROGRESS_S < step_s:
-                so_far = f"{task['why'].partition(' (')[0]}: {compiled_s:.0f} s so far"
+                so_far = f"agent {task['agent']} is being compiled: {compiled_s:.0f} s so far"
                 output.note(f"task {task['id'][:8]} waits: {so_far}")
             if task["final"] or wait_s <= 0 or task["why"] in ("", last_reason):
                 continue

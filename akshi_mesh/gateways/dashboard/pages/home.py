@@ -10,7 +10,7 @@ from starlette.responses import Response
 
 from akshi_mesh.api.readiness import lacks_of
 from akshi_mesh.api.shapes import PeerInfo
-from akshi_mesh.compat.reason_texts import NO_MODEL_NOTE
+from akshi_mesh.config.model import NO_MODEL_NOTE
 from akshi_mesh.feature import has
 from akshi_mesh.features.approvals.wording import money
 from akshi_mesh.features.audit import operations as audit_operations
@@ -38,7 +38,8 @@ _EVENTS: Final = (
 )
 
 
-# Skip warnings that mention these commands or notes; the page has its own rows for them.
+# Skip warnings that mention these commands or notes; the page has its own rows for them. The API
+# returns warnings as plain strings, so this relies on command names and a shared constant.
 _LISTED: Final = (" task resume ", " peers pending", NO_MODEL_NOTE)
 
 

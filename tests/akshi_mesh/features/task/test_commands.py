@@ -23,7 +23,7 @@ from tests.akshi_mesh.cli.test_progress import Screen
 from tests.akshi_mesh.features.session import session_over
 from tests.akshi_mesh.features.task.world import FixedTasks, info, step
 
-COMPILED = "agent reader is being compiled (first start)"
+COMPILED = "agent reader is being compiled; this happens once"
 
 
 class Compiling:

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from akshi_mesh.config.model import NO_MODEL_NOTE
 from akshi_mesh.features.approvals import operations as approvals_operations
 from akshi_mesh.features.audit import operations as audit_operations
 from akshi_mesh.features.mcp import operations as mcp_operations
@@ -140,14 +141,14 @@ async def test_a_fault_names_its_remedy() -> None:
 
 async def test_an_agent_without_a_model_is_not_ready_and_home_says_so_in_words() -> None:
     lack = {"state": "no-model", "why": "this node has no model", "hint": "akshi-node models add"}
-    note = "'inference' is granted without [[router.routes]], so there is no model to call"
+    note = f"runtime.toml:3: {NO_MODEL_NOTE}"
     status = STATUS | {"agents": [AGENT | {"lacks": [lack]}], "warnings": [note]}
     text = await page({node_operations.status: status})
     assert "1 item is waiting for you" in text
     assert "This node has no model" in text
     assert 'href="/models/new"' in text
     assert "0 of 1 agents" in text
-    assert "router.routes" not in text
+    assert "runtime.toml:3" not in text
     assert "Chat with clerk" not in text
 
 
