@@ -131,6 +131,7 @@ class OutboundRequest:
         sink: Receives the final response as a stream, if it has a body. `timeout_s` is then an idle
             timeout, and the result contains only the status and size.
         bodies: Holds `stored_body`, and receives a response that is too large for the result.
+        can_raise_timeout: Whether the agent's author can ask for a longer `timeout_s`.
     """
 
     agent: str
@@ -146,6 +147,7 @@ class OutboundRequest:
     sink: BodySink | None = None
     stored_body: StoredBody | None = None
     bodies: BodyStore | None = None
+    can_raise_timeout: bool = False
 
     def rule_for(self, url: Url, method: str) -> EndpointRule | None:
         """Merge all rules that allow `url` into one. Return None if there are none.
@@ -499,6 +501,8 @@ class Fetch(HostCall):
                 sink=body_sink.get(),
                 stored_body=request.stored_body,
                 bodies=blobs.bodies(context.task) if blobs else None,
+                # The proxy for an A2A server is our code, and native agents get the maximum.
+                can_raise_timeout=not context.agent.url and request.timeout_ms < TIMEOUT_MS_MAX,
             )
         )
 

@@ -174,6 +174,16 @@ async def test_the_second_address_is_tried_when_the_first_refuses(fetcher_for: F
         assert server.headers["host"] == f"two.example:{server.port}"
 
 
+@pytest.mark.parametrize("can_raise", [True, False])
+async def test_a_timeout_names_its_setting_if_the_agent_can_raise_it(
+    fetcher_for: FetcherFor, mock_clock: MockClock, can_raise: bool
+) -> None:
+    async with serving(silent_for(60, mock_clock)) as server:
+        order = order_for(server.url, timeout_s=60, can_raise_timeout=can_raise)
+        failure = await refused(fetcher_for(), order)
+    assert ("timeout_ms" in failure.why) is can_raise
+
+
 async def test_time_limit_covers_the_whole_request(
     fetcher_for: FetcherFor, mock_clock: MockClock
 ) -> None:

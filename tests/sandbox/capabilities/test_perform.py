@@ -161,6 +161,21 @@ async def test_only_an_a2a_server_learns_the_trace_of_a_task(outside: Outside, u
     assert outside.order.headers == ((("traceparent", trace),) if url else ())
 
 
+@pytest.mark.parametrize(
+    ("url", "timeout_ms", "can_raise"),
+    [("", 30_000, True), ("", 300_000, False), ("https://a.org", 30_000, False)],
+    ids=["default", "maximum", "a2a server"],
+)
+async def test_a_request_says_whether_its_timeout_can_be_raised(
+    outside: Outside, url: str, timeout_ms: int, can_raise: bool
+) -> None:
+    request = f'{{"url":"https://a.org/x","timeout_ms":{timeout_ms}}}'
+    here = context(outside, replace(spec(), url=url))
+    await here.open(asked(0, "http-fetch.fetch", (request,))).perform("")
+    assert outside.order is not None
+    assert outside.order.can_raise_timeout is can_raise
+
+
 async def test_a_model_that_costs_nothing_answers_while_money_is_halted(outside: Outside) -> None:
     request = asked(0, "inference.prompt", CALLS["inference.prompt"])
     outside.halted = True
