@@ -491,6 +491,7 @@ class HttpResponse:
             piece = inflate.feed(piece, PIECE_BYTES)
         self._returned_bytes += len(piece)
         if max(self._received_bytes, self._returned_bytes) > self.bytes_max:
+            # The word "bytes" tells the guest `a2a_server.py` that a retry would fail too.
             raise unusable(f"over {self.bytes_max} bytes")
         if self._returned_bytes > max(FREELY_INFLATED_BYTES, INFLATION_MAX * self._received_bytes):
             raise unusable(f"a decompression bomb: it expands over {INFLATION_MAX} times")

@@ -158,7 +158,7 @@ class AgentAudit:
         `contents` describes the code, including its hashes. Raises AuditUnavailable.
         """
         granted = " ".join(sorted(self._agent_context.spec.capabilities)) or "nothing"
-        detail = f"{contents} may use {granted}"
+        detail = f"{contents} may use {granted}"  # stored, and parsed by the dashboard
         self._agent_context.note(AuditEvent.ADMITTED, code="", detail=detail, task=None)
 
     def violated(self, detail: str, why: str, task: TaskRun | None = None) -> None:

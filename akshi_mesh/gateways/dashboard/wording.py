@@ -90,7 +90,7 @@ def reason(why: str) -> str:
     """
     before, _, trace = why.partition(TRACEBACK)  # `before` names the peer that says it
     last = before + trace.strip().rpartition("\n")[2]
-    # The text that follows these codes already explains the refusal.
+    # A failed task stores its reason only as text. What follows these codes explains the refusal.
     for code in (FaultCode.CAPABILITY_DENIED, FaultCode.NOT_ALLOWED):
         last = last.replace(f"{code}: ", "", 1)
     return last.replace("approval-denied: approval_denied", "the request was denied", 1)
@@ -140,6 +140,7 @@ EVENTS: Final = {
 def change_in_words(line: AuditLine, names: Mapping[str, str]) -> str:
     """Describe an administrative audit record, such as trusting a peer, for the audit page."""
     if line["event"] == "admitted":
+        # Signed records of every release have the capabilities only at the end of this text.
         return f"and use {line['detail'].rpartition(' may use ')[2] or 'nothing'}"
     if line["event"] not in SENTENCES:
         return line["code"].replace("-", " ")

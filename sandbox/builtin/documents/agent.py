@@ -124,6 +124,8 @@ def _answer_with_files(task: akshi.Task, question: str, names: Sequence[str]) ->
 
 def _exchanges(history: Sequence[akshi.Message]) -> list[Exchange]:
     """Return the latest question and answer pairs, without the appended source lists."""
+    # The history has only the text of earlier replies, possibly from an older release. If one of
+    # these replies is reworded, its old form must still be recognized.
     return [
         (asked.text[:EARLIER_CHARS_MAX], _APPENDIX.split(said.text)[0][:EARLIER_CHARS_MAX])
         for asked, said in pairwise(history)

@@ -41,7 +41,10 @@ from sandbox.formats.a2a.protocol import (
 
 PAUSE_MS, PAUSE_MS_MAX = 100, 10_000
 LATER = {"unavailable", "unknown", "rate-limited"}  # a question may be asked again
-TOO_LONG = "bytes"  # in the reason of a fault that would come again
+# An oversized response would be refused again, but it has the same code as a lost connection. A
+# fault has no other field, in the agent ABI or in the results stored for replay, so only this word
+# in the reason tells them apart.
+TOO_LONG = "bytes"
 REDIRECTS = {"GET": {301, 302, 303, 307, 308}, "POST": {307, 308}}  # others would drop the body
 REDIRECTS_MAX = 3
 CHARS_A_PAUSE_MS = 1_000  # the node stores each answer, and 16 MiB of them for one task
