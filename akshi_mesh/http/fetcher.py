@@ -527,5 +527,5 @@ def _why(
         case AuditUnavailable():
             return "the audit log of this node cannot be written"
         case _:
-            remedy = "; raise timeout_ms of the request" if request.can_raise_timeout else ""
+            remedy = "; raise the request's timeout_ms" if request.can_raise_timeout else ""
             return f"no answer within {request.timeout_s:g} s{remedy}"
