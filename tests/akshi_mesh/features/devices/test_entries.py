@@ -1,5 +1,7 @@
 """How a group's records become trust entries, and how both survive a restart."""
 
+from unittest.mock import MagicMock
+
 import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
@@ -7,14 +9,25 @@ from trio.testing import wait_all_tasks_blocked
 from akshi_mesh.features.devices.contacts import dialable
 from akshi_mesh.features.devices.entries import GroupEntries
 from akshi_mesh.features.devices.exchange import GroupExchange, GroupMessage
+from akshi_mesh.features.devices.service import DevicesService
 from akshi_mesh.features.devices.state import FILE_NAME, GroupState
 from akshi_mesh.features.trust.service import TrustService
 from identity import cbor
-from identity.device_records import DeviceContact, DeviceRole
-from identity.errors import Malformed, NewerFormat, TrustRefused
+from identity.device_records import DeviceContact, DeviceRole, DeviceRoster
+from identity.errors import BadSignature, Malformed, NewerFormat, TrustRefused
 from identity.trust import DailySpend
 from sync.errors import StoreFull
-from tests.device_groups import GROUP, admission, departure, key, new_group, removal, signer
+from tests.device_groups import (
+    GROUP,
+    admission,
+    departure,
+    device,
+    key,
+    new_group,
+    removal,
+    signed,
+    signer,
+)
 
 
 class Server:
@@ -169,6 +182,36 @@ async def test_a_join_is_refused_if_the_sponsor_answers_for_another_group(server
     async with trio.open_nursery() as nursery:
         nursery.start_soon(answer)
         assert await exchange.join(key("bob"), key("expected group")) is None
+
+
+def test_a_forged_record_does_not_delay_a_removal_in_the_same_message(server):
+    exchange = GroupExchange(
+        server.state,
+        signer("server"),
+        send=None,
+        offer_for=None,
+        on_records=lambda _has_new_members: server.entries.apply(),
+    )
+    genuine = removal(server.state.group, "laptop", on="desktop")
+    forged = signed(DeviceRoster((device("laptop"),)), "laptop")
+    with pytest.raises(BadSignature):
+        exchange.receive(key("laptop"), GroupMessage(GROUP, (genuine, forged)).encode())
+    assert [entry.petname for entry in server.trust.store] == ["desktop"]
+
+
+async def test_joining_through_an_outdated_sponsor_does_not_undo_a_removal(server):
+    outdated = GroupMessage(GROUP, tuple(server.state.group.records()), is_complete=True)
+    server.receive(removal, "laptop")
+    node = MagicMock(me=key("server"), key=signer("server"), trust=server.trust, agents={})
+    node.home.security = server.path.parent
+    service = DevicesService(node)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(service.join, key("desktop"), GROUP)
+        await wait_all_tasks_blocked()
+        service.exchange.receive(key("desktop"), outdated.encode())
+    server.restart()
+    assert server.state.removed == {key("laptop")}
+    assert server.entry("laptop") is None
 
 
 def test_the_conversations_of_a_removed_host_only_device_do_not_become_the_owners(server):
