@@ -302,8 +302,7 @@ class TrustStore:
             TrustRefused: the node is not in the store.
         """
         if public_key not in self._trusted:
-            did = Did(public_key)
-            raise TrustRefused(f"not trusted: {did}", hint=f"akshi-node trust add {did}")
+            raise TrustRefused(f"not trusted: {Did(public_key)}", hint="akshi-node trust list")
         return self._with({k: t for k, t in self._trusted.items() if k != public_key})
 
     def revoke(self, public_key: bytes) -> "TrustStore":

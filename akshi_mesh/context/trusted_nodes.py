@@ -168,6 +168,9 @@ class TrustedNodes(Protocol):
         first.
         """
 
+    def check(self, store: TrustStore) -> None:
+        """Raise the error with which a check would abort `replace(store)`. Nothing is changed."""
+
     def take_tag(self, who: str, tag: str, right: str | None = None) -> str: ...
 
     def take_right(self, who: str, right: str) -> None: ...

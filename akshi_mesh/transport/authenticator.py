@@ -122,6 +122,7 @@ class Authenticator:
         ask_registrar: handles a request to the fleet's registrar, which arrives instead of the
             usual first handshake message. Returns the response, or None.
         on_stranger: called with the key and the source of an untrusted caller, at a limited rate.
+        former_devices: returns {key: name} for the owner's devices that are no longer trusted.
     """
 
     def __init__(
@@ -140,6 +141,7 @@ class Authenticator:
         self.members: Hook[[], MemberExchange] = Hook(NoMembers)
         self.ask_registrar: Hook[[bytes], Awaitable[bytes | None]] = Hook(_no_registrar)
         self.on_stranger: Hook[[bytes, str], None] = Hook(lambda _peer, _source: None)
+        self.former_devices: Hook[[], dict[bytes, str]] = Hook(dict)
         self._key = key
         self._network = network
         self._timestamps = timestamps
@@ -464,6 +466,9 @@ class Authenticator:
             did = str(Did(claimed))
             facts = {"why": why_not} if why_not else {}
             hint = f"akshi-node trust add {did}"
+            if name := self.former_devices().get(claimed):  # it may have been stolen
+                facts = {"why": why_not or f"{name} is no longer one of your devices"}
+                hint = "akshi-node devices list"
             self._sink.note("link.stranger", did=did, source=source, hint=hint, **facts)
 
     def _may_name(self, stranger: bytes, source: str) -> bool:

@@ -100,10 +100,10 @@ def test_names_are_unique() -> None:
     store.add(ALICE, petname="b").add(BOB, petname="a")
 
 
-def test_remove_refuses_an_untrusted_node_and_hints_how_to_add_it() -> None:
+def test_remove_refuses_an_untrusted_node_and_hints_how_to_list_the_others() -> None:
     with pytest.raises(TrustRefused, match=f"not trusted: {ALICE_DID}") as refused:
         TrustStore().remove(ALICE)
-    assert refused.value.hint == f"akshi-node trust add {ALICE_DID}"
+    assert refused.value.hint == "akshi-node trust list"
 
 
 @pytest.mark.parametrize(

@@ -83,7 +83,7 @@ class GroupListing:
             key: info for key, info in self.devices().items() if who in (info.name, info.did)
         }
         if not matches:
-            raise NotFound("none of your devices has that name", hint="akshi-node devices list")
+            raise NotFound(f"you have no device named {who[:80]!r}", hint="akshi-node devices list")
         if len(matches) > 1:
             choices = ", ".join(f"{info.did} ({info.state})" for info in matches.values())
             raise BadRequest(f"several devices are named {who}", hint=f"use a DID: {choices}")

@@ -205,8 +205,8 @@ class InviteService:
                 f" nor the invitation allows for it; to decide: akshi-node trust show {Did(peer)}"
             )
         try:
-            store.add(peer)
-        except IdentityError as refusal:  # its key is revoked, or is a trusted key's negation
+            self._trust.check(store.add(peer))
+        except IdentityError as refusal:  # such as a revoked key, or a removed device
             return str(refusal)
         return None
 
@@ -469,9 +469,11 @@ class InviteService:
         except Unanswered as failure:
             if not brokers and self._has_dialled_itself(invitation):
                 raise _only_loopback(invitation, left_out) from failure
+            why = "it has expired, was withdrawn, or was already used"
+            if invitation.group:
+                why += "; or this node was removed from the device group, and needs a new key"
             raise Denied(
-                f"{did} did not accept the invitation: it has expired, was withdrawn, or was "
-                "already used",
+                f"{did} did not accept the invitation: {why}",
                 hint=f"{RunOn.OTHER_MACHINE} akshi-node invite list",
             ) from failure
         except DialFailed as failure:

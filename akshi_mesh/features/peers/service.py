@@ -195,6 +195,7 @@ def build(node: NodeContext) -> PeersService:
         former_devices=node.trust.former_devices,
     )
     node.links.authenticator.on_stranger.fill(service.knocked)
+    node.links.authenticator.former_devices.fill(node.trust.former_devices)
     # Listen after the core does, so that a removed peer loses its link first.
     node.starts.append(lambda: node.trust.listen(service.changed))
     node.warnings.append(service.warnings)

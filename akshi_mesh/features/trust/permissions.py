@@ -105,6 +105,7 @@ class TrustManager:
         self.grants = grants
         self._store = load_trust(home)
         self._listeners: list[Listener] = []
+        self._checks: list[Listener] = []
         self._preceding: list[Listener] = []
         self.reserve: DiskReserve | None = None
         self.former_devices: Hook[[], Mapping[bytes, str]] = Hook(dict)
@@ -369,7 +370,12 @@ class TrustManager:
         If it raises, the change is aborted. With `is_check`, it runs before the other listeners,
         which may have side effects such as writing the audit log.
         """
-        self._preceding.insert(0 if is_check else len(self._preceding), listener)
+        (self._checks if is_check else self._preceding).append(listener)
+
+    def check(self, store: TrustStore) -> None:
+        """Raise the error with which a check would abort `replace(store)`. Nothing is changed."""
+        for check in self._checks:
+            check(self._store, store)
 
     def replace(self, store: TrustStore) -> None:
         """Durably replace the trust store, then notify the listeners.
@@ -380,6 +386,7 @@ class TrustManager:
         if store == self._store:
             return
         before = self._store
+        self.check(store)
         for listener in self._preceding:
             listener(before, store)
         try:

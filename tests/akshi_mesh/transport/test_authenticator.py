@@ -93,6 +93,16 @@ async def said(node: Node, nursery: trio.Nursery, data: bytes) -> tuple[bytes, f
     return answer, trio.current_time() - began
 
 
+async def test_the_log_does_not_suggest_trusting_a_former_device(autojump_clock):
+    alice, bob = Node(1), Node(2)
+    async with running(bob) as nursery:
+        bob.links.authenticator.former_devices.fill(lambda: {alice.key.public_key: "laptop"})
+        await said(bob, nursery, first_message_from(alice.key, bob))
+    ((_, note),) = bob.sink.notes
+    assert "laptop" in note["why"]
+    assert note["hint"] == "akshi-node devices list"
+
+
 async def test_a_stranger_gets_no_byte_and_a_closed_connection(
     autojump_clock: MockClock,
 ) -> None:

@@ -50,6 +50,7 @@ def test_a_stolen_laptop_and_its_second_key_are_removed_everywhere():
 
             keep = ("laptop", "--keep", "desktop", "--yes")
             assert "--keep" in remove(server, code, "laptop").err
+            assert "'dsk'" in remove(server, code, "laptop", "--keep", "dsk", "--yes").err
             for wrong in (code[:-1], format_recovery_code(bytes(16))):
                 refused = remove(server, wrong, *keep)
                 assert refused.code != 0
@@ -72,7 +73,14 @@ def test_a_stolen_laptop_and_its_second_key_are_removed_everywhere():
             desktop.must("task", "send", "server/scribe", *resume)
             assert "and eggs" in server.must("journal", "read", "scribe").out
 
-            add_device(server, thief)  # unlike a removed device, a dropped one can be added again
+            # A removed device neither returns nor uses up the invitation for its replacement.
+            replacement = server.must("devices", "add", "new-laptop").out
+            assert "was removed" in laptop.join(replacement, "--accept").err
+            strangers = server.events("link.stranger", did=laptop.did)
+            assert not any("trust add" in line["hint"] for line in strangers)
+            assert "trust add" not in server.type("trust", "remove", laptop.did).err
+            # Unlike a removed device, a dropped one can be added again.
+            assert thief.join(replacement, "--accept").code == 0
             wait_trusting(thief, server, desktop)
         assert_code_is_nowhere(code, (server, laptop, desktop, thief))
 
