@@ -7,6 +7,7 @@ directory, and only its owner can connect to it.
 import contextlib
 import json
 import os
+import shlex
 import socket
 import tempfile
 from collections.abc import Callable, Iterator
@@ -128,7 +129,11 @@ def request(directory: Path, command: str, *arguments: str | int | None) -> Any:
             connection.sendall(json.dumps([command, *arguments]).encode() + b"\n")
             response = json.load(stream)
     except (OSError, ValueError) as error:
-        raise Unreachable(f"no testnet responded in {directory}", hint=_START_HINT) from error
+        hint = _START_HINT
+        if is_running(directory.parent):
+            parent = shlex.quote(str(directory.parent))
+            hint = f"pass the testnet's directory instead of a node's home: --home {parent}"
+        raise Unreachable(f"no testnet responded in {directory}", hint=hint) from error
     if "error" in response:
         kind = UsageError if response["exit_code"] == UsageError.exit_code else CommandFailed
         raise kind(response["error"], hint=response["hint"])

@@ -15,9 +15,12 @@ from typing import Literal, TypedDict
 from akshi_mesh.client import NoNode
 from akshi_mesh.config.load import load_config
 from akshi_mesh.config.model import Config
-from akshi_mesh.errors import UsageError
+from akshi_mesh.errors import OperatorError, UsageError
+from akshi_mesh.features.agents import operations as agents
+from akshi_mesh.features.agents.cid import file_cid
 from akshi_mesh.features.node import operations as node_api
 from akshi_mesh.features.trust import operations as trust
+from identity.errors import AkshiError
 from identity.permissions import MICRO_MAX, Capability, DailySpend
 from testnet.broker import mesh_broker
 from testnet.processes import NodeProcess, Testnet, agent, mesh_journal, running_nodes, wait_for
@@ -121,6 +124,7 @@ class LocalMesh:
         node.launch(listen=node.address or "off")
         node.wait_ready()
         self.killed.remove(name)
+        _approve_edited_agents(node)
 
     def cut(self, name: str, peer: str | None = None) -> None:
         """Cut the direct link between two nodes or, without `peer`, all links of one node.
@@ -237,6 +241,8 @@ def running_mesh(
         mesh = LocalMesh(nodes, proxies)
         listen = "off" if broker_url else "127.0.0.1:0"
         stack.enter_context(running_nodes(nodes, listen=listen, on_step=on_step))
+        for node in nodes:
+            _approve_edited_agents(node)
         for node, peer in itertools.permutations(nodes, 2):
             node.client.call(
                 trust.add,
@@ -251,6 +257,23 @@ def running_mesh(
         Testnet(nodes).wait_linked()
         on_step("all nodes are connected")
         yield mesh
+
+
+def _approve_edited_agents(node: NodeProcess) -> None:
+    """Approve and load the code of each agent that was edited since the node last ran it.
+
+    An ordinary node leaves such an agent stopped until its owner approves the change. A testnet is
+    for trying out edits, and a new one would run the same files without asking.
+    """
+    for spec in load_config(node.config, home=node.home.path).agents:
+        if spec.comes_with_node or spec.wasm_cid is not None:
+            continue
+        # If the code is missing or broken, the node reports that in its log and in `agents list`.
+        with contextlib.suppress(AkshiError, OperatorError, OSError):
+            cid = file_cid(spec)
+            if node.client.call(agents.approved, spec.name) not in ("", cid):
+                node.client.call(agents.approve, spec.name, cid)
+                node.client.call(agents.reload, spec.name)
 
 
 def _peer_budget(config: Config) -> str | None:

@@ -17,7 +17,7 @@ from akshi_mesh.errors import CommandFailed, UsageError
 from akshi_mesh.features.task import operations as tasks
 from testnet import control
 from testnet.fleet import free_ports
-from testnet.mesh import LocalMesh
+from testnet.mesh import LocalMesh, running_mesh
 from testnet.processes import COMMAND, wait_for
 from testnet.pytest_plugin import akshi_testnet  # noqa: F401 - a fixture
 from tests import forks
@@ -138,6 +138,35 @@ def test_commands_control_a_background_testnet(directory):
         must("down")
         assert follower.wait(60) == 0
     assert list(directory.iterdir()) == []
+
+
+def test_a_restart_runs_the_edited_code_of_an_agent(directory):
+    config = directory / "runtime.toml"
+    config.write_text('[[agents]]\nname = "mine"\nsource = "mine.py"\n')
+
+    def edit(answer):
+        (directory / "mine.py").write_text(f"def answer(task):\n    return {answer!r}\n")
+
+    def ask(mesh):
+        return mesh["node-1"].client.ask("self/mine", "hello", wait_s=120)
+
+    edit("first")
+    with running_mesh(directory / "net", 1, config=config) as mesh:
+        assert ask(mesh) == "first"
+        edit("second")
+        mesh.restart("node-1")
+        assert ask(mesh) == "second"
+    edit("third")
+    with running_mesh(directory / "net", 1, config=config) as mesh:
+        assert ask(mesh) == "third"
+
+
+def test_the_home_of_a_node_is_not_mistaken_for_a_stopped_testnet(directory):
+    with control.listening(directory):
+        code, _, err = run(f"akshi-node testnet list --home {directory}/node-1")
+    assert code == 4
+    assert "testnet up" not in err
+    assert f"--home {directory}\n" in err
 
 
 def test_commands_do_not_guess_between_testnets_or_use_those_of_others(directory, monkeypatch):
