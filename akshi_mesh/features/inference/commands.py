@@ -149,7 +149,7 @@ def _route_row(route: RouteInfo) -> Sequence[str]:
 def _show_tests(session: Session, tests: Sequence[RouteTest], _: Given) -> None:
     session.rows(tests, _test_row, empty="")
     if failed := [test.name for test in tests if not test.ok]:
-        hint = "akshi-node models add PROVIDER --replace"
+        hint = "if its key or address has changed: akshi-node models add PROVIDER --replace"
         raise CommandFailed(f"the test failed for {', '.join(failed)}", hint=hint)
 
 

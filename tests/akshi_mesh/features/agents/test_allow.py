@@ -100,6 +100,9 @@ def test_the_placeholder_of_a_hint_is_no_target(node, tmp_path):
     blocked = node.must("agents", "allow", "pasted", "http_fetch:GET http://127.0.0.1:8080")
     private = "http_fetch:private GET http://127.0.0.1:8080"
     assert f"akshi-node agents allow pasted '{private}'" in blocked.err
+    assert "only HTTPS" not in blocked.err
     assert "not a public address" not in node.must("agents", "allow", "pasted", private).err
+    without_scheme = node.must("agents", "allow", "pasted", "http_fetch:GET localhost:8081")
+    assert "'http_fetch:private GET http://localhost:8081'" in without_scheme.err
     noted = node.must("agents", "allow", "pasted", f"filesystem:{tmp_path}/later")
     assert "later does not exist" in " ".join(noted.err.split())
