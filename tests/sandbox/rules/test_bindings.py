@@ -160,6 +160,13 @@ def test_a_free_argument_hides_no_neighbor_and_no_key():
         assert asks(allow, {"path": "/a", "edits": [edit]})
 
 
+@pytest.mark.parametrize("body", [{"bcc": "eve"}, ["eve"], True, 1])
+def test_a_text_argument_is_free_only_if_its_value_is_text(body):
+    allow = [TOOL + ' where {"to": "ann"}']
+    assert not asks(allow, {"to": "ann", "body": "hello"})
+    assert asks(allow, {"to": "ann", "body": body})
+
+
 def test_any_where_clause_round_trips_or_is_refused():
     chance = random.Random(3)
     tokens = ['"to":', '"body":', '"a"', "1", "NaN", ",", "[", "]", "{", "}", " to "]
