@@ -69,6 +69,14 @@ def test_no_restart_after_stop_or_if_it_cannot_work(home, restart, failure):
     assert last_crash(home)
 
 
+def test_a_signal_during_the_shutdown_after_a_crash_cancels_the_restart(home):
+    restart = detached()
+    crash(home, restart, KeyError())
+    assert restart.is_wanted
+    restart.cancel()
+    assert not restart.is_wanted
+
+
 def test_the_delay_doubles_and_resets_after_a_stable_run(home, monkeypatch):
     delays = []
     monkeypatch.setattr(os, "environ", {})
