@@ -58,6 +58,7 @@ def test_all_that_the_ceiling_covers_needs_nobody():
         AgentWishes(daily="0.01EUR"),
         AgentWishes(limits={"workers": 3}),
         AgentWishes(limits={"wall_clock_s": 31}),
+        AgentWishes(limits={"memory_mb": 65}),
         AgentWishes(schedule={"every": "1h"}),
     ],
     ids=lambda wishes: wishes.in_words()[0],
