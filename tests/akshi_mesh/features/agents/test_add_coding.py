@@ -4,6 +4,8 @@ import json
 import shutil
 import tomllib
 from string import Template
+from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -187,6 +189,21 @@ def test_an_agent_that_lacks_a_program_is_not_called_ready(node, at, monkeypatch
     assert done.out == "opencode needs ripgrep\n"
     assert "install ripgrep" in done.err.splitlines()[-1]
     assert agents_of(node)[0]["environment"] == {"OPENAI_MODEL": "default"}
+
+
+@pytest.mark.parametrize("reply", [b"n\n", b"\n"])
+def test_declining_a_recipe_file_at_a_terminal_installs_nothing(node, at, monkeypatch, reply):
+    install = Mock()
+    monkeypatch.setattr(npm, "install", install)
+    monkeypatch.setattr(command, "sys", SimpleNamespace(stdin=SimpleNamespace(isatty=lambda: True)))
+    (at / "declined.toml").write_text(
+        'title = "It"\nversion = "1.0.0"\npackages.any = "it"\nprogram = "agent"'
+    )
+    done = node.type("agents", "add", "declined.toml", "--workspace", "shop", stdin=reply)
+    install.assert_not_called()
+    assert "Install it?" in done.err
+    assert done.code == 3
+    assert agents_of(node) == []
 
 
 def test_a_recipe_file_is_shown_and_installed_only_after_consent(node, at, monkeypatch):
