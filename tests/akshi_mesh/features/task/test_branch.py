@@ -1,8 +1,10 @@
 """`task checkout` and `task push` with real git at both ends, and no node between them."""
 
 import hashlib
+import os
 import random
 import subprocess
+import sys
 import zlib
 from contextlib import suppress
 from types import SimpleNamespace
@@ -12,7 +14,7 @@ import trio
 
 from akshi_mesh.cli import output
 from akshi_mesh.errors import CommandFailed, Refused, Unreachable, UsageError
-from akshi_mesh.features.task import branch, bundle_limits, commands
+from akshi_mesh.features.task import branch, bundle_limits, commands, quarantine
 from akshi_mesh.features.task import repository as repository_module
 from akshi_mesh.features.workspace.clone import clone
 from sandbox.runtimes.native.in_jail.acp import akshi_git
@@ -24,6 +26,24 @@ pytestmark = pytest.mark.slow("processes")
 akshi_branch = in_jail("akshi_branch")
 COMMIT = "git add -A 2>/dev/null && git commit -qm"
 TRACKING = "akshi/server/coder/fix"
+# Per process: enough for Python and its 128 MiB buffer for the output of git.
+ADDRESS_SPACE_BYTES = 512 << 20
+CAPPED_CHECKOUT = f"""
+import resource, sys
+from types import SimpleNamespace
+from akshi_mesh.errors import CommandFailed
+from akshi_mesh.features.task import branch
+
+if sys.platform == "linux":  # macOS does not support this limit
+    resource.setrlimit(resource.RLIMIT_AS, ({ADDRESS_SPACE_BYTES}, {ADDRESS_SPACE_BYTES}))
+session = SimpleNamespace(call=lambda *_, **__: [1])
+remote = branch.Remote(session, "server/coder", "fix", "5m", None)
+remote.ask = lambda *_: (dict(tip=sys.argv[1]), sys.stdin.buffer.read())
+try:
+    branch.checkout(session, remote, None)
+except CommandFailed as failure:
+    print(failure)
+"""
 
 
 class Ends(branch.Remote):
@@ -73,6 +93,19 @@ class Ends(branch.Remote):
     def checkout(self):
         branch.checkout(self.session, self, None)
         return "".join(self.capsys.readouterr())
+
+    def capped_refusal(self, facts, bundle):
+        """Return why a checkout refuses `bundle`, with a memory cap on Python and on git.
+
+        Git also fails when it reaches the cap, so callers must check the reason.
+        """
+        before = state_of(self.mine)
+        argv = [sys.executable, "-c", CAPPED_CHECKOUT, facts["tip"]]
+        # Otherwise glibc reserves 64 MiB of address space for each thread.
+        environment = os.environ | {"MALLOC_ARENA_MAX": "1"}
+        why = subprocess.check_output(argv, input=bundle, env=environment).decode()
+        assert state_of(self.mine) == before
+        return why
 
     def push(self, *, is_forced=False):
         branch.push(self.session, self, None, is_forced=is_forced)
@@ -359,12 +392,8 @@ def test_a_bad_bundle_is_refused_and_the_repository_is_unchanged(ends, monkeypat
         ("hasDotgit", *bundle_of(b"100644 .git\0")),
         ("hasDotdot", *bundle_of(b"100644 ..\0")),
     ]
-    before = state_of(ends.mine)
     for why, *answer in forged:
-        monkeypatch.setattr(ends, "ask", lambda *_, answer=answer: answer)
-        with pytest.raises(CommandFailed, match=why):
-            ends.checkout()
-    assert state_of(ends.mine) == before
+        assert why in ends.capped_refusal(*answer)
     monkeypatch.setattr(ends, "ask", lambda *_: bundle_of(b"100644 fine\0"))
     assert "1 new commit" in ends.checkout()
 
@@ -447,7 +476,8 @@ def test_a_partial_clone_gets_the_branch_without_asking_its_remote(ends, tmp_pat
         ends.checkout()
         assert git(partial, "show", "coder/fix:src/a") == number
     tree = git(ends.project, "mktree", "--missing", stdin=b"100644 blob %s\ta" % (b"1" * 40))
-    offer(ends, [tree])
+    offered = offer(ends, [tree])
+    ends.ask = lambda *_: offered
     with pytest.raises(CommandFailed, match="1" * 40):
         ends.checkout()
     ends.ask = lambda *_: bundle_of(b"100644 .git\0")
@@ -466,12 +496,12 @@ def test_the_users_default_hash_does_not_matter(ends):
     assert "1 new commit" in ends.checkout()
 
 
-def offer(ends, objects):
-    """Answer the next fetch with these objects, and a commit whose tree is the last of them."""
-    tip = git(ends.project, "commit-tree", "-p", "HEAD", "-m", "A", objects[-1])
+def offer(ends, objects, *, message=b"A"):
+    """Return the facts and a bundle of `objects`, with a commit whose tree is the last of them."""
+    tip = git(ends.project, "commit-tree", "-p", "HEAD", objects[-1], stdin=message)
     ids = "".join(f"{name}\n" for name in (tip, *objects)).encode()
     pack = akshi_git.Git(ends.project).run("pack-objects", "--stdout", stdin=ids)
-    ends.ask = lambda *_: ({"tip": tip}, f"# v2 git bundle\n{tip} {BUNDLE_REF}\n\n".encode() + pack)
+    return {"tip": tip}, f"# v2 git bundle\n{tip} {BUNDLE_REF}\n\n".encode() + pack
 
 
 @pytest.mark.parametrize(("depth", "name"), [(6, "d"), (12, "d"), (5, "d" * 1_000)], ids=range(3))
@@ -480,17 +510,24 @@ def test_nested_trees_are_rejected_without_listing_them(ends, depth, name):
     for _ in range(depth):
         entries = "".join(f"040000 tree {trees[-1]}\t{name}{n}\n" for n in range(10))
         trees.append(git(ends.project, "mktree", stdin=entries.encode()))
-    offer(ends, trees)
-    with pytest.raises(CommandFailed, match="too many paths"):
-        ends.checkout()
+    assert "too many paths" in ends.capped_refusal(*offer(ends, trees))
 
 
 def test_deltas_are_rejected_by_their_declared_size(ends):
     facts, good = bundle_of(b"100644 a\0")
     delta = b"\x76" + bytes(20) + zlib.compress(b"\1\x80\x80\x80\x80\1")  # gives 256 MiB
-    ends.ask = lambda *_: (facts, good.partition(b"PACK")[0] + b"PACK\0\0\0\2\0\0\0\5" + delta * 5)
-    with pytest.raises(CommandFailed, match="unpacks to more than 1,024 MiB"):
-        ends.checkout()
+    bundle = good.partition(b"PACK")[0] + b"PACK\0\0\0\2\0\0\0\5" + delta * 5
+    assert "unpacks to more than 1,024 MiB" in ends.capped_refusal(facts, bundle)
+
+
+def test_a_commit_above_the_allocation_limit_is_rejected(ends, monkeypatch):
+    offered = offer(ends, [git(ends.project, "mktree")], message=b"A\n\n" + b"a" * (5 << 20))
+    ends.ask = lambda *_: offered
+    with monkeypatch.context() as patch:
+        patch.setattr(quarantine, "METADATA_BYTES_MAX", 4 << 20)
+        with pytest.raises(CommandFailed, match="rejected the agent's bundle"):
+            ends.checkout()
+    assert "1 new commit" in ends.checkout()
 
 
 def test_the_size_of_a_pack_matches_git_and_any_other_bytes_are_handled(ends):
