@@ -14,7 +14,7 @@ message 1 is refused even after a crash.
 """
 
 import secrets
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Final
 
 import structlog
@@ -141,7 +141,7 @@ class Authenticator:
         self.members: Hook[[], MemberExchange] = Hook(NoMembers)
         self.ask_registrar: Hook[[bytes], Awaitable[bytes | None]] = Hook(_no_registrar)
         self.on_stranger: Hook[[bytes, str], None] = Hook(lambda _peer, _source: None)
-        self.former_devices: Hook[[], dict[bytes, str]] = Hook(dict)
+        self.former_devices: Hook[[], Mapping[bytes, str]] = Hook(dict)
         self._key = key
         self._network = network
         self._timestamps = timestamps
