@@ -29,6 +29,9 @@ LINES_KEPT = 4_000  # Older trace lines only contribute to the digest.
 EPOCH_BYTES = 16
 # All work must finish within this fault-free period, unless it is delayed by clock skew.
 CALM_S = 240.0
+# The two copies of a forked node do not know each other's tasks, so an agent's question may go
+# unanswered until it times out after two minutes. Such waits can follow one another.
+FORKED_CALM_S = 720.0
 POLL_S = 10.0  # How often to check whether all work has finished.
 OFFLINE_S = 4_200.0  # Long enough for envelopes that were dated an hour ahead to become valid.
 OFFLINE_PHASES = 2
@@ -88,8 +91,9 @@ class World:
         self.faults.end()
         # After mild faults, the mesh must recover without a long wait or forced reconnections.
         offline_phases = 0 if self.plan.is_gentle else OFFLINE_PHASES
+        calm_s = FORKED_CALM_S if self.plan.forked else CALM_S
         for phase in range(offline_phases + 1):
-            until_s = self.agenda.now_s + CALM_S
+            until_s = self.agenda.now_s + calm_s
             while self.agenda.now_s < until_s:
                 self._until(self.agenda.now_s + POLL_S)
                 if not self.oracle.unsettled():
