@@ -169,7 +169,7 @@ class TrustedNodes(Protocol):
         """
 
     def check(self, store: TrustStore) -> None:
-        """Raise the error with which a check would abort `replace(store)`. Nothing is changed."""
+        """Run the registered checks on `store` without saving it. Raises if one refuses it."""
 
     def take_tag(self, who: str, tag: str, right: str | None = None) -> str: ...
 

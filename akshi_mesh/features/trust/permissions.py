@@ -373,7 +373,7 @@ class TrustManager:
         (self._checks if is_check else self._preceding).append(listener)
 
     def check(self, store: TrustStore) -> None:
-        """Raise the error with which a check would abort `replace(store)`. Nothing is changed."""
+        """Run the registered checks on `store` without saving it. Raises if one refuses it."""
         for check in self._checks:
             check(self._store, store)
 
