@@ -268,7 +268,7 @@ def _approve_edited_agents(node: NodeProcess) -> None:
     for spec in load_config(node.config, home=node.home.path).agents:
         if spec.comes_with_node or spec.wasm_cid is not None:
             continue
-        # If the code is missing or broken, the node reports that in its log and in `agents list`.
+        # Code that is missing or does not load leaves its agent stopped, but not the node.
         with contextlib.suppress(AkshiError, OperatorError, OSError):
             cid = file_cid(spec)
             if node.client.call(agents.approved, spec.name) not in ("", cid):
