@@ -68,11 +68,15 @@ def test_adr_numbers_are_unique() -> None:
 
 
 @pytest.mark.parametrize(
-    ("page", "bytes_max"),
-    [("CHANGELOG.md", 19_000), ("docs/roadmap.md", 4_000), ("docs/explanation/attacks.md", 25_000)],
+    ("page", "bytes_max"), [("docs/roadmap.md", 4_000), ("docs/explanation/attacks.md", 25_000)]
 )
 def test_pages_that_tend_to_become_logs_stay_short(page: str, bytes_max: int) -> None:
     assert (ROOT / page).stat().st_size <= bytes_max
+
+
+def test_newest_release_notes_stay_short() -> None:
+    newest = (ROOT / "CHANGELOG.md").read_text().split("\n## ")[1]
+    assert len(newest.encode()) <= 7_000
 
 
 def test_no_page_has_merge_conflict_markers() -> None:

@@ -39,6 +39,7 @@ VERSIONS = {
     "0977124d": "0.4.0",
     "62d9429b": "0.5.0",
     "6627d3b8": "0.6.0",
+    "59b397eb": "0.7.0",
 }
 WITH_FLEETS = [release for release in RELEASES if VERSIONS[release] != "0.1.0"]
 ECHO = '[[agents]]\nname = "echo"\nwasm_path = "echo.wasm"\n'
