@@ -21,6 +21,7 @@ import trio
 from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.features.documents import own_agents
 from akshi_mesh.features.documents.folders import digest_of
+from akshi_mesh.features.documents.notes import service as notes
 from akshi_mesh.process.machine_clock import now
 from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec
@@ -33,7 +34,7 @@ from sync.tasks.messages import text_parts
 from sync.tasks.sender import NewTask
 from sync.tasks.views import TaskView
 
-TABLES: Final = ()
+TABLES: Final = notes.TABLES
 TEXT: Final = "Read what is new in your folders."
 # Indexing time per task. The first task is short, so that queries get results early.
 FIRST_S = 3.0
@@ -209,6 +210,7 @@ def build(node: NodeContext) -> ReadingService:
     )
     node.hooks.reading.fill(service.progress)
     own_agents.attach(node)
+    notes.attach(node)
     node.runs.append(service.run)
     node.agent_added.append(service.renew)
     node.follow(lambda _: service.change(), after_agents=True)

@@ -15,7 +15,6 @@ from sync.storage.database import Database
 if TYPE_CHECKING:
     from akshi_mesh.context.node_context import NodeContext
     from akshi_mesh.context.stopped_node import StoppedNode
-    from sandbox.ports import TaskRun
 
 FACT_CHARS_SHOWN: Final = 100  # one line of a removal's report
 # A purged agent's conversations remain, but a new agent with its name must not find them.
@@ -66,28 +65,6 @@ CREATE TABLE IF NOT EXISTS conversation_notes (
 CREATE TRIGGER IF NOT EXISTS conversation_notes_purged AFTER DELETE ON conversation_messages
 BEGIN DELETE FROM conversation_notes WHERE task_id = old.task_id AND conversation = old.key; END
 """,
-    """
-CREATE TABLE IF NOT EXISTS note_changes (
-    id INTEGER PRIMARY KEY,
-    agent TEXT NOT NULL,
-    task_id BLOB NOT NULL,
-    number INTEGER NOT NULL,    -- of the host call; for an undo, the ID of the change
-    kind TEXT NOT NULL,         -- append, edit, keep or undo
-    exception INTEGER NOT NULL, -- the lines that an exception let through without approval
-    quote TEXT NOT NULL,
-    root TEXT NOT NULL,
-    below TEXT NOT NULL,
-    before BLOB NOT NULL,       -- the file's SHA-256, or empty if there was none
-    after BLOB NOT NULL,
-    reversal TEXT NOT NULL,     -- JSON; see `Reversal`
-    state TEXT NOT NULL         -- pending, made, confirmed, or closed to undo
-) STRICT
-""",
-    """
-CREATE TRIGGER IF NOT EXISTS note_changes_purged AFTER DELETE ON conversation_messages
-BEGIN DELETE FROM note_changes WHERE task_id = old.task_id AND state != 'pending'; END
-""",
-    "CREATE INDEX IF NOT EXISTS note_changes_by ON note_changes (task_id)",
 )
 
 
@@ -215,7 +192,6 @@ def _facts_by(node: "NodeContext", key: bytes) -> Iterator[DeviceChange]:
 
 def build(node: "NodeContext") -> MemoryService:
     """Create the memory service, and register the store for assistants' facts with `node`."""
-    from akshi_mesh.features.memory.notes.service import NoteService
     from akshi_mesh.features.memory.owner import OwnerMemory
     from akshi_mesh.features.memory.port import AssistantStore
     from akshi_mesh.features.memory.recall import RecallService
@@ -255,21 +231,6 @@ def build(node: "NodeContext") -> MemoryService:
     node.follow(recall.wake, after_agents=True)
     node.trust.listen(recall.wake)
     node.runs.append(recall.run)
-
-    def conversation_of(task: "TaskRun") -> bytes | None:
-        received = node.tasks.received.get(task.id)
-        return None if received is None else received.conversation_key
-
-    node.ports.notes = notes = NoteService(
-        node.database,
-        node.ports,
-        str(node.home.path),
-        lambda: tuple(node.agents.values()),
-        conversation_of,
-    )
-    node.hooks.undo_note.fill(notes.undo)
-    node.hooks.older_note_change.fill(notes.older_change)
-    node.task_erased.append(notes.erase)
     return MemoryService(node.database, node.name_of, lambda: node.agents)
 
 

@@ -15,9 +15,10 @@ from typing import Any, Final
 
 import trio
 
-from akshi_mesh.features.memory.notes.attachments import Attachment, attachments_in, fitting
-from akshi_mesh.features.memory.notes.folder import FILE_BYTES_MAX, FolderFile, Swap, digest_of
-from akshi_mesh.features.memory.notes.planning import Draft, Planner, Reversal, undoing
+from akshi_mesh.context.node_context import NodeContext
+from akshi_mesh.features.documents.notes.attachments import Attachment, attachments_in, fitting
+from akshi_mesh.features.documents.notes.folder import FILE_BYTES_MAX, FolderFile, Swap, digest_of
+from akshi_mesh.features.documents.notes.planning import Draft, Planner, Reversal, undoing
 from akshi_mesh.storage.audit_log import refuse_without_storage
 from identity.blobs import PIECE_BYTES, blob_at
 from sandbox.agent_spec import AgentSpec
@@ -27,6 +28,30 @@ from sandbox.errors import ActFailed, FaultCode, MalformedInput, PortRefused
 from sandbox.ports import Ports, TaskRun
 from sync.storage.database import Database
 
+TABLES: Final = (
+    """
+CREATE TABLE IF NOT EXISTS note_changes (
+    id INTEGER PRIMARY KEY,
+    agent TEXT NOT NULL,
+    task_id BLOB NOT NULL,
+    number INTEGER NOT NULL,    -- of the host call; for an undo, the ID of the change
+    kind TEXT NOT NULL,         -- append, edit, keep or undo
+    exception INTEGER NOT NULL, -- the lines that an exception let through without approval
+    quote TEXT NOT NULL,
+    root TEXT NOT NULL,
+    below TEXT NOT NULL,
+    before BLOB NOT NULL,       -- the file's SHA-256, or empty if there was none
+    after BLOB NOT NULL,
+    reversal TEXT NOT NULL,     -- JSON; see `Reversal`
+    state TEXT NOT NULL         -- pending, made, confirmed, or closed to undo
+) STRICT
+""",
+    """
+CREATE TRIGGER IF NOT EXISTS note_changes_purged AFTER DELETE ON conversation_messages
+BEGIN DELETE FROM note_changes WHERE task_id = old.task_id AND state != 'pending'; END
+""",
+    "CREATE INDEX IF NOT EXISTS note_changes_by ON note_changes (task_id)",
+)
 CHANGES_MAX: Final = 100  # per agent, that can be undone
 TRIES_MAX: Final = 20  # with RETRY_S, longer than an editor takes to save
 RETRY_S: Final = 0.05
@@ -257,6 +282,26 @@ class NoteService:
 
     def _set_state(self, row_id: int, state: str) -> None:
         self.database.execute("UPDATE note_changes SET state = ? WHERE id = ?", (state, row_id))
+
+
+def attach(node: NodeContext) -> None:
+    """Create the note service, and register its port and hooks with `node`."""
+
+    def conversation_of(task: TaskRun) -> bytes | None:
+        received = node.tasks.received.get(task.id)
+        return None if received is None else received.conversation_key
+
+    node.database.create(TABLES)
+    node.ports.notes = notes = NoteService(
+        node.database,
+        node.ports,
+        str(node.home.path),
+        lambda: tuple(node.agents.values()),
+        conversation_of,
+    )
+    node.hooks.undo_note.fill(notes.undo)
+    node.hooks.older_note_change.fill(notes.older_change)
+    node.task_erased.append(notes.erase)
 
 
 def _quote(change: NoteChange) -> str:

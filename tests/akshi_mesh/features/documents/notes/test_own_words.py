@@ -8,7 +8,7 @@ import trio
 
 from sandbox.rules.labels import CLEAN, LabelRules
 from sandbox.rules.notes import as_typed, typed_ticks
-from tests.akshi_mesh.features.memory.notes_desk import BOTH
+from tests.akshi_mesh.features.documents.notes.notes_desk import BOTH
 
 DENIED = "approval-denied"
 SKI = "Ski trip packing list.md"

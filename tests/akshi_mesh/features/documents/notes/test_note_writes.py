@@ -10,14 +10,14 @@ from types import SimpleNamespace
 
 import pytest
 
-from akshi_mesh.features.memory.notes import service
-from akshi_mesh.features.memory.notes.folder import FolderFile
+from akshi_mesh.features.documents.notes import service
+from akshi_mesh.features.documents.notes.folder import FolderFile
 from sandbox.capabilities.assistant.notes import WriteRequest
 from sandbox.errors import ActFailed, MalformedInput
 from sandbox.formats.note_text import NoteText
 from sandbox.kernel import libc, renames
 from sandbox.rules.notes import changes_loaded_urls
-from tests.akshi_mesh.features.memory.notes_desk import WEB
+from tests.akshi_mesh.features.documents.notes.notes_desk import WEB
 from tests.sandbox.fakes import task
 
 FORMS = {

@@ -4,7 +4,7 @@ from contextlib import closing
 
 import pytest
 
-from tests.akshi_mesh.features.memory.notes_desk import Desk
+from tests.akshi_mesh.features.documents.notes.notes_desk import Desk
 
 
 @pytest.fixture

@@ -8,9 +8,9 @@ from pathlib import Path
 from typing import Final
 
 from akshi_mesh.config.labels import folders_of
-from akshi_mesh.features.memory.notes.attachments import Attachment
-from akshi_mesh.features.memory.notes.folder import FolderFile, Swap, digest_of
-from akshi_mesh.features.memory.notes.names import note_path
+from akshi_mesh.features.documents.notes.attachments import Attachment
+from akshi_mesh.features.documents.notes.folder import FolderFile, Swap, digest_of
+from akshi_mesh.features.documents.notes.names import note_path
 from sandbox.agent_spec import AgentSpec
 from sandbox.capabilities.assistant.notes import NoteChange, WriteRequest
 from sandbox.errors import MalformedInput

@@ -7,10 +7,10 @@ from dataclasses import replace
 import pytest
 import trio
 
-from akshi_mesh.features.memory.notes.folder import FolderFile
+from akshi_mesh.features.documents.notes.folder import FolderFile
 from sandbox.rules.labels import CLEAN, Label, LabelRules
 from sandbox.rules.notes import changes_loaded_urls
-from tests.akshi_mesh.features.memory.notes_desk import BOTH, WEB
+from tests.akshi_mesh.features.documents.notes.notes_desk import BOTH, WEB
 from tests.sandbox.fakes import spec
 
 LIST = {"Shopping.md": b"- eggs\n- tea\n"}

@@ -8,8 +8,8 @@ from types import SimpleNamespace
 
 import trio
 
-from akshi_mesh.features.memory.notes.service import NoteService
-from akshi_mesh.features.memory.service import TABLES
+from akshi_mesh.features.documents.notes.service import NoteService
+from akshi_mesh.features.documents.service import TABLES
 from sandbox.agents.attempt import Attempt
 from sandbox.capabilities.labels import LabelStep, TaskLabel
 from sandbox.errors import Fault

@@ -1,0 +1,5 @@
+"""Keeps the modules of `features/documents/notes/` importable by their paths in release 0.7."""
+
+from pathlib import Path
+
+__path__ = [str(Path(__file__).parents[1] / "documents" / "notes")]
