@@ -1,9 +1,10 @@
 """Runs agents and their tasks. Start reading at `agent.py`.
 
-An agent takes tasks from its queue and runs an attempt for each (`attempt.py`). The attempt passes
-every host call through the gate and stores the result, so that a second attempt after a crash can
-replay the guest without repeating its side effects. A waiting task gradually releases its slot,
-process and memory (`worker_lease.py`). `supervisor.py` manages all agents on a node.
+An agent takes tasks from its queue and runs an attempt for each (`attempt.py`). The attempt gets
+host calls from the worker (`worker_session.py`), passes each through the gate and stores the
+result, so that a second attempt after a crash can replay the guest without repeating its side
+effects. A waiting task gradually releases its slot, process and memory (`worker_lease.py`).
+`supervisor.py` manages all agents on a node.
 
 A *started call* is a host call that the guest issued asynchronously. The guest keeps running and
 collects the result later with `task.next`.

@@ -27,12 +27,13 @@ from functools import partial
 import trio
 
 from sandbox.agent_spec import AgentSpec
-from sandbox.agents.attempt import Attempt, Ending, WorkerBroken, WorkerSession
+from sandbox.agents.attempt import Attempt
 from sandbox.agents.pool import Lease, WorkerPool
 from sandbox.agents.replay import Replayed, rerun
 from sandbox.agents.task_context import AgentContext, Usage
 from sandbox.agents.trace import Trace
 from sandbox.agents.worker_lease import Slots, WorkerLease, slots_of
+from sandbox.agents.worker_session import Ending, WorkerBroken, WorkerSession
 from sandbox.agents.workspace import ConversationTurns, outcome_in_workspace
 from sandbox.audit import AuditEvent
 from sandbox.errors import (

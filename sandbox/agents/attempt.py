@@ -1,38 +1,25 @@
-"""One attempt at a task: its worker session, and the handling of the guest's host calls.
+"""One attempt at a task: authorizes, runs and records each host call that the guest makes.
 
     guest ─▶ worker ══ socketpair ══▶ WorkerSession ─▶ Attempt ─▶ gate ─▶ capability ─▶ port
 
 The gate is a sans-I/O generator. `Attempt` drives it once per call, and carries out each step using
-the node's ports. Started (asynchronous) calls run concurrently.
+the node's ports.
 
 Two mechanisms bound the cost to the node. Throttling keeps the agent within its share of event loop
 time; it only delays the guest, so results never depend on earlier load. Each attempt also has
 limits on calls and stored bytes.
-
-A session lasts from the RUN frame to the outcome:
-
-    RUN ─▶ (CALL ─▶ gate ─▶ ANSWER)* ─▶ DONE     success, or an error from the guest
-                                     └▶ FAULT    a trap, no fuel left, or a broken rule
-    no frame, or an invalid one ─▶ the exit status gives the reason
-
-The result of a started call is sent when `task.next` returns its number, or immediately for a
-native agent. Only one result is in transit to a worker at a time. A worker that does not read it
-blocks only its own session, until the deadline.
 """
 
 import contextlib
 import math
-import signal
-from dataclasses import dataclass, field, replace
-from enum import StrEnum
+from dataclasses import replace
 from functools import partial
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any
 
 import structlog
 import trio
 
 from identity.trust import Capability
-from sandbox.agent_spec import AgentSpec
 from sandbox.agents.answers import WaitMark
 from sandbox.agents.frames import take_batch
 from sandbox.agents.open_call import OpenHostCall
@@ -40,8 +27,7 @@ from sandbox.agents.task_context import MS_PER_MIB, AgentContext, TaskContext
 from sandbox.agents.trace import CALLS_MAX, TRACE_BYTES_MAX, AnsweredCall, Trace
 from sandbox.audit import AuditEvent, AuditRecord
 from sandbox.capabilities.base import Effect, WaitTerms
-from sandbox.capabilities.http_fetch import body_sink
-from sandbox.capabilities.inference.ask_model import AskModel, on_text
+from sandbox.capabilities.inference.ask_model import AskModel
 from sandbox.capabilities.task import Next
 from sandbox.errors import (
     ActFailed,
@@ -49,15 +35,11 @@ from sandbox.errors import (
     AuditUnavailable,
     Fault,
     FaultCode,
-    MalformedInput,
-    Nondeterministic,
     PortRefused,
     ProtocolBroken,
-    WorkerLost,
     first_of,
     place_of,
 )
-from sandbox.formats import guest_json
 from sandbox.formats.json_cbor import VALUES_MAX
 from sandbox.gate import (
     AGAIN,
@@ -87,37 +69,14 @@ from sandbox.gate import (
     is_hashed,
     read_request,
 )
-from sandbox.hostcall import (
-    STARTED_MAX,
-    TEXT_BYTES_MAX,
-    AttemptLimits,
-    Call,
-    Faulted,
-    FaultKind,
-    Frame,
-    GuestReturned,
-    Run,
-    is_long,
-)
-from sandbox.hostcall import (
-    Answer as AnswerFrame,
-)
+from sandbox.hostcall import TEXT_BYTES_MAX, Call, is_long
+from sandbox.hostcall import Answer as AnswerFrame
 from sandbox.pacing.backoff import Backoff
 from sandbox.pacing.spans import SpanKind
 from sandbox.pacing.threads import in_thread
-from sandbox.ports import (
-    AttemptCancelled,
-    AttemptCompleted,
-    AttemptFailed,
-    AttemptInterrupted,
-    AttemptParked,
-    Outcome,
-    RememberedAnswer,
-    TaskRun,
-)
+from sandbox.ports import RememberedAnswer, TaskRun
 from sandbox.rules.approvals import SHOWN_BYTES_MAX, Decision, Question, TimedOut
 from sandbox.rules.labels import Egress, remedy
-from sandbox.runtimes.base import Worker
 
 log = structlog.get_logger()
 CALLS_PER_TASK_MAX = 100_000
@@ -131,15 +90,6 @@ _CALL_LIMIT = Fault(
     f"this task reached the fixed limit of {CALLS_PER_TASK_MAX:,} calls or"
     f" {KEPT_BYTES_MAX >> 20} MiB of recorded results; split the work into several tasks",
 )
-
-WHY_CHARS_MAX = 2_000  # length of a guest's error message, which goes into a signed result
-_CODES = {
-    FaultKind.TRAP: "trapped",
-    FaultKind.STACK_OVERFLOW: "trapped",
-    FaultKind.MALFORMED_TEXT: "trapped",
-    FaultKind.OUT_OF_FUEL: "out-of-fuel",
-    FaultKind.TOO_LONG: "invalid-result",
-}
 
 
 class Attempt:
@@ -670,314 +620,6 @@ def _uses_data(request: Request) -> bool:
     function = request.function
     is_journal = function.capability is Capability.JOURNAL and function.effect is Effect.READ
     return is_journal or function.capability is Capability.DATABASE
-
-
-class Ending(StrEnum):
-    """Why the node killed a worker during a task."""
-
-    TIMEOUT = "timeout"
-    CANCELLED = "cancelled"
-    AGENT_STOPPED = "agent-stopped"
-    NODE_STOPS = "node-stops"
-    RESTARTED = "restarted"
-
-
-class CallAnswerer(Protocol):
-    """Handles a guest's host calls. Implemented by `Attempt` and `Rerun`."""
-
-    @property
-    def task(self) -> TaskRun: ...
-
-    @property
-    def agent_context(self) -> AgentContext: ...
-
-    @property
-    def is_cancelled(self) -> bool: ...
-
-    @property
-    def deadline_s(self) -> float: ...
-
-    def accept(self, call: Call) -> None: ...
-
-    async def answer(self, call: Call) -> Answer: ...
-
-    def taken(self, number: int) -> None: ...
-
-    def abandon(self) -> None: ...
-
-
-CallerT = TypeVar("CallerT", bound=CallAnswerer)
-
-
-@dataclass(slots=True)
-class _StartedCall:
-    is_outside: bool
-    has_ended: trio.Event = field(default_factory=trio.Event)
-    answer: Answer = ""
-
-
-@dataclass(slots=True, eq=False)
-class WorkerSession(Generic[CallerT]):
-    """Exchanges messages with a worker process for the duration of one task."""
-
-    worker: Worker
-    attempt: CallerT
-    ending: Ending | None = None
-    fuel_used: int = 0
-    is_reusable: bool = False  # the worker finished the task normally and can be reused
-    nursery: trio.Nursery | None = None  # runs started calls; opened at the first call
-    _started: dict[int, _StartedCall] = field(default_factory=dict)  # until the guest collects them
-    _failure: Exception | None = None  # the first exception from any call
-    _sending: trio.Lock | None = None  # serializes writes to a native agent
-
-    def park(self) -> None:
-        """Suspend the task by cancelling its pending host calls without responding to them.
-
-        The task's next attempt makes those calls again.
-        """
-        assert self.nursery is not None, "a call is open"
-        self.nursery.cancel_scope.cancel()
-
-    def end(self, why: Ending) -> None:
-        """Kill the worker process, and record `why` unless a reason is already recorded."""
-        if self.ending is None:
-            self.ending = why
-        self.worker.kill()
-        self.attempt.abandon()
-
-    @property
-    def deadline_s(self) -> float:
-        return self.attempt.deadline_s
-
-    @property
-    def _is_native(self) -> bool:
-        return bool(self.attempt.agent_context.spec.command)
-
-    def expire(self) -> None:
-        """Kill the worker at its deadline. Called from the deadline thread, before `abandon`."""
-        if self.ending is None:
-            self.ending = Ending.CANCELLED if self.attempt.is_cancelled else Ending.TIMEOUT
-        self.worker.kill()
-
-    def abandon(self) -> None:
-        self.attempt.abandon()
-
-    async def outcome(self, limits: AttemptLimits) -> "Outcome | WorkerBroken":
-        """Run the task and return its outcome. After `WorkerBroken`, the worker is dead."""
-        try:
-            outcome = await self._serve_worker(limits)
-            self.is_reusable = not isinstance(outcome, WorkerBroken | AttemptParked)
-            return outcome
-        except Nondeterministic as broken:
-            self.worker.kill()
-            return AttemptFailed("nondeterministic", str(broken))
-        except ProtocolBroken as broken:
-            self.worker.kill()
-            return WorkerBroken(str(broken))
-        except WorkerLost as lost:
-            self.worker.kill()
-            how = await self.worker.wait()
-            return self._explained() or WorkerBroken(
-                f"{lost}: {how}",
-                is_violation=how.violation,
-                may_retry=how.was_lost,
-                was_killed=how.signal == signal.SIGKILL,
-            )
-
-    async def _serve_worker(self, limits: AttemptLimits) -> "Outcome | WorkerBroken":
-        task = self.attempt.task
-        context = self.attempt.agent_context
-        by_owner = bool(context.spec.builtin) and task.sender == context.host_context.me
-        text = task_json(task, by_owner=by_owner and not task.chain)
-        await self.worker.send(Run(limits, text, task.allows_large_uploads))
-        frame = await self.worker.receive()
-        if not isinstance(frame, Call):  # a task without calls needs no nursery
-            return self._outcome_of(frame)
-        # This value survives only if `park` cancels the nursery.
-        outcome: Outcome | WorkerBroken = AttemptParked()
-        if self._is_native:
-            self._sending = trio.Lock()
-        async with trio.open_nursery() as self.nursery:
-            try:
-                outcome = self._outcome_of(await self._serve_calls(frame))
-            except Exception as failure:  # re-raised once the started calls have finished
-                self._failure = self._failure or failure
-            if isinstance(self._failure, WorkerLost):
-                await self._wait_acts_ended()
-            if self._started:
-                self.attempt.abandon()
-        self.nursery = None
-        if self._failure is not None:
-            raise self._failure
-        return outcome
-
-    async def _wait_acts_ended(self) -> None:
-        """Wait for the external calls that were in flight when the worker process died.
-
-        This lets the task's next attempt reuse their results. Calling `end` interrupts the calls.
-        """
-        for started in self._started.values():
-            if started.is_outside:
-                await started.has_ended.wait()
-
-    async def _serve_calls(self, frame: Frame) -> Frame:
-        """Serve the worker's host calls, starting with `frame`.
-
-        Return the first message from the worker that is not a host call.
-        """
-        while isinstance(frame, Call):
-            if frame.is_started:
-                self._start(frame)
-            else:
-                answer = await self._answer(frame)
-                if frame.function == "task.next" and isinstance(answer, str) and answer:
-                    await self._hand_over(int(answer))
-                await self._send(AnswerFrame(frame.number, answer))
-            frame = await self.worker.receive()
-        return frame
-
-    def _outcome_of(self, last: Frame) -> "Outcome | WorkerBroken":
-        match last:
-            case GuestReturned(ok=True, text=text, fuel_used=fuel_used):
-                self.fuel_used = fuel_used
-                return _completed(text)
-            case GuestReturned(ok=False, text=text, fuel_used=fuel_used):
-                self.fuel_used = fuel_used
-                if self.attempt.is_cancelled:
-                    return AttemptCancelled()
-                return AttemptFailed("guest-error", text[:WHY_CHARS_MAX])
-            case Faulted(FaultKind.WORKER | FaultKind.REFUSED, why):
-                self.worker.kill()
-                return WorkerBroken(why)
-            case Faulted(kind, why):
-                return AttemptFailed(_CODES[kind], why[:WHY_CHARS_MAX])
-            case _:
-                raise ProtocolBroken(
-                    "worker", why=f"unexpected {type(last).__name__} in the middle of a task"
-                )
-
-    def _start(self, call: Call) -> None:
-        assert self.nursery is not None, "the session is running"
-        if len(self._started) >= STARTED_MAX:
-            raise ProtocolBroken(
-                "worker",
-                why=f"the agent has more than {STARTED_MAX} started calls in the background",
-            )
-        self.attempt.accept(call)
-        function = function_of(call)
-        is_outside = function is not None and function.effect is Effect.OUTSIDE
-        self._started[call.number] = started = _StartedCall(is_outside)
-        self.nursery.start_soon(self._answer_started, call, started)
-
-    async def _answer_started(self, call: Call, started: _StartedCall) -> None:
-        try:
-            started.answer = await self._answer(call)
-            started.has_ended.set()
-            if self._sending is not None:
-                await self._hand_over(call.number)
-        except Exception as failure:
-            # A native agent may finish its task without waiting for this result.
-            if not isinstance(failure, WorkerLost):
-                self._failure = self._failure or failure
-                self.worker.kill()
-                self.attempt.abandon()
-            started.has_ended.set()
-
-    async def _hand_over(self, number: int) -> None:
-        """Send the guest the result of its asynchronous host call `number`, waiting if necessary.
-
-        A wait is only needed during replay, when the stored result of `task.next` reports a call as
-        finished before this attempt has finished it.
-        """
-        started = self._started.get(number)
-        if started is None:
-            raise Nondeterministic(
-                number,
-                why="an earlier attempt started a call here, but the replay of the task did not",
-            )
-        await started.has_ended.wait()
-        if self._failure is not None:
-            raise self._failure
-        del self._started[number]
-        self.attempt.taken(number)
-        await self._send(AnswerFrame(number, started.answer))
-
-    async def _send(self, frame: AnswerFrame) -> None:
-        if self._sending is None:
-            await self.worker.send(frame)
-        else:
-            async with self._sending:
-                await self.worker.send(frame)
-
-    async def _answer(self, call: Call) -> Answer:
-        listening = on_text.set(call.on_text)
-        taking = body_sink.set(call.sink)
-        try:
-            return await self.attempt.answer(call)
-        finally:
-            on_text.reset(listening)
-            body_sink.reset(taking)
-
-    def _explained(self) -> Outcome | None:
-        match self.ending:
-            case None:
-                return None
-            case Ending.CANCELLED:
-                return AttemptCancelled()
-            case Ending.NODE_STOPS:
-                return AttemptInterrupted("the node is stopping")
-            case Ending.RESTARTED:
-                return AttemptInterrupted("the agent was restarted")
-            case Ending.AGENT_STOPPED:
-                return AttemptFailed("agent-stopped", "the agent was stopped")
-            case Ending.TIMEOUT:
-                if (
-                    self.attempt.task.expires_ms
-                    <= self.attempt.agent_context.host_context.wall_ms()
-                ):
-                    return AttemptFailed("timeout", "the task expired before it had a result")
-                seconds = self.attempt.agent_context.spec.wall_clock_s
-                why = f"no result and no progress within {seconds:g} s"
-                return AttemptFailed("timeout", f"{why}; raise wall_clock_s in [agents.limits]")
-
-
-@dataclass(frozen=True, slots=True)
-class WorkerBroken:
-    """The worker itself failed: it violated its jail, crashed, or was killed externally."""
-
-    why: str
-    is_violation: bool = False
-    may_retry: bool = False  # the worker died with the zygote, through no fault of its own
-    was_killed: bool = False  # by SIGKILL, typically from the OOM killer
-
-
-def _completed(text: str) -> Outcome:
-    try:
-        return AttemptCompleted(guest_json.read_answer(text))
-    except MalformedInput as malformed:
-        return AttemptFailed("invalid-result", malformed.why)
-
-
-def task_json(task: TaskRun, *, by_owner: bool = False) -> str:
-    """Return the JSON argument for the guest's `run` function.
-
-    `by_owner` tells a built-in agent that the task came from this node or its owner.
-    """
-    sender, principal = map(guest_json.write, (task.sender, task.principal or task.sender))
-    head = f'"id":"{task.id.hex()}","from":{sender},"principal":{principal}'
-    if by_owner:
-        head += ',"by_owner":true'
-    return f'{{{head},"message":{task.message_json}}}'
-
-
-def limits_of(spec: AgentSpec) -> AttemptLimits:
-    """Return the limits for one attempt of the agent."""
-    return AttemptLimits(
-        spec.fuel,
-        memory_bytes=spec.memory_mb << 20,
-        renews_fuel=spec.has_renewing_fuel,
-        adds_download_fuel=spec.renews_fuel,  # an explicit `fuel` is the owner's upper bound
-    )
 
 
 async def _wait_for_disk(failures: int) -> bool:

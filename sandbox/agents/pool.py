@@ -12,7 +12,7 @@ from dataclasses import dataclass
 import trio
 
 from sandbox.agent_spec import AgentSpec
-from sandbox.agents.attempt import limits_of
+from sandbox.agents.worker_session import limits_of
 from sandbox.errors import AgentUnavailable, InvalidAgent, JailMissing
 from sandbox.kernel import libc
 from sandbox.pacing.signal import Signal

@@ -10,9 +10,9 @@ from dataclasses import dataclass
 
 import trio
 
-from sandbox.agents.attempt import WorkerBroken, WorkerSession
 from sandbox.agents.task_context import AgentContext
 from sandbox.agents.trace import Trace
+from sandbox.agents.worker_session import WorkerBroken, WorkerSession
 from sandbox.errors import AgentFault
 from sandbox.gate import Answer, read_request
 from sandbox.hostcall import AttemptLimits, Call

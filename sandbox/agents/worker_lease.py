@@ -36,9 +36,10 @@ import trio
 
 from identity.trust import Capability
 from sandbox.agent_spec import WORKERS_MAX, AgentSpec
-from sandbox.agents.attempt import Attempt, WorkerSession
+from sandbox.agents.attempt import Attempt
 from sandbox.agents.frames import FrameLog
 from sandbox.agents.pool import Lease, WorkerPool
+from sandbox.agents.worker_session import WorkerSession
 from sandbox.capabilities.base import LONG_WAIT_MS, WaitTerms
 from sandbox.errors import ActFailed, PortRefused, WorkerLost
 from sandbox.hostcall import Frame

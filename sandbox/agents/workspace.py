@@ -16,9 +16,10 @@ from typing import Final
 import trio
 
 from identity.trust import Capability
-from sandbox.agents.attempt import Attempt, Ending, WorkerBroken, WorkerSession
+from sandbox.agents.attempt import Attempt
 from sandbox.agents.job_mark import ACTED, PROMPTED, RESUMES_MAX, STOPPED, mark_of, resumes_in
 from sandbox.agents.task_context import TaskContext
+from sandbox.agents.worker_session import Ending, WorkerBroken, WorkerSession
 from sandbox.audit import AuditEvent
 from sandbox.errors import AuditUnavailable, FaultCode, PortRefused
 from sandbox.formats.hints import run_on

@@ -16,7 +16,7 @@ from akshi_mesh.api.operation import OWNER
 from akshi_mesh.features.task.operations import send
 from akshi_mesh.node_services import NodeServices
 from bench.task_counts import COMMITS, STATEMENTS, counted, linked_nodes
-from sandbox.agents.attempt import WorkerSession
+from sandbox.agents.worker_session import WorkerSession
 from sandbox.pacing.rate import LoopShare
 from sync.tasks import outbox
 

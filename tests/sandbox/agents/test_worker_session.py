@@ -4,14 +4,8 @@ from collections.abc import Sequence
 
 import pytest
 
-from sandbox.agents.attempt import (
-    Attempt,
-    Ending,
-    WorkerBroken,
-    WorkerSession,
-    limits_of,
-    task_json,
-)
+from sandbox.agents.attempt import Attempt
+from sandbox.agents.worker_session import Ending, WorkerBroken, WorkerSession, limits_of, task_json
 from sandbox.errors import Fault, FaultCode, ProtocolBroken, WorkerLost
 from sandbox.hostcall import Answer, Call, Faulted, FaultKind, Frame, GuestReturned, Ready, Run
 from sandbox.ports import (

@@ -14,7 +14,7 @@ from akshi_mesh.config.load import load_config
 from akshi_mesh.errors import OperatorError, UsageError
 from akshi_mesh.features.node.machine_checks import isolation_at_start
 from akshi_mesh.program.main import main
-from sandbox.agents.attempt import limits_of
+from sandbox.agents.worker_session import limits_of
 from sandbox.errors import JailMissing
 from sandbox.jail.policy import KVM, JailPolicy, grants
 from sandbox.microvm import image

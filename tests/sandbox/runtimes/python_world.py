@@ -11,7 +11,7 @@ import trio
 
 from akshi_mesh.process.home import shared_cache
 from sandbox.agent_spec import AgentSpec
-from sandbox.agents.attempt import limits_of
+from sandbox.agents.worker_session import limits_of
 from sandbox.hostcall import Answer, Call, Faulted, GuestReturned, Run
 from sandbox.runtimes.wasm.runtime import Compiler, WasmRuntime
 from sandbox.runtimes.wasm.zygote import Zygote

@@ -26,7 +26,7 @@ from akshi_mesh.features.agents.limits import with_new_limits
 from akshi_mesh.features.agents.rights import spec_of
 from akshi_mesh.presentation.escape import escape_text
 from akshi_mesh.process.home import shared_cache
-from sandbox.agents.attempt import limits_of
+from sandbox.agents.worker_session import limits_of
 from sandbox.errors import Fault, FaultCode
 from sandbox.formats import guest_json, json_cbor
 from sandbox.hostcall import Answer, Call, Faulted, GuestReturned, Run

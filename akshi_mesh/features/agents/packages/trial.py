@@ -20,7 +20,7 @@ import trio
 from akshi_mesh.features.agents.rights import COMPILED, spec_of
 from akshi_mesh.presentation.escape import escape_text
 from akshi_mesh.process.home import shared_cache
-from sandbox.agents.attempt import limits_of
+from sandbox.agents.worker_session import limits_of
 from sandbox.errors import Fault, FaultCode, InvalidAgent, JailMissing, SandboxError
 from sandbox.hostcall import Answer, Call, Faulted, GuestReturned, Run
 from sandbox.runtimes.base import Worker

@@ -8,7 +8,8 @@ from unittest.mock import AsyncMock
 import trio
 
 from sandbox.agent_spec import McpServerSpec
-from sandbox.agents.attempt import Attempt, WorkerSession, limits_of
+from sandbox.agents.attempt import Attempt
+from sandbox.agents.worker_session import WorkerSession, limits_of
 from sandbox.hostcall import Answer, Frame
 from sandbox.models.traits import ModelTraits
 from sandbox.pacing.keep_alive import COMMENT, send_stream
