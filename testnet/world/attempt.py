@@ -9,7 +9,9 @@ from collections.abc import Coroutine, Sequence
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, cast
 
-from akshi_mesh.features.agents.running.attempts import ParkingAdapter, TaskAdapter, task_run
+from akshi_mesh.features.agents.running.attempts import task_run
+from akshi_mesh.features.agents.running.call_log import ParkingAdapter
+from akshi_mesh.features.agents.running.subtasks import TaskAdapter
 from sandbox.agents.answers import AnswerMemory, WaitMark
 from sandbox.capabilities import RISKS
 from sandbox.capabilities.a2a import ReplyToTask, SendTask, WaitForTasks

@@ -15,7 +15,8 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from akshi_mesh.api.errors import Denied
-from akshi_mesh.features.agents.running.attempts import Attempts, CallLog, ParkingAdapter
+from akshi_mesh.features.agents.running.attempts import Attempts
+from akshi_mesh.features.agents.running.call_log import CallLog, ParkingAdapter
 from akshi_mesh.features.approvals import local
 from akshi_mesh.features.spend import service as spend
 from akshi_mesh.storage import audit_log

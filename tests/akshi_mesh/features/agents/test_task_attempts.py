@@ -6,7 +6,8 @@ from typing import Any
 
 import pytest
 
-from akshi_mesh.features.agents.running.attempts import Attempts, originator_of, without_secrets
+from akshi_mesh.features.agents.running.attempts import Attempts, originator_of
+from akshi_mesh.features.agents.running.redaction import without_secrets
 from sync.hook import Hook
 from sync.storage.database import MEMORY, Database
 from sync.tasks.events import StartAttempt

@@ -1,0 +1,93 @@
+"""Stores what an unfinished task needs in order to resume: its call results and its waits.
+
+A task that was interrupted or parked runs again from the start, and replays the stored results.
+"""
+
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+
+import trio
+
+from akshi_mesh.storage.audit_log import refuse_without_storage
+from sandbox.errors import FaultCode, PortRefused
+from sandbox.ports import RememberedAnswer
+from sync.engine import SyncEngine
+from sync.errors import TooManyCalls
+from sync.tasks.parked import NEVER_MS
+from sync.tasks.running import RunningTasks
+from sync.tasks.store import TaskStore
+
+Flushed = Callable[[], Awaitable[None]]  # returns once all node.db commits are fsynced
+
+
+@dataclass(eq=False, repr=False)
+class CallLog:
+    """Records the results of unfinished tasks' host calls, to replay them if a task is rerun."""
+
+    mesh: SyncEngine
+    running: RunningTasks
+    wait_flushed: Flushed = trio.lowlevel.checkpoint_if_cancelled
+
+    @contextmanager
+    def transaction(self, *, durable: bool = False) -> Iterator[None]:
+        with refuse_without_storage(), self.mesh.transaction():
+            if durable:
+                self.mesh.defer_flush()
+            yield
+
+    async def flushed(self) -> None:
+        await self.wait_flushed()
+
+    @refuse_without_storage()
+    def recall(self, task_id: bytes, number: int) -> RememberedAnswer | None:
+        found = self.running.recall(task_id, number)
+        return RememberedAnswer(found.request_hash, found.answer) if found else None
+
+    @refuse_without_storage()
+    def remember(self, task_id: bytes, number: int, request_hash: bytes, answer: bytes) -> None:
+        try:
+            self.running.remember(task_id, number, request_hash, answer)
+        except TooManyCalls as full:
+            raise PortRefused(FaultCode.RATE_LIMITED, str(full)) from full
+
+    @refuse_without_storage()
+    def conclude(self, task_id: bytes, number: int, answer: bytes) -> None:
+        try:
+            self.running.conclude(task_id, number, answer)
+        except TooManyCalls as full:
+            raise PortRefused(FaultCode.RATE_LIMITED, str(full)) from full
+
+    @property
+    def has_crash_suspects(self) -> bool:
+        return bool(self.running.suspects)
+
+    def began(self, task_id: bytes) -> None:
+        with self.transaction():
+            self.running.began(task_id)
+
+
+@dataclass(eq=False, repr=False)
+class ParkingAdapter:
+    """Records in the database which tasks are suspended, and what each is waiting for.
+
+    A suspended task is not marked as running, so after a node crash it continues without the owner
+    having to resume it. Implements `ParkingPort`.
+    """
+
+    tables: TaskStore
+
+    @refuse_without_storage()
+    def park(
+        self, task_id: bytes, *, keys: Iterable[bytes], until_ms: int | None, why: str
+    ) -> None:
+        until_ms = NEVER_MS if until_ms is None else until_ms
+        self.tables.received.park(task_id, keys=keys, until_ms=until_ms, why=why)
+
+    @refuse_without_storage()
+    def rest(self, task_id: bytes, *, is_for_person: bool) -> None:
+        self.tables.running.rest(task_id, is_for_person=is_for_person)
+
+    @refuse_without_storage()
+    def note_turn(self, agent: str, task_id: bytes) -> None:
+        self.tables.parked.note_turn(agent, task_id)

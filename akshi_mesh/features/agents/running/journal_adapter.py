@@ -1,0 +1,197 @@
+"""Serves an agent's host calls that append to, read and search its journal.
+
+New entries are *staged*: only their own task sees them until that task succeeds. The JSON results
+are specified in docs/spec/agent-abi.md.
+"""
+
+import json
+import re
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from itertools import islice
+from typing import Protocol, TypeVar
+
+from akshi_mesh.storage.audit_log import refuse_without_storage
+from identity.keys import Did, SigningKey
+from sandbox.capabilities.journal import FindEntries
+from sandbox.errors import FaultCode, PortRefused
+from sync.clock import Moment
+from sync.engine import SyncEngine
+from sync.errors import JournalError, StoreStopped
+from sync.journal.entry import wall_of
+from sync.journal.store import Staged
+from sync.journal.view import JournalView, ViewedEntry
+from sync.search import SearchHit
+from sync.storage.database import Database
+
+ResultT = TypeVar("ResultT")
+PAGE_BYTES_MAX = 900 << 10  # entry bytes per response; a response is limited to 1 MiB
+ENTRIES_PER_BATCH = 64  # batch size for database reads, since entries can be large
+# The groups are the number of staged entries already read, and the total to read.
+_STAGED_CURSOR = re.compile(r"staged-([0-9]{1,9})-([0-9]{1,9})")
+
+
+class FoundEntries(Protocol):
+    """The journal entries that a search found."""
+
+    @property
+    def hits(self) -> Sequence[SearchHit]: ...
+
+
+class EntrySearch(Protocol):
+    """The journal search interface that `JournalAdapter` needs."""
+
+    async def ask(self, ask: Callable[[Database], str]) -> str:
+        """Run `ask` in a thread that has its own database connection."""
+
+    async def find(self, journal: str, wanted: FindEntries, *, now_ms: int) -> FoundEntries: ...
+
+
+@dataclass(eq=False, repr=False)
+class JournalAdapter:
+    """Lets each agent read and write the journal named after it. Implements `JournalPort`.
+
+    `keys` contains each agent's key for signing entries. `fetch` pulls a journal from the fleet.
+    """
+
+    mesh: SyncEngine
+    journal_search: EntrySearch
+    keys: Mapping[str, SigningKey]
+    clock: Callable[[], Moment]
+    fetch: Callable[[str], Awaitable[object]] | None = None
+
+    @refuse_without_storage()
+    def stage(
+        self, *, agent: str, task_id: bytes, number: int, originator: str, tag: str, text: str
+    ) -> str:
+        try:
+            entry_id = self.mesh.journals.stage(
+                agent,
+                self.keys[agent].public_key,
+                task_id=task_id,
+                number=number,
+                tag=tag,
+                text=text,
+                originator=originator,
+                now=self.clock(),
+            )
+        except JournalError as refusal:
+            raise PortRefused(FaultCode.INVALID, str(refusal)) from refusal
+        return json.dumps({"id": entry_id})
+
+    async def read(self, *, agent: str, task_id: bytes, after: str, limit: int) -> str:
+        """Return a page of the agent's journal entries as JSON, starting after the cursor `after`.
+
+        The query runs in a thread, because it may have to skip many hidden entries.
+        """
+        if self.fetch is not None and not after:
+            await self.fetch(agent)
+        now_ms = self.clock().wall_ms
+        return await _await_query(
+            self.journal_search.ask(
+                lambda source: read_page(
+                    JournalView(source), agent, task_id, after=after, limit=limit, now_ms=now_ms
+                )
+            )
+        )
+
+    async def search(self, *, agent: str, query: str, limit: int) -> str:
+        return await self.find(agent=agent, search=FindEntries(query, "keyword", limit))
+
+    async def find(self, *, agent: str, search: FindEntries) -> str:
+        if self.fetch is not None:
+            await self.fetch(agent)
+        found = await _await_query(
+            self.journal_search.find(agent, search, now_ms=self.clock().wall_ms)
+        )
+        return json.dumps(
+            {"entries": [{**as_json(hit.seen), "score": round(hit.score, 6)} for hit in found.hits]}
+        )
+
+
+async def _await_query(query: Awaitable[ResultT]) -> ResultT:
+    """Await a journal query, converting its errors into refusals of the agent's call."""
+    try:
+        with refuse_without_storage():
+            return await query
+    except JournalError as refusal:
+        raise PortRefused(FaultCode.INVALID, str(refusal)) from refusal
+    except StoreStopped as error:
+        raise PortRefused(FaultCode.UNAVAILABLE, error.why) from error
+
+
+def read_page(
+    view: JournalView, agent: str, task_id: bytes, *, after: str, limit: int, now_ms: int
+) -> str:
+    """Return a JSON page of up to `limit` journal entries that follow the cursor `after`.
+
+    The page ends early if it would exceed the response size limit. Entries that the task has
+    written but not yet committed come last.
+    """
+    entries: list[str] = []
+    left_bytes = PAGE_BYTES_MAX
+    next_cursor: str | None = None
+    found = _entries(
+        view, agent, task_id, after, batch_size=min(limit, ENTRIES_PER_BATCH), now_ms=now_ms
+    )
+    for entry, cursor in islice(found, limit):
+        left_bytes -= len(entry) + len(", ")
+        if left_bytes < 0 and entries:
+            return _page(entries, next_cursor)
+        entries.append(entry)
+        next_cursor = cursor
+    return _page(entries, next_cursor if len(entries) == limit else None)
+
+
+def _entries(
+    view: JournalView, agent: str, task_id: bytes, after: str, *, batch_size: int, now_ms: int
+) -> Iterator[tuple[str, str | None]]:
+    """Yield each journal entry after the cursor `after` as JSON, with the cursor to resume from.
+
+    Entries that the task `task_id` has written but not committed come last. They are counted once,
+    when reading reaches them, and later ones are left out. Otherwise a task that writes while it
+    reads would never reach the end.
+    """
+    if match := _STAGED_CURSOR.fullmatch(after):
+        done, end = map(int, match.groups())
+    else:
+        while True:
+            seen = view.read(agent, after=after, limit=batch_size, now_ms=now_ms)
+            for entry in seen:
+                after = str(entry.cursor)
+                yield json.dumps(as_json(entry)), after
+            if len(seen) < batch_size:
+                break
+        done = 0
+        end = view.staged_count(agent, task_id)
+    while done < end and (part := view.staged(agent, task_id, skip=done, limit=batch_size)):
+        for staged in part[: end - done]:
+            done += 1
+            yield _staged_as_json(staged), f"staged-{done}-{end}" if done < end else None
+
+
+def _page(entries: list[str], next_cursor: str | None) -> str:
+    return f'{{"entries": [{", ".join(entries)}], "next": {json.dumps(next_cursor)}}}'
+
+
+def _staged_as_json(staged: Staged) -> str:
+    return json.dumps(
+        {
+            "id": staged.nonce.hex(),
+            "tag": staged.tag,
+            "text": staged.text,
+            "originator": staged.originator,
+        }
+    )
+
+
+def as_json(seen: ViewedEntry) -> dict[str, str | int]:
+    """Convert a journal entry to the JSON that agents receive."""
+    return {
+        "id": seen.entry.nonce.hex(),
+        "at_ms": wall_of(seen.entry.time),
+        "author": str(Did(seen.author)),
+        "originator": seen.entry.originator,
+        "tag": seen.entry.tag,
+        "text": seen.entry.text,
+    }

@@ -1,0 +1,225 @@
+"""Serves an agent's host calls that send subtasks, wait for them and cancel them.
+
+Writes join the host call's transaction, so a subtask reaches a peer only after that commits.
+"""
+
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import KW_ONLY, dataclass
+from typing import NamedTuple, Protocol
+
+import trio
+
+from akshi_mesh.features.agents.running.attempts import originator_of
+from akshi_mesh.storage.audit_log import refuse_without_storage
+from identity.keys import Did
+from identity.trust import Scope
+from sandbox.capabilities.a2a import AgentAddress
+from sandbox.errors import FaultCode, PortRefused
+from sandbox.pacing.spans import OFF, SpanKind, Tracer, current_traceparent
+from sandbox.ports import EndedTask
+from sync.clock import Moment
+from sync.engine import SyncEngine
+from sync.errors import MalformedTask, SubmitRefused, UnknownTask
+from sync.tasks.events import ProgressMade
+from sync.tasks.label_bits import LabelBits, without_bits
+from sync.tasks.pools import key_of
+from sync.tasks.sender import NewTask, Origin
+from sync.tasks.states import TaskState
+from sync.tasks.store import TaskStore
+
+# Takes a task's agent, originator, chain and scope, and returns the scope for its subtasks.
+ScopeOf = Callable[[str, str, tuple[str, ...], Scope | None], Scope | None]
+
+
+class _Wait(NamedTuple):
+    task_id: bytes
+    agent: str  # the waiting task's agent
+    targets: frozenset[str]  # the agents that run its subtasks
+
+
+class DeadlockCheck:
+    """Detects waits that would deadlock this node's agents.
+
+    A waiting task may hold a worker slot or its agent's lock. If all of A's slots wait for B and
+    all of B's wait for A, no task can finish, so the wait that would close the cycle is refused.
+
+    Args:
+        slots: returns how many tasks an agent can run at once.
+        blocks_others: returns whether a task keeps its agent's other tasks from running while it
+            waits. Only such a task can be part of a deadlock.
+    """
+
+    def __init__(
+        self, slots: Callable[[str], int], blocks_others: Callable[[bytes], bool] = lambda _: True
+    ) -> None:
+        self.blocks_others = blocks_others
+        self._slots = slots
+        # Keyed by a unique token, because one task can have several waits in progress.
+        self._waiting: dict[object, _Wait] = {}
+
+    @contextmanager
+    def under_way(self, task_id: bytes, agent: str, targets: Collection[str]) -> Iterator[None]:
+        """Record that a task of `agent` waits for the agents `targets` during the block."""
+        token = object()
+        if self.blocks_others(task_id):
+            self._waiting[token] = _Wait(task_id, agent, frozenset(targets))
+        try:
+            yield
+        finally:
+            self._waiting.pop(token, None)
+
+    def would_deadlock(self, agent: str, targets: Collection[str]) -> bool:
+        """Return whether it would deadlock for a task of `agent` to wait for a subtask to finish.
+
+        `targets` names the agents that run the subtasks. The wait ends when any one subtask
+        finishes, so it only deadlocks if all of these agents are blocked on `agent`.
+        """
+        if self._waiting_tasks(agent) + 1 < self._slots(agent):
+            return False
+        return bool(targets) and all(self._reaches(target, agent) for target in targets)
+
+    def _reaches(self, start: str, agent: str) -> bool:
+        """Return whether `start` waits for `agent`, through agents whose slots are all waiting."""
+        seen: set[str] = set()
+        to_visit = [start]
+        while to_visit:
+            name = to_visit.pop()
+            if name == agent:
+                return True
+            if name not in seen and self._waiting_tasks(name) >= self._slots(name):
+                seen.add(name)
+                for wait in self._waiting.values():
+                    if wait.agent == name:
+                        to_visit += wait.targets
+        return False
+
+    def _waiting_tasks(self, agent: str) -> int:
+        return len({wait.task_id for wait in self._waiting.values() if wait.agent == agent})
+
+
+class TaskChanges(Protocol):
+    """A source of events about changed tasks."""
+
+    is_linked: set[bytes]  # the keys of the connected peers
+
+    async def wait_changed(self, task_ids: Iterable[bytes]) -> None:
+        """Wait for the next change of any of these tasks."""
+
+
+@dataclass(eq=False, repr=False)
+class TaskAdapter:
+    """Lets this node's agents send subtasks to other agents. Implements `TaskPort`."""
+
+    mesh: SyncEngine
+    tables: TaskStore
+    router: TaskChanges
+    clock: Callable[[], Moment]
+    waits: DeadlockCheck
+    _: KW_ONLY
+    scope_of: ScopeOf
+    tracer: Tracer = OFF
+    label_bits: Callable[[bytes], LabelBits | None] = lambda _: None
+    # Whether a subtask's node is offline, so that its result will be posted instead of returned.
+    is_detached: Callable[[bytes], bool] = lambda _: False
+
+    @refuse_without_storage()
+    def send(
+        self,
+        *,
+        task_id: bytes,
+        number: int,
+        from_agent: str,  # noqa: ARG002 - the chain ends with it
+        chain: tuple[str, ...],
+        target: str,
+        parts_json: str,
+        expires_ms: int,
+        context_id: str | None = None,
+        builtin: str = "",
+    ) -> str:
+        address = AgentAddress.parse(target)
+        try:
+            with self.tracer.span(f"send {address.agent}", SpanKind.PRODUCER, peer=address.node):
+                subtask = NewTask(
+                    peer=key_of(address.node),
+                    agent=address.agent,
+                    parts=parts_json,
+                    chain=chain,
+                    origin=Origin(task_id, number),
+                    context_id=context_id,
+                    expires_ms=expires_ms,
+                    scope=self._scope_of(task_id),
+                    traceparent=current_traceparent(),
+                    label=self.label_bits(task_id),
+                    builtin=builtin,
+                )
+                subtask_id, effects = self.mesh.tasks.submit(subtask, self.clock())
+        except (SubmitRefused, MalformedTask) as refusal:
+            code = (
+                FaultCode.INVALID if isinstance(refusal, MalformedTask) else FaultCode.NOT_ALLOWED
+            )
+            raise PortRefused(code, str(refusal)) from refusal
+        self.mesh.after_commit(effects)
+        return subtask_id.hex()
+
+    def _scope_of(self, task_id: bytes) -> Scope | None:
+        """Return the current permission limits of a task, which also apply to its subtasks."""
+        task = self.tables.received.get(task_id)
+        assert task is not None, "only a task on this node can send subtasks"
+        sender = str(Did(task.peer))
+        me = str(Did(self.mesh.me))
+        originator = originator_of(sender, me, task.chain)
+        # A conversation that continues on this node keeps the limits of the device that began it.
+        named = task.named_context
+        chain = task.chain if named is None else (str(Did(named.device)),)
+        return self.scope_of(task.agent, originator, chain, task.scope)
+
+    async def wait(
+        self, *, task_id: bytes, ids: Sequence[str], timeout_s: float
+    ) -> EndedTask | None:
+        wanted = [bytes.fromhex(text) for text in ids]
+        agent, targets = self._who_waits(task_id, wanted)
+        if self.waits.blocks_others(task_id) and self.waits.would_deadlock(agent, targets):
+            why = f"deadlock: {', '.join(sorted(targets))} waits for {agent} itself"
+            raise PortRefused(FaultCode.NOT_ALLOWED, why)
+        with self.waits.under_way(task_id, agent, targets), trio.move_on_after(timeout_s):
+            # Only remote subtasks are detached, and `targets` is empty if there is one.
+            while wanted := [task for task in wanted if targets or not self.is_detached(task)]:
+                ended = self.tables.sent.first_ended(wanted)
+                if ended is not None:
+                    return EndedTask(ended.id.hex(), without_bits(ended.report))
+                await self.router.wait_changed(wanted)
+        return None
+
+    def is_at_work(self, id: str) -> bool:
+        """Return whether the subtask `id` was accepted by a node that is still reachable."""
+        task = self.tables.sent.get(bytes.fromhex(id))
+        if task is None or task.state is TaskState.SUBMITTED:
+            return False
+        # A task that just finished also counts, because the next wait returns its result.
+        is_reachable = task.peer == self.mesh.me or task.peer in self.router.is_linked
+        return is_reachable or task.ended_ms is not None
+
+    def _who_waits(self, task_id: bytes, ids: Sequence[bytes]) -> tuple[str, frozenset[str]]:
+        """Return the name of a waiting task's agent, and the names of the agents that it waits for.
+
+        `ids` are the subtasks that the task `task_id` waits for. The set of names is empty if any
+        subtask is remote or finished, because the wait then cannot deadlock on this node.
+        """
+        waiter = self.tables.received.get(task_id)
+        assert waiter is not None, "only a task on this node can wait for subtasks"
+        sent = [task for task in map(self.tables.sent.get, ids) if task is not None]
+        if any(task.peer != self.mesh.me or task.ended_ms is not None for task in sent):
+            return waiter.agent, frozenset()
+        return waiter.agent, frozenset(task.agent for task in sent)
+
+    @refuse_without_storage()
+    def cancel(self, *, task_id: bytes, id: str) -> None:  # noqa: ARG002 - interface
+        try:
+            self.mesh.after_commit(self.mesh.tasks.cancel(bytes.fromhex(id), self.clock()))
+        except UnknownTask as unknown:
+            raise PortRefused(FaultCode.INVALID, str(unknown)) from unknown
+
+    @refuse_without_storage()
+    def progress(self, *, task_id: bytes, text: str) -> None:
+        self.mesh.after_commit(self.mesh.tasks.handle(ProgressMade(task_id, text), self.clock()))
