@@ -4,9 +4,8 @@
                                     └──differs──▶ Have ─▶ Want ─▶ Entries ─▶ … ─▶ equal
     append … flush ─▶ one checkpoint ─▶ Entries to a few connected peers, who forward them
 
-`JournalWriter` writes local entries, and `JournalEngine` adds event and message handling.
-`receiver.py` verifies peers' entries, `sharing.py` holds per-link state, and `push_tree.py` maps
-the Plumtree protocol to this code.
+`writer.py` writes local entries, `receiver.py` verifies peers' entries, `sharing.py` holds per-link
+state, and `push_tree.py` maps the Plumtree protocol to this code.
 
 Pushing a new entry costs about 330 bytes of overhead, one signature, one verification, and one
 transaction on each side. Reconciliation costs a 38-byte digest, 32 bytes per log, and 30 bytes per
@@ -14,9 +13,8 @@ request. Only links, requests and fork searches are not persisted, and all are b
 """
 
 import math
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import replace
-from functools import partial
 from typing import Final, assert_never
 
 from identity.envelope import Author
@@ -24,25 +22,11 @@ from identity.errors import IdentityError
 from sync.clock import Moment
 from sync.errors import JournalError
 from sync.journal import messages
-from sync.journal.entry import (
-    BATCH_BYTES_MAX,
-    BATCH_ENTRIES_MAX,
-    EPOCH_BYTES,
-    EPOCHS_PER_AUTHOR_MAX,
-    NONCE_BYTES,
-    SIZE_MAX,
-    Checkpoint,
-    Entry,
-    HybridClock,
-    LogName,
-    check_name,
-    due_until,
-)
+from sync.journal.entry import SIZE_MAX, LogName
 from sync.journal.fork_search import ForkLocated, ForkSearch, Outcome, UnsignedEntries, leaf_at
 from sync.journal.members import EntrySource, MemberPolicy, NoFleets
 from sync.journal.messages import (
     Effect,
-    Entries,
     EntriesAppended,
     EntryNotKept,
     Event,
@@ -55,15 +39,7 @@ from sync.journal.messages import (
     Received,
     Row,
 )
-from sync.journal.quota import (
-    ENTRY_OVERHEAD_BYTES,
-    QUOTA_MB_DEFAULT,
-    RAISE_QUOTA,
-    Full,
-    NodeQuotas,
-    Quota,
-    counted_bytes,
-)
+from sync.journal.quota import QUOTA_MB_DEFAULT, Full, NodeQuotas
 from sync.journal.receiver import (
     Diverges,
     EntryReceiver,
@@ -86,9 +62,9 @@ from sync.journal.sharing import (
     rows_to_send,
     tag,
 )
-from sync.journal.store import Batch, JournalStore, Log, Staged
+from sync.journal.store import JournalStore, Log
 from sync.journal.wants import Wants
-from sync.merkle import Frontier, leaf_hash
+from sync.journal.writer import JournalWriter
 from sync.messages import LinkDown, LinkRoom, LinkUp, Randomness
 
 RECONCILE_S: Final = 10.0
@@ -97,256 +73,6 @@ SOON_S: Final = 0.2  # delay before reconciling after a full link drains
 # With many logs, wait this long per row instead. Reading a row takes about 1% of that.
 SOON_ROW_S: Final = 0.001
 HOLES_ASKED_MAX: Final = 32  # gaps requested per reconciliation
-STAGED_BYTES_MAX: Final = 16 << 20  # staged entries per task
-RELEASED_MAX: Final = 128  # staged entries signed per flush: 5 to 10 ms (measured)
-RELEASED_BYTES_MAX: Final = 192 * 1024  # the same limit in bytes
-
-_Unsealed = tuple[int, bytes]  # (timestamp, encoded entry)
-
-
-class JournalWriter:
-    """Writes and signs the journal entries of this node and its agents.
-
-    A task's entries stay private ("staged") until the task succeeds. New entries are then signed
-    ("sealed") in batches, with one signature per batch:
-
-        stage ─▶ staged ──commit_staged──▶ released ─┐
-                   └──drop_staged──▶ deleted         ├─▶ unsealed ──seal──▶ in the log, signed
-        append ──────────────────────────────────────┘
-    """
-
-    def __init__(
-        self,
-        store: JournalStore,
-        *,
-        run: bytes,
-        authors: Callable[[bytes], Author | None],
-        random: Randomness,
-        now: Moment,
-        quota_mb: int,
-    ) -> None:
-        assert len(run) == EPOCH_BYTES
-        self._store = store
-        self._run = run
-        self._authors = authors
-        self._random = random
-        self._clock: Final = HybridClock(store.last_time(due_until(now.wall_ms)))
-        # False only when the database was checked and had nothing to sign, so that unrelated
-        # transactions need not check again.
-        self.may_have_unsealed = True
-        self.has_more = False  # finished tasks still have entries for the next flush
-        self._quota_mb = quota_mb
-        self._staged_bytes = Quota(STAGED_BYTES_MAX, store.staged_bytes)
-        self._written_bytes = Quota(
-            quota_mb << 20, partial(store.written_bytes, overhead_bytes=ENTRY_OVERHEAD_BYTES)
-        )
-        self._staging: set[bytes] | None = None  # see `_staging_tasks`
-
-    def append(
-        self, journal: str, author: bytes, *, tag: str, text: str, originator: str, now: Moment
-    ) -> str:
-        """Store an entry; the next `flush` signs it and adds it to the journal.
-
-        To see the entry in the view immediately, call `flush` in the same transaction.
-
-        Returns:
-            The entry's id.
-
-        Raises:
-            JournalError: the name or the entry is invalid, or the log of this author is full.
-        """
-        nonce = self._random.randbytes(NONCE_BYTES)
-        return self._append(Staged(journal, author, nonce, originator, tag, text), None, now)
-
-    def stage(
-        self,
-        journal: str,
-        author: bytes,
-        *,
-        task_id: bytes,
-        number: int,
-        tag: str,
-        text: str,
-        originator: str,
-        now: Moment,
-    ) -> str:
-        """Store an entry that only its task can see until `commit_staged`, and return its ID.
-
-        This is idempotent for a given task and call number. Raises JournalError like `append`, and
-        when the task or its agent exceeds a quota.
-        """
-        nonce = self._random.randbytes(NONCE_BYTES)
-        staged = Staged(check_name(journal), author, nonce, originator, tag, text)
-        # Encode the entry now, so that one that is too large is refused while the task still runs.
-        encoded = _entry(staged, task_id, self._clock.tick(now.wall_ms)).encode()
-        self._check_epochs(journal, author)
-        self._claim(task_id, staged, encoded)
-        self._staging_tasks().add(task_id)
-        return self._store.stage(task_id, number, staged).nonce.hex()
-
-    def _staging_tasks(self) -> set[bytes]:
-        """Return the tasks that may have unpublished (staged) journal entries. Most have none."""
-        if self._staging is None:
-            self._staging = self._store.staging_tasks()
-        return self._staging
-
-    def _claim(self, task_id: bytes, staged: Staged, encoded: bytes) -> None:
-        if not self._staged_bytes.claim(task_id, len(staged.text)):
-            raise JournalError(
-                f"one task may write at most {STAGED_BYTES_MAX} bytes into journals",
-                hint="write less, or split the work into several tasks",
-            )
-        # The database counts only signed entries, so each running task may exceed the quota.
-        if not self._written_bytes.claim(staged.author, counted_bytes(encoded)):
-            raise JournalError(
-                f"this agent's journal reached its quota of {self._quota_mb} MiB; {RAISE_QUOTA}"
-            )
-
-    def check_staged(self, task_id: bytes) -> None:
-        """Check that a task's pending journal entries can be published, without changing anything.
-
-        Raises JournalError if their author needs a new log but has reached its limit.
-        """
-        if task_id not in self._staging_tasks():
-            return
-        for staged in self._store.staged(task_id):
-            self._check_epochs(staged.journal, staged.author)
-
-    def commit_staged(self, task_id: bytes) -> list[str]:
-        """Queue a task's staged entries for signing, in order, and return their IDs.
-
-        Each flush signs a bounded batch, and `has_more` indicates that another flush is needed.
-        """
-        self._staged_bytes.forget(task_id)
-        if task_id not in self._staging_tasks():
-            return []
-        self._staging_tasks().remove(task_id)
-        ids = [nonce.hex() for nonce in self._store.commit(task_id)]
-        self.may_have_unsealed |= bool(ids)
-        return ids
-
-    def drop_staged(self, task_id: bytes) -> None:
-        """Discard the unpublished journal entries of a task that has failed."""
-        self._staged_bytes.forget(task_id)
-        self._staging_tasks().discard(task_id)
-        self._store.drop_staged(task_id)
-
-    def staged(self, task_id: bytes) -> list[Staged]:
-        """Return a task's unpublished journal entries, which only the task itself sees."""
-        return self._store.staged(task_id)
-
-    def introduce(self, agent: bytes, *, node: bytes, attestation: bytes) -> None:
-        """Store the signed statement that `node` runs the local agent `agent`.
-
-        Peers receive this attestation before the agent's journal entries.
-        """
-        self._store.keep_attestation(agent, node, attestation, is_mutual=True)
-
-    def accept_fork(self, author: bytes) -> None:
-        """Record that the operator accepts the conflicting log histories that `author` has signed.
-
-        The author's later logs, which were hidden because of the conflict, become visible again.
-        """
-        self._store.accept_forks(author)
-
-    def rolled_back(self) -> None:
-        """Invalidate the cached state of unsigned and staged entries after a rollback."""
-        self._staging = None
-        self.may_have_unsealed = True
-
-    def seal(self, now: Moment) -> Iterator[tuple[Log, Entries]]:
-        """Sign all new entries.
-
-        For each batch, yield the updated log and the message to send to peers.
-        """
-        if not self.may_have_unsealed:
-            return
-        self._release(now)
-        waiting: dict[tuple[str, bytes], list[_Unsealed]] = {}
-        for journal, author, time, data in self._store.unsealed():
-            waiting.setdefault((journal, author), []).append((time, data))
-        if not waiting:
-            self.may_have_unsealed = False
-            return
-        self._store.forget_unsealed()
-        # Fsync before sending. Otherwise a peer could keep entries that this node loses in a crash
-        # and then writes again.
-        self._store.database.require_flush()
-        for (journal, author), entries in waiting.items():
-            log = self._own_log(journal, author)
-            for stretch in _stretches(entries):
-                log, message = self._seal_stretch(log, stretch, now)
-                yield log, message
-
-    def _release(self, now: Moment) -> None:
-        """Append the next batch of finished tasks' pending entries to their journals."""
-        released = self._store.release(entries_max=RELEASED_MAX, bytes_max=RELEASED_BYTES_MAX)
-        self.has_more = len(released.entries) > 0 and not released.is_all
-        for task_id, staged in released.entries:
-            entry = _entry(staged, task_id, self._clock.tick(now.wall_ms))
-            self._store.append(staged.journal, staged.author, entry)
-
-    def _append(self, staged: Staged, task_id: bytes | None, now: Moment) -> str:
-        check_name(staged.journal)
-        assert self._authors(staged.author) is not None, "only local authors can append"
-        self._check_epochs(staged.journal, staged.author)
-        entry = _entry(staged, task_id, self._clock.tick(now.wall_ms))
-        self._store.append(staged.journal, staged.author, entry)
-        self.may_have_unsealed = True
-        return entry.id
-
-    def _check_epochs(self, journal: str, author: bytes) -> None:
-        if self._store.own_log(journal, author, self._run) is not None:
-            return
-        if self._store.epochs(author) >= EPOCHS_PER_AUTHOR_MAX:
-            raise JournalError(
-                f"author {author.hex()} reached the limit of {EPOCHS_PER_AUTHOR_MAX} epochs, "
-                "so it cannot start another journal log",
-                hint="give the agent another name, or create a new node",
-            )
-
-    def _own_log(self, journal: str, author: bytes) -> Log:
-        """Return the log to which `author` appends `journal` entries, creating it on first use.
-
-        An author starts a new log each time that the node starts.
-        """
-        log = self._store.own_log(journal, author, self._run)
-        if log is not None:
-            return log
-        name = LogName(journal, author, self._run)
-        if self._store.log(name.id) is not None:
-            # Another holder of our key forked the current log, so continue under a new epoch.
-            name = LogName(journal, author, self._random.randbytes(EPOCH_BYTES))
-        return self._store.create(name, self._store.last_head(journal, author), self._run)
-
-    def _seal_stretch(self, log: Log, stretch: list[_Unsealed], now: Moment) -> tuple[Log, Entries]:
-        author = self._authors(log.name.author)
-        assert author is not None, "only local authors can append"
-        data = [data for _, data in stretch]
-        leaves = [leaf_hash(entry) for entry in data]
-        edge: Frontier = log.frontier.extended(leaves)
-        statement = Checkpoint(log.name, edge.size, edge.root, log.previous).sealed(author, now)
-        batch = Batch([time for time, _ in stretch], data, leaves, edge)
-        grown = self._store.extend(log, batch, statement)
-        return grown, Entries(log.id, log.size, tuple(data), statement.raw, None, None)
-
-
-def _entry(staged: Staged, task_id: bytes | None, time: int) -> Entry:
-    return Entry(time, staged.nonce, staged.originator, staged.tag, staged.text, task_id)
-
-
-def _stretches(entries: list[_Unsealed]) -> Iterator[list[_Unsealed]]:
-    """Split journal entries into batches, each small enough to be signed as one unit."""
-    part: list[_Unsealed] = []
-    size = 0
-    for time, data in entries:
-        if part and (len(part) == BATCH_ENTRIES_MAX or size + len(data) > BATCH_BYTES_MAX):
-            yield part
-            part = []
-            size = 0
-        part.append((time, data))
-        size += len(data)
-    yield part
 
 
 class JournalEngine(JournalWriter):
@@ -372,13 +98,12 @@ class JournalEngine(JournalWriter):
     ) -> None:
         """Create the journal engine for this run of the node.
 
-        `me` is this node's public key. `run` is 16 fresh random bytes that identify the logs
-        written during this run. `authors` returns the signer for a key of this node or its agents,
-        and None for any other key. `quota_mb` is the journal storage limit, in MiB, for each remote
-        node and each local agent.
+        `me` is this node's public key. `quota_mb` is the storage limit, in MiB, for each remote
+        node as well as each local agent. See `JournalWriter` for `run` and `authors`.
         """
         super().__init__(store, run=run, authors=authors, random=random, now=now, quota_mb=quota_mb)
         self._me = me
+        self._jitter = random.random
         self._sharing = Sharing(store, policy, members or NoFleets(), me=me, network=network)
         quotas = NodeQuotas(store, policy, me=me, quota_mb=quota_mb)
         self._receiver = EntryReceiver(store, self._sharing.admission, quotas, network=network)
@@ -552,14 +277,14 @@ class JournalEngine(JournalWriter):
         return [link.send_effect(messages.Digest(mine, wants_answer=True))]
 
     def _next_reconcile(self, now: Moment) -> float:
-        spread = (2 * self._random.random() - 1) * JITTER
+        spread = (2 * self._jitter() - 1) * JITTER
         return now.mono_s + RECONCILE_S * (1 + spread)
 
     def _reconcile_soon(self, peer: bytes, now: Moment) -> None:
         link = self._sharing.links.get(peer)
         if link is not None:
             pause_s = max(SOON_S, link.rows * SOON_ROW_S)
-            soon = now.mono_s + pause_s * (1 + self._random.random())
+            soon = now.mono_s + pause_s * (1 + self._jitter())
             link.reconcile_at = min(link.reconcile_at, soon)
 
     # --- peer messages ------------------------------------------------------------------------
@@ -651,7 +376,7 @@ class JournalEngine(JournalWriter):
         for row in have.rows:
             if row in same:
                 continue
-            log = self._store.shared_log(row.log, link.shared)
+            log = self.store.shared_log(row.log, link.shared)
             if log is None:
                 # Request even an empty log: a fork at its first entry has a proof.
                 self._wants.note(row.log, link.peer, max(row.size, 1))
@@ -692,7 +417,7 @@ class JournalEngine(JournalWriter):
         return not is_taken and admission.passes_on(name.journal, name.author)
 
     def _on_want(self, link: JournalLink, want: messages.Want) -> list[Effect]:
-        log = self._store.log(want.log)
+        log = self.store.log(want.log)
         if log is None or not self._sharing.is_shared(link, log.name):
             return []
         start = want.start
@@ -706,7 +431,7 @@ class JournalEngine(JournalWriter):
             link.announced.remove(want.log)
             self._sharing.set_eager(link, log, is_eager=True)  # GRAFT: no other peer sent them
         link.note_size(want.log, want.start)
-        stretch = self._store.stretch(log, start)
+        stretch = self.store.stretch(log, start)
         if stretch is None or (stretch.base is not None and not link.reads_holes):
             # For a forked log, this node may have only the proof.
             return [] if log.frozen_at is None else [self._sharing.send_proof(link, log)]
@@ -719,18 +444,18 @@ class JournalEngine(JournalWriter):
     def _on_entries(
         self, link: JournalLink, message: messages.Entries, now: Moment
     ) -> list[Effect]:
-        known = self._store.shared_log(message.log, link.shared)
+        known = self.store.shared_log(message.log, link.shared)
         self._wants.answered(message.log, link.peer, message.start, now.mono_s)
         if known is not None:
             # Known entries are not verified again, so strip them rather than forward them
             # unchecked.
             message = message.beyond(known.size)
         link.note_size(message.log, message.end)
-        is_new = known is None or not self._store.has_open_fork(known)
+        is_new = known is None or not self.store.has_open_fork(known)
         outcome = self._receiver.take(message, peer=link.peer, shared=link.shared, now=now)
         match outcome:
             case Stored(log, times, _):
-                self._clock.saw(*times, wall_ms=now.wall_ms)
+                self.clock.saw(*times, wall_ms=now.wall_ms)
                 more = self._ask_ahead(link, log, len(times), now)
                 self._wants.arrived(log.id, _held(log))
                 stored = self._stored(link, message, outcome, now, is_new=is_new)
@@ -772,7 +497,7 @@ class JournalEngine(JournalWriter):
         if message.attestation is None and remember(link.asked, key):
             # A node that we trust may vouch for this key. Ask even if we have an attestation,
             # because the node that signed it may have lost our trust.
-            log = self._store.log(message.log)
+            log = self.store.log(message.log)
             start = 0 if log is None else log.size
             return [link.send_effect(messages.Want(message.log, start, needs_attestation=True))]
         if not remember(link.refusals_sent, key):
@@ -809,16 +534,16 @@ class JournalEngine(JournalWriter):
         if not link.shared or not link.may_look(HOLES_ASKED_MAX):
             return []
         effects: list[Effect] = []
-        for number, key, start in self._store.holes_to_fill(link.asked_holes, HOLES_ASKED_MAX):
+        for number, key, start in self.store.holes_to_fill(link.asked_holes, HOLES_ASKED_MAX):
             link.asked_holes = number
-            log = self._store.log(key)
+            log = self.store.log(key)
             if log is not None and self._sharing.is_shared(link, log.name):
                 effects.append(link.send_effect(messages.Want(key, start)))
         return effects
 
     def _fill_hole(self, link: JournalLink, message: messages.Entries) -> list[Effect]:
         """Store any entries in `message` that fill a gap, and request the next ones."""
-        log = self._store.shared_log(message.log, link.shared)
+        log = self.store.shared_log(message.log, link.shared)
         if log is None or max(message.start, log.removed) >= log.whole_from:
             return []
         if log.frozen_at is not None or not self._sharing.is_shared(link, log.name):
@@ -839,14 +564,14 @@ class JournalEngine(JournalWriter):
     # --- forks --------------------------------------------------------------------------------
 
     def _on_probe(self, link: JournalLink, log_id: bytes, index: int) -> list[Effect]:
-        log = self._store.log(log_id)
+        log = self.store.log(log_id)
         if (
             log is None
             or not self._sharing.is_shared(link, log.name)
             or not link.budget.may_answer_probe()
         ):
             return []
-        leaf = leaf_at(self._store, log, index)
+        leaf = leaf_at(self.store, log, index)
         return [] if leaf is None else [link.send_effect(leaf)]
 
     def _on_leaf(self, link: JournalLink, leaf: messages.Leaf, now: Moment) -> list[Effect]:
@@ -860,12 +585,12 @@ class JournalEngine(JournalWriter):
             case UnsignedEntries():
                 return [Misbehaved(link.peer, "the peer's entries do not match the signed root")]
             case ForkLocated(proof):
-                log = self._store.log(proof.log.id)
+                log = self.store.log(proof.log.id)
                 assert log is not None
-                if not self._store.lacks(log, proof):
+                if not self.store.lacks(log, proof):
                     return []
-                is_new = not self._store.has_open_fork(log)
-                frozen = self._store.freeze(log, proof)
+                is_new = not self.store.has_open_fork(log)
+                frozen = self.store.freeze(log, proof)
                 return self._sharing.fork_found(frozen, proof.raw, is_new=is_new)
             case None:
                 return []
@@ -883,7 +608,7 @@ class JournalEngine(JournalWriter):
         effects: list[Effect] = []
         links = self._sharing.links
         for peer, log_id in self._wants.asks(now.mono_s, lambda peer, _: peer in links):
-            log = self._store.shared_log(log_id, links[peer].shared)
+            log = self.store.shared_log(log_id, links[peer].shared)
             start = 0 if log is None else log.size
             want = messages.Want(log_id, start, needs_attestation=log is None)
             effects.append(links[peer].send_effect(want))

@@ -12,7 +12,7 @@ from identity.cid import wasm_cid
 from identity.envelope import Author, Kind, seal
 from sync.clock import Moment
 from sync.errors import JournalError
-from sync.journal.engine import RELEASED_MAX, SOON_S
+from sync.journal.engine import SOON_S
 from sync.journal.entry import EPOCHS_PER_AUTHOR_MAX, Entry, LogName, Previous
 from sync.journal.messages import (
     Digest,
@@ -31,6 +31,7 @@ from sync.journal.messages import (
     parse,
 )
 from sync.journal.sharing import SERVED_MAX, digest
+from sync.journal.writer import RELEASED_MAX
 from sync.messages import LinkRoom
 from sync.storage.database import Database
 from tests.sync.journal.staging import agent_of, introduce, stage_many, word_of
@@ -459,7 +460,7 @@ def test_entries_of_a_task_are_sealed_in_batches_also_across_crashes() -> None:
 
 
 def test_one_task_writes_a_bounded_number_of_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("sync.journal.engine.STAGED_BYTES_MAX", 100)
+    monkeypatch.setattr("sync.journal.writer.STAGED_BYTES_MAX", 100)
     (one,) = Mesh(1).nodes
     now = Moment(0.0, 1_700_000_000_000)
     stage_many(one, bytes(32), ["x" * 60], now)

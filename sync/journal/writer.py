@@ -1,0 +1,280 @@
+"""Writes and signs the journal entries of this node and its agents.
+
+A task's entries stay private ("staged") until the task succeeds. New entries are then signed
+("sealed") in batches, with one signature per batch:
+
+    stage ─▶ staged ──commit_staged──▶ released ─┐
+               └──drop_staged──▶ deleted         ├─▶ unsealed ──seal──▶ in the log, signed
+    append ──────────────────────────────────────┘
+"""
+
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Final
+
+from identity.envelope import Author
+from sync.clock import Moment
+from sync.errors import JournalError
+from sync.journal.entry import (
+    BATCH_BYTES_MAX,
+    BATCH_ENTRIES_MAX,
+    EPOCH_BYTES,
+    EPOCHS_PER_AUTHOR_MAX,
+    NONCE_BYTES,
+    Checkpoint,
+    Entry,
+    HybridClock,
+    LogName,
+    check_name,
+    due_until,
+)
+from sync.journal.messages import Entries
+from sync.journal.quota import ENTRY_OVERHEAD_BYTES, RAISE_QUOTA, Quota, counted_bytes
+from sync.journal.store import Batch, JournalStore, Log, Staged
+from sync.merkle import leaf_hash
+from sync.messages import Randomness
+
+STAGED_BYTES_MAX: Final = 16 << 20  # staged entries per task
+RELEASED_MAX: Final = 128  # staged entries signed per flush: 5 to 10 ms (measured)
+RELEASED_BYTES_MAX: Final = 192 * 1024  # the same limit in bytes
+_Unsealed = tuple[int, bytes]  # (timestamp, encoded entry)
+
+
+class JournalWriter:
+    """Appends to the logs of local authors. Call its methods in a database transaction.
+
+    `run` is 16 fresh random bytes that identify the logs written during this run of the node.
+    `authors` returns the signer for a key of this node or its agents, and None for any other key.
+    `quota_mb` is the storage limit for each author, in MiB.
+    """
+
+    def __init__(
+        self,
+        store: JournalStore,
+        *,
+        run: bytes,
+        authors: Callable[[bytes], Author | None],
+        random: Randomness,
+        now: Moment,
+        quota_mb: int,
+    ) -> None:
+        assert len(run) == EPOCH_BYTES
+        self.store = store
+        self._run = run
+        self._authors = authors
+        self._random = random
+        self.clock: Final = HybridClock(store.last_time(due_until(now.wall_ms)))
+        # False only when the database was checked and had nothing to sign, so that unrelated
+        # transactions need not check again.
+        self.may_have_unsealed = True
+        self.has_more = False  # finished tasks still have entries for the next flush
+        self._quota_mb = quota_mb
+        self._staged_bytes = Quota(STAGED_BYTES_MAX, store.staged_bytes)
+        self._written_bytes = Quota(
+            quota_mb << 20, partial(store.written_bytes, overhead_bytes=ENTRY_OVERHEAD_BYTES)
+        )
+        self._staging: set[bytes] | None = None  # see `_staging_tasks`
+
+    def append(
+        self, journal: str, author: bytes, *, tag: str, text: str, originator: str, now: Moment
+    ) -> str:
+        """Store an entry; the next `flush` signs it and adds it to the journal.
+
+        To see the entry in the view immediately, call `flush` in the same transaction.
+
+        Returns:
+            The entry's id.
+
+        Raises:
+            JournalError: the name or the entry is invalid, or the log of this author is full.
+        """
+        nonce = self._random.randbytes(NONCE_BYTES)
+        check_name(journal)
+        assert self._authors(author) is not None, "only local authors can append"
+        self._check_epochs(journal, author)
+        entry = Entry(self.clock.tick(now.wall_ms), nonce, originator, tag, text, None)
+        self.store.append(journal, author, entry)
+        self.may_have_unsealed = True
+        return entry.id
+
+    def stage(
+        self,
+        journal: str,
+        author: bytes,
+        *,
+        task_id: bytes,
+        number: int,
+        tag: str,
+        text: str,
+        originator: str,
+        now: Moment,
+    ) -> str:
+        """Store an entry that only its task can see until `commit_staged`, and return its ID.
+
+        This is idempotent for a given task and call number. Raises JournalError like `append`, and
+        when the task or its agent exceeds a quota.
+        """
+        nonce = self._random.randbytes(NONCE_BYTES)
+        staged = Staged(check_name(journal), author, nonce, originator, tag, text)
+        # Encode the entry now, so that one that is too large is refused while the task still runs.
+        encoded = _entry(staged, task_id, self.clock.tick(now.wall_ms)).encode()
+        self._check_epochs(journal, author)
+        self._claim(task_id, staged, encoded)
+        self._staging_tasks().add(task_id)
+        return self.store.stage(task_id, number, staged).nonce.hex()
+
+    def _staging_tasks(self) -> set[bytes]:
+        """Return the tasks that may have unpublished (staged) journal entries. Most have none."""
+        if self._staging is None:
+            self._staging = self.store.staging_tasks()
+        return self._staging
+
+    def _claim(self, task_id: bytes, staged: Staged, encoded: bytes) -> None:
+        if not self._staged_bytes.claim(task_id, len(staged.text)):
+            raise JournalError(
+                f"one task may write at most {STAGED_BYTES_MAX} bytes into journals",
+                hint="write less, or split the work into several tasks",
+            )
+        # The database counts only signed entries, so each running task may exceed the quota.
+        if not self._written_bytes.claim(staged.author, counted_bytes(encoded)):
+            raise JournalError(
+                f"this agent's journal reached its quota of {self._quota_mb} MiB; {RAISE_QUOTA}"
+            )
+
+    def check_staged(self, task_id: bytes) -> None:
+        """Check that a task's pending journal entries can be published, without changing anything.
+
+        Raises JournalError if their author needs a new log but has reached its limit.
+        """
+        if task_id not in self._staging_tasks():
+            return
+        for staged in self.store.staged(task_id):
+            self._check_epochs(staged.journal, staged.author)
+
+    def commit_staged(self, task_id: bytes) -> list[str]:
+        """Queue a task's staged entries for signing, in order, and return their IDs.
+
+        Each flush signs a bounded batch, and `has_more` indicates that another flush is needed.
+        """
+        self._staged_bytes.forget(task_id)
+        if task_id not in self._staging_tasks():
+            return []
+        self._staging_tasks().remove(task_id)
+        ids = [nonce.hex() for nonce in self.store.commit(task_id)]
+        self.may_have_unsealed |= bool(ids)
+        return ids
+
+    def drop_staged(self, task_id: bytes) -> None:
+        """Discard the unpublished journal entries of a task that has failed."""
+        self._staged_bytes.forget(task_id)
+        self._staging_tasks().discard(task_id)
+        self.store.drop_staged(task_id)
+
+    def staged(self, task_id: bytes) -> list[Staged]:
+        """Return a task's unpublished journal entries, which only the task itself sees."""
+        return self.store.staged(task_id)
+
+    def introduce(self, agent: bytes, *, node: bytes, attestation: bytes) -> None:
+        """Store the signed statement that `node` runs the local agent `agent`.
+
+        Peers receive this attestation before the agent's journal entries.
+        """
+        self.store.keep_attestation(agent, node, attestation, is_mutual=True)
+
+    def accept_fork(self, author: bytes) -> None:
+        """Record that the operator accepts the conflicting log histories that `author` has signed.
+
+        The author's later logs, which were hidden because of the conflict, become visible again.
+        """
+        self.store.accept_forks(author)
+
+    def rolled_back(self) -> None:
+        """Invalidate the cached state of unsigned and staged entries after a rollback."""
+        self._staging = None
+        self.may_have_unsealed = True
+
+    def seal(self, now: Moment) -> Iterator[tuple[Log, Entries]]:
+        """Sign all new entries.
+
+        For each batch, yield the updated log and the message to send to peers.
+        """
+        if not self.may_have_unsealed:
+            return
+        self._release(now)
+        waiting: dict[tuple[str, bytes], list[_Unsealed]] = {}
+        for journal, author, time, data in self.store.unsealed():
+            waiting.setdefault((journal, author), []).append((time, data))
+        if not waiting:
+            self.may_have_unsealed = False
+            return
+        self.store.forget_unsealed()
+        # Fsync before sending. Otherwise a peer could keep entries that this node loses in a crash
+        # and then writes again.
+        self.store.database.require_flush()
+        for (journal, author), entries in waiting.items():
+            log = self._own_log(journal, author)
+            for batch in _batches(entries):
+                log, message = self._seal_batch(log, batch, now)
+                yield log, message
+
+    def _release(self, now: Moment) -> None:
+        """Append the next batch of finished tasks' pending entries to their journals."""
+        released = self.store.release(entries_max=RELEASED_MAX, bytes_max=RELEASED_BYTES_MAX)
+        self.has_more = len(released.entries) > 0 and not released.is_all
+        for task_id, staged in released.entries:
+            entry = _entry(staged, task_id, self.clock.tick(now.wall_ms))
+            self.store.append(staged.journal, staged.author, entry)
+
+    def _check_epochs(self, journal: str, author: bytes) -> None:
+        if self.store.own_log(journal, author, self._run) is not None:
+            return
+        if self.store.epochs(author) >= EPOCHS_PER_AUTHOR_MAX:
+            raise JournalError(
+                f"author {author.hex()} reached the limit of {EPOCHS_PER_AUTHOR_MAX} epochs, "
+                "so it cannot start another journal log",
+                hint="give the agent another name, or create a new node",
+            )
+
+    def _own_log(self, journal: str, author: bytes) -> Log:
+        """Return the log to which `author` appends `journal` entries, creating it on first use.
+
+        An author starts a new log each time that the node starts.
+        """
+        log = self.store.own_log(journal, author, self._run)
+        if log is not None:
+            return log
+        name = LogName(journal, author, self._run)
+        if self.store.log(name.id) is not None:
+            # Another holder of our key forked the current log, so continue under a new epoch.
+            name = LogName(journal, author, self._random.randbytes(EPOCH_BYTES))
+        return self.store.create(name, self.store.last_head(journal, author), self._run)
+
+    def _seal_batch(self, log: Log, entries: list[_Unsealed], now: Moment) -> tuple[Log, Entries]:
+        author = self._authors(log.name.author)
+        assert author is not None, "only local authors can append"
+        data = [data for _, data in entries]
+        leaves = [leaf_hash(entry) for entry in data]
+        frontier = log.frontier.extended(leaves)
+        checkpoint = Checkpoint(log.name, frontier.size, frontier.root, log.previous)
+        statement = checkpoint.sealed(author, now)
+        batch = Batch([time for time, _ in entries], data, leaves, frontier)
+        grown = self.store.extend(log, batch, statement)
+        return grown, Entries(log.id, log.size, tuple(data), statement.raw, None, None)
+
+
+def _entry(staged: Staged, task_id: bytes, time: int) -> Entry:
+    return Entry(time, staged.nonce, staged.originator, staged.tag, staged.text, task_id)
+
+
+def _batches(entries: list[_Unsealed]) -> Iterator[list[_Unsealed]]:
+    """Split journal entries into batches, each small enough to be signed as one unit."""
+    part: list[_Unsealed] = []
+    size = 0
+    for time, data in entries:
+        if part and (len(part) == BATCH_ENTRIES_MAX or size + len(data) > BATCH_BYTES_MAX):
+            yield part
+            part = []
+            size = 0
+        part.append((time, data))
+        size += len(data)
+    yield part
