@@ -24,8 +24,8 @@ from urllib.parse import urlsplit
 
 import trio
 
-from akshi_mesh.features.approvals.local import ApprovalStore
 from akshi_mesh.features.approvals.service import TABLES as APPROVALS
+from akshi_mesh.features.approvals.store import ApprovalStore
 from akshi_mesh.features.dashboard import operations as dashboard
 from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.storage.audit_log import SCHEMA as AUDIT

@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 import trio.testing
 
-from akshi_mesh.features.approvals.local import CLOSED_PER_AGENT_MAX
+from akshi_mesh.features.approvals.store import CLOSED_PER_AGENT_MAX
 from identity.trust import Capability
 from sandbox.agents.attempt import KEPT_BYTES_MAX, Attempt
 from sandbox.agents.trace import TRACE_BYTES_MAX

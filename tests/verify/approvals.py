@@ -17,7 +17,7 @@ from trio.testing import wait_all_tasks_blocked
 from akshi_mesh.api.errors import Denied
 from akshi_mesh.features.agents.running.attempts import Attempts
 from akshi_mesh.features.agents.running.call_log import CallLog, ParkingAdapter
-from akshi_mesh.features.approvals import local
+from akshi_mesh.features.approvals import local, store
 from akshi_mesh.features.spend import service as spend
 from akshi_mesh.storage import audit_log
 from identity.envelope import Kind
@@ -47,7 +47,7 @@ from tests.verify.nodes import START_MS, Node, key_of, sealed_by, task_body
 COIN_MICROS = 1_000_000
 TIMEOUT_S = 3_600
 PAUSE_MS = 5_000  # the backoff after a denial must be shorter than this
-TABLES = (*audit_log.SCHEMA, *local.SCHEMA, *spend.TABLES)
+TABLES = (*audit_log.SCHEMA, *store.SCHEMA, *spend.TABLES)
 NO_FILES = Path(__file__).parent  # it contains no agent database
 MONEY = {"committed": "spent", "aborted_unknown": "unknown"}
 

@@ -3,7 +3,7 @@
 When the gate decides that a call needs approval, this feature stores the request, shows it to
 operators and collects their votes. Start reading at `local.py`.
 
-    local.py      approval requests from this node's agents
+    local.py      approval requests from this node's agents; `store.py` has their table
     remote.py     exchanges requests and votes with other nodes
     operators.py  who may vote
     rules.py      writes "always" rules; see also choices.py and devices.py

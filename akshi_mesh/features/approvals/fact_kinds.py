@@ -2,8 +2,8 @@
 
 import json
 
-from akshi_mesh.features.approvals.local import ApprovalStore
 from akshi_mesh.features.approvals.operations import NOT_PRIVATE, PRIVATE, REMEMBER
+from akshi_mesh.features.approvals.store import ApprovalStore
 from sandbox.rules.approvals import ApprovalState
 
 

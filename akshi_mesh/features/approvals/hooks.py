@@ -30,7 +30,7 @@ def fill_commands(hooks: CommandHooks) -> None:
 
 
 def _check(database: Database) -> list[str]:
-    from akshi_mesh.features.approvals.local import ApprovalStore
+    from akshi_mesh.features.approvals.store import ApprovalStore
 
     return ApprovalStore(database).check()
 

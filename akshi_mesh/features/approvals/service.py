@@ -22,13 +22,7 @@ from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.features.approvals.attention import Attention
 from akshi_mesh.features.approvals.devices import DeviceRules
 from akshi_mesh.features.approvals.fact_kinds import private_fact, public_fact
-from akshi_mesh.features.approvals.local import (
-    ONLY_THE_OWNER,
-    ApprovalStore,
-    LocalApprovals,
-    no_approval,
-)
-from akshi_mesh.features.approvals.local import SCHEMA as TABLE_SCHEMA
+from akshi_mesh.features.approvals.local import ONLY_THE_OWNER, LocalApprovals
 from akshi_mesh.features.approvals.long_prompts import PromptFiles, PromptSummary
 from akshi_mesh.features.approvals.operations import (
     NOT_PRIVATE,
@@ -61,6 +55,8 @@ from akshi_mesh.features.approvals.rules import (
     rule_of,
 )
 from akshi_mesh.features.approvals.saved_rules import rules_by
+from akshi_mesh.features.approvals.store import SCHEMA as TABLE_SCHEMA
+from akshi_mesh.features.approvals.store import ApprovalStore, no_approval
 from akshi_mesh.features.approvals.wording import (
     describe_briefly,
     describe_request,

@@ -9,7 +9,8 @@ import trio
 import trio.testing
 
 from akshi_mesh.api.errors import Denied, NotFound
-from akshi_mesh.features.approvals.local import CLOSED_PER_AGENT_MAX, PAUSE_S_MAX, WITHDRAWN_MAX
+from akshi_mesh.features.approvals.local import PAUSE_S_MAX, WITHDRAWN_MAX
+from akshi_mesh.features.approvals.store import CLOSED_PER_AGENT_MAX
 from sandbox.audit import AuditEvent
 from sandbox.errors import ApprovalClosed, ApprovalRefused, AuditUnavailable, FaultCode, PortRefused
 from sandbox.rules.approvals import (

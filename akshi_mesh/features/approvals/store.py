@@ -1,0 +1,244 @@
+"""The database table of this node's own approval requests.
+
+A request is *open* while it is pending, or approved but not yet used. The column `standing` holds
+its `ApprovalState`. The column `agent` names the quota that it counts against, which is usually the
+agent's name; so do the `agent` arguments below.
+"""
+
+from collections.abc import Iterable
+from typing import Final
+
+from akshi_mesh.api.errors import NotFound
+from akshi_mesh.features.approvals import queue
+from sandbox.errors import MalformedApproval
+from sandbox.rules.approvals import MEMORY_MS, Approval, ApprovalState
+from sync.storage.database import Database
+
+SCHEMA: Final = (
+    """
+CREATE TABLE IF NOT EXISTS approvals (
+    id TEXT PRIMARY KEY,
+    task_id BLOB NOT NULL,
+    number INTEGER NOT NULL,
+    agent TEXT NOT NULL,
+    capability TEXT NOT NULL,
+    standing TEXT NOT NULL,
+    is_open INTEGER NOT NULL,
+    expires_ms INTEGER NOT NULL,
+    changed_ms INTEGER NOT NULL,
+    record BLOB NOT NULL
+) STRICT, WITHOUT ROWID
+""",
+    "CREATE INDEX IF NOT EXISTS approvals_of_call ON approvals (task_id, number, changed_ms)",
+    "CREATE INDEX IF NOT EXISTS approvals_of_agent ON approvals (agent, is_open, changed_ms)",
+    "CREATE INDEX IF NOT EXISTS approvals_open ON approvals (expires_ms) WHERE is_open",
+    *queue.SCHEMA,
+)
+CLOSED_PER_AGENT_MAX: Final = 256  # closed requests to retain; the audit log has all of them
+CLOSED_MS_MAX: Final = 30 * 24 * 3_600_000
+
+
+def no_approval(id: str) -> NotFound:
+    """Return the error for an approval request ID that is unknown or has been pruned."""
+    return NotFound(f"approval request {id!r} not found", hint="akshi-node approvals list")
+
+
+class ApprovalStore:
+    """The table of approval requests. The caller opens the transaction for each write.
+
+    Each row holds an encoded `Approval`, with a few fields copied into columns for queries. A row
+    that cannot be decoded never counts as approved.
+    """
+
+    def __init__(self, database: Database) -> None:
+        self._database = database
+
+    def save(self, approval: Approval, *, asker: str = "") -> None:
+        """Insert or replace the row for `approval`.
+
+        `asker` names the quota that the request counts against, by default that of its agent.
+        """
+        subject = approval.subject
+        self._database.execute(
+            "INSERT OR REPLACE INTO approvals VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
+            (
+                approval.id,
+                approval.task_id,
+                approval.number,
+                asker or subject.agent,
+                subject.capability.value,
+                approval.state.value,
+                int(approval.is_open),
+                approval.expires_ms,
+                approval.changed_ms,
+                approval.encode(),
+            ),
+        )
+
+    def get(self, id: str) -> Approval | None:
+        """Return the request `id`, or None.
+
+        Raises:
+            MalformedApproval: The row cannot be decoded.
+        """
+        found = self._database.value("SELECT record FROM approvals WHERE id = ?", (id,))
+        return None if found is None else Approval.decode(found)
+
+    def readable(self, id: str) -> Approval | None:
+        """Return the approval request `id`, or None if it is missing or cannot be decoded."""
+        found = self._read("SELECT record FROM approvals WHERE id = ?", (id,))
+        return found[0] if found else None
+
+    def called(self, prefix: str) -> list[str]:
+        """Return up to two ids that start with `prefix`, which is enough to detect ambiguity."""
+        rows = self._database.rows(
+            "SELECT id FROM approvals WHERE id >= ? AND id < ? ORDER BY id LIMIT 2",
+            (prefix, prefix + "\x7f"),
+        )
+        return [id for (id,) in rows]
+
+    def last_of_call(self, task_id: bytes, number: int) -> Approval | None:
+        """Return the latest approval request for a host call, or None.
+
+        Raises:
+            MalformedApproval: The row cannot be decoded.
+        """
+        found = self._database.value(
+            "SELECT record FROM approvals WHERE task_id = ? AND number = ?"
+            # Withdrawn requests may be future-dated by a wrong clock, so sort them last.
+            " ORDER BY standing = 'withdrawn', changed_ms DESC, is_open DESC LIMIT 1",
+            (task_id, number),
+        )
+        return None if found is None else Approval.decode(found)
+
+    def open_of_task(self, task_id: bytes) -> list[Approval]:
+        return self._read("SELECT record FROM approvals WHERE task_id = ? AND is_open", (task_id,))
+
+    def open(self) -> list[Approval]:
+        """Return the requests that are pending or approved but unused, in order of expiry."""
+        return self._read("SELECT record FROM approvals WHERE is_open ORDER BY expires_ms, id", ())
+
+    def pending_tasks(self) -> list[bytes]:
+        """Return the task ID of each pending request."""
+        rows = self._database.rows(
+            "SELECT task_id FROM approvals WHERE is_open AND standing = ?",
+            (ApprovalState.PENDING.value,),
+        )
+        return [task_id for (task_id,) in rows]
+
+    def overdue(self, now_ms: int) -> list[Approval]:
+        """Return the requests that have expired but are still marked open."""
+        return self._read(
+            "SELECT record FROM approvals WHERE is_open AND expires_ms <= ?", (now_ms,)
+        )
+
+    def closed(self, *, limit: int) -> list[Approval]:
+        """Return the last `limit` closed requests, newest first."""
+        return self._read(
+            "SELECT record FROM approvals WHERE NOT is_open ORDER BY changed_ms DESC LIMIT ?",
+            (limit,),
+        )
+
+    def close_unreadable(self, now_ms: int) -> None:
+        """Mark every expired row as closed, without decoding it.
+
+        Normal expiry skips rows that cannot be decoded, so they would otherwise stay open forever.
+        """
+        self._database.execute(
+            "UPDATE approvals SET is_open = 0 WHERE is_open AND expires_ms <= ?", (now_ms,)
+        )
+
+    def next_expiry_ms(self) -> int | None:
+        found: int | None = self._database.value(
+            "SELECT MIN(expires_ms) FROM approvals WHERE is_open"
+        )
+        return found
+
+    def count_open(self, agent: str) -> int:
+        """Return the number of open requests from `agent`."""
+        count: int = self._database.value(
+            "SELECT COUNT(*) FROM approvals WHERE agent = ? AND is_open", (agent,)
+        )
+        return count
+
+    def denied_ms(self, agent: str, capability: str, *, now_ms: int) -> list[int]:
+        """Return the times at which the agent's recent requests for `capability` were denied.
+
+        Denials from before the latest approved request are omitted.
+        """
+        rows = self._database.rows(
+            "SELECT standing, changed_ms FROM approvals WHERE agent = ?"
+            " AND changed_ms > ? AND capability = ? ORDER BY changed_ms DESC",
+            (agent, now_ms - MEMORY_MS, capability),
+        )
+        denied: list[int] = []
+        for state, changed_ms in rows:
+            if state in {ApprovalState.APPROVED.value, ApprovalState.USED.value}:
+                break
+            if state == ApprovalState.DENIED.value:
+                denied.append(changed_ms)
+        return denied
+
+    def count_withdrawn(self, agent: str, *, since_ms: int) -> int:
+        """Return how many requests from `agent` were withdrawn since `since_ms`."""
+        count: int = self._database.value(
+            "SELECT COUNT(*) FROM approvals WHERE agent = ? AND NOT is_open AND changed_ms > ?"
+            " AND standing = ?",
+            (agent, since_ms, ApprovalState.WITHDRAWN.value),
+        )
+        return count
+
+    def high_ms(self) -> int:
+        """Return the latest modification time in the table, or 0."""
+        found: int | None = self._database.value("SELECT MAX(changed_ms) FROM approvals")
+        return found or 0
+
+    def prune(self, agent: str, *, now_ms: int) -> None:
+        """Delete the agent's closed requests that exceed the age or count limit."""
+        self._database.execute(
+            "DELETE FROM approvals WHERE agent = ?1 AND NOT is_open AND (changed_ms < ?2 OR id IN"
+            " (SELECT id FROM approvals WHERE agent = ?1 AND NOT is_open"
+            " ORDER BY changed_ms DESC LIMIT -1 OFFSET ?3))",
+            (agent, now_ms - CLOSED_MS_MAX, CLOSED_PER_AGENT_MAX),
+        )
+
+    def erase(self, task_id: bytes, *, now_ms: int) -> None:
+        """Delete a task's closed approval requests.
+
+        Those withdrawn in the last minute are kept, because they count toward a rate limit.
+        """
+        self._database.execute(
+            "DELETE FROM approvals WHERE task_id = ? AND NOT is_open"
+            " AND NOT (standing = ? AND changed_ms > ?)",
+            (task_id, ApprovalState.WITHDRAWN.value, now_ms - 60_000),
+        )
+
+    def check(self) -> list[str]:
+        """Return an error message for each corrupt row in the table of approval requests.
+
+        A row is corrupt if its request cannot be decoded, or disagrees with its ID or state column.
+        """
+        problems: list[str] = []
+        if not self._database.has_table("approvals"):
+            return problems
+        for id, state, data in self._database.execute(
+            "SELECT id, standing, record FROM approvals ORDER BY id"
+        ):
+            try:
+                approval = Approval.decode(data)
+            except MalformedApproval as malformed:
+                problems.append(f"approval {id} cannot be read: {malformed.why}")
+                continue
+            if (approval.id, approval.state.value) != (id, state):
+                problems.append(f"approval {id} does not match the id or state in its row")
+        return problems
+
+    def _read(self, sql: str, params: Iterable[object]) -> list[Approval]:
+        """Run a query for approval requests, skipping any row that cannot be decoded."""
+        found: list[Approval] = []
+        for (data,) in self._database.rows(sql, tuple(params)):
+            try:
+                found.append(Approval.decode(data))
+            except MalformedApproval:
+                continue
+        return found
