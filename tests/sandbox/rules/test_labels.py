@@ -9,6 +9,7 @@ from sandbox.rules.labels import (
     NO_EXIT,
     OTHERS,
     SOURCES_MAX,
+    SPEECH,
     Egress,
     Label,
     LabelRules,
@@ -185,3 +186,48 @@ def test_rule_that_could_never_match_is_rejected(lists, remedy):
     with pytest.raises(MalformedInput, match=remedy):
         LabelRules(**lists)
     LabelRules(("https://a.example",), (), ("GET http://127.0.0.1:8 with payment", "send @gpu/a"))
+
+
+NAMES = Label.of_folder("/srv/notes", "/srv/notes")
+LIST = Label.of_folder("/srv/notes", "/srv/notes/list.md")
+DIARY = Label.of_folder("/srv/notes", "/srv/notes/diary.md")
+WHOLE_FOLDER = Label.unknown("files:/notes")
+
+
+@pytest.mark.parametrize(("root", "source"), [("/srv/notes", "files:/notes"), ("/", "files:/root")])
+def test_writable_folder_is_untrusted_and_private(root, source):
+    label = Label.of_folder(root, "/srv/notes/list.md")
+    assert label.outside == label.private == {source}
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "expected"),
+    [
+        (CLEAN, CLEAN, True),
+        (NAMES, CLEAN, True),
+        (NAMES, LIST, True),
+        (LIST, LIST, True),
+        (LIST, SECRET, True),
+        (LIST, Label.from_outside(SPEECH), True),
+        (NAMES, DIARY, False),
+        (LIST, DIARY, False),
+        (LIST, WHOLE_FOLDER, False),
+        (LIST, PAGE, False),
+        (LIST, Label.of_folder("/srv/work", "/srv/work"), False),
+        (LIST, Label.of_folder("/mnt/notes", "/mnt/notes"), False),
+    ],
+)
+def test_task_has_read_only_one_note_until_it_reads_other_untrusted_text(first, second, expected):
+    assert (first | second).has_read_only("/srv/notes", "/srv/notes/list.md") is expected
+    assert (second | first).has_read_only("/srv/notes", "/srv/notes/list.md") is expected
+
+
+def test_second_file_widens_the_label_to_the_whole_folder_for_good():
+    assert NAMES | LIST == LIST
+    assert LIST | DIARY == WHOLE_FOLDER
+    assert LIST | DIARY | LIST == WHOLE_FOLDER
+
+
+def test_trusting_a_folder_also_forgets_which_of_its_files_was_read():
+    assert LabelRules(trusted=("files:/notes",)).vouched(LIST) == SECRET
+    assert LabelRules(trusted=("files:/work",)).vouched(LIST) == LIST
