@@ -42,6 +42,7 @@ PLUGINS = ("-p", "no:randomly", "-p", "no:cacheprovider", "--hypothesis-profile=
 LATE = ("-W", "ignore:Module already imported")
 CACHED = type(functools.cache(len))
 SURVIVED, NOTICED, DAMAGED = 0, 1, 70
+TIMED_OUT = -signal.SIGALRM
 
 
 class Target(NamedTuple):
@@ -120,9 +121,12 @@ class Mutation:
             raise RuntimeError(f"{file}:{mutant}: it could not be tried")
         if code == SURVIVED:
             self._count(file, mutant)
-        else:
-            self.tried[str(file), mutant.function] += 1
-            self._noticed[mutant.function, last_test] += 1
+            return
+        if code == TIMED_OUT:
+            # Unlike the CPU time limit, this one can also expire because the machine is busy.
+            print(f"only a timeout of {last_test} noticed it: {file}:{mutant}", file=sys.stderr)
+        self.tried[str(file), mutant.function] += 1
+        self._noticed[mutant.function, last_test] += 1
 
     def _count(self, file: Path, mutant: Mutant, why: str = "") -> None:
         """Count a survivor, and print it unless it is listed as equivalent."""
@@ -156,12 +160,12 @@ class Mutation:
             os._exit(code)
 
     def _wait(self, child: int = -1) -> tuple[int, int, str]:
-        """Return the child that exited, its code and its report. A hang counts as detected."""
+        """Return the child that exited, its code (negative for a signal) and its report."""
         child, status = os.waitpid(child, 0)
         with suppress(ProcessLookupError):
             os.killpg(child, signal.SIGKILL)  # also kill the processes that its tests started
         report = self._scratch / f"{child}.report"
-        code = NOTICED if os.WIFSIGNALED(status) else os.WEXITSTATUS(status)
+        code = os.waitstatus_to_exitcode(status)
         return child, code, report.read_text() if report.exists() else ""
 
 
