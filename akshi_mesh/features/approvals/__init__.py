@@ -5,8 +5,9 @@ operators and collects their votes. Start reading at `local.py`.
 
     local.py      approval requests from this node's agents; `store.py` has their table
     remote.py     exchanges requests and votes with other nodes
+    views.py      lists and answers requests of both kinds
     operators.py  who may vote
-    rules.py      writes "always" rules; see also choices.py and devices.py
+    always.py     answers with an "always" rule; see also rules.py, choices.py and devices.py
     wording.py    human-readable descriptions of requests
     lines.py      formats those descriptions for a terminal
 """

@@ -260,13 +260,13 @@ async def answer(
 @operations.reads()
 async def rule(approvals: "ApprovalService", id: str) -> AlwaysRule:
     """Show the default rule that `always` would add to the requesting node's runtime.toml."""
-    return await approvals.rule_for(id)
+    return await approvals.always.rule_for(id)
 
 
 @operations.reads()
 async def choices(approvals: "ApprovalService", id: str) -> list[AlwaysRule]:
     """List the rules that `always` can write for a request, narrowest first."""
-    return await approvals.choices_for(id)
+    return await approvals.always.choices_for(id)
 
 
 @operations.reads()
@@ -285,7 +285,7 @@ async def always(
     `hash` and `after` identify the request and the rule that the user saw. The rule must come from
     `rule` or `choices`.
     """
-    return await approvals.always(id, hash, after=after, note=note or "")
+    return await approvals.always.approve(id, hash, after=after, note=note or "")
 
 
 @operations.reads(timeout_s=60.0)

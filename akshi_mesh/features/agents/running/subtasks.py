@@ -192,7 +192,6 @@ class TaskAdapter:
         return None
 
     def is_at_work(self, id: str) -> bool:
-        """Return whether the subtask `id` was accepted by a node that is still reachable."""
         task = self.tables.sent.get(bytes.fromhex(id))
         if task is None or task.state is TaskState.SUBMITTED:
             return False

@@ -9,7 +9,7 @@ from hypothesis import example, given, seed, settings
 from hypothesis import strategies as st
 
 from akshi_mesh.features.approvals.lines import prompt_lines, request_lines
-from akshi_mesh.features.approvals.service import _in_full
+from akshi_mesh.features.approvals.notifications import full_text
 from akshi_mesh.features.approvals.wording import describe_request
 from akshi_mesh.features.channels import deltachat, telegram
 from akshi_mesh.features.channels.rendering import approval_messages
@@ -71,7 +71,7 @@ def terminal(info):
 
 
 def chat(info, limits):
-    (message,) = approval_messages(request_spans(info, _in_full(info), limits), limits)
+    (message,) = approval_messages(request_spans(info, full_text(info), limits), limits)
     return message.text
 
 

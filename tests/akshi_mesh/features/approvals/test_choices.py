@@ -62,7 +62,7 @@ def asking(target, arguments, **objection):
 
 def info_of(*call, **objection):
     asked = Approval.asked("apr-0123456789abcdef", asking(*call, **objection), now_ms=2**50)
-    return Net().site(NODE).service.views._own(asked)
+    return Net().site(NODE).service.views._local_info(asked)
 
 
 @pytest.fixture
@@ -223,7 +223,7 @@ async def linked(nursery, file, asked, *, is_new=True):
     net = Net()
     host, device = net.site(NODE), net.site(ALICE)
     host.store = host.store.add(ALICE.public_key, approves=True)
-    host.service.rules, host.takes_choices = file, is_new
+    host.service.always.rules, host.takes_choices = file, is_new
     await nursery.start(host.service.run)
     net.link(NODE, ALICE)
     nursery.start_soon(host.service.local.ask, asked)
@@ -237,10 +237,10 @@ async def test_device_picks_rule_and_older_device_gets_only_destination_rule(
 ):
     host, device = await linked(nursery, file, asking("files/edit", EDIT), is_new=is_new)
     asked = seen(device).approval
-    rules = await device.service.choices_for(asked.id)
+    rules = await device.service.always.choices_for(asked.id)
     assert len(rules) == (3 if is_new else 1)
     rule = next(rule for rule in rules if rule.scope.endswith(line))
-    await device.service.always(asked.id, asked.subject.hash, after=rule.after, note="")
+    await device.service.always.approve(asked.id, asked.subject.hash, after=rule.after, note="")
     await eventually(lambda: row(host).state is ApprovalState.APPROVED)
     labels = tomllib.loads(file.path.read_text())["agents"][0]["labels"]
     assert labels == {"allow": [f"call-tool files/edit {FREE} {line}"]}
@@ -250,7 +250,7 @@ async def test_rule_outside_offered_choices_is_not_written(nursery, file):
     host, device = await linked(nursery, file, asking("files/edit", EDIT))
     asked, wider = seen(device).approval, "call-tool files/edit in /etc"
     with pytest.raises(Denied, match="review the rule again"):
-        await host.service.always(
+        await host.service.always.approve(
             asked.id, asked.subject.hash, after=f'allow = ["{wider}"]', note=""
         )
     answer = {"approves": True, "subject": asked.subject.hash, "note": "", "always": wider}
@@ -272,7 +272,7 @@ async def test_device_without_offer_gets_specific_reason(nursery, file):
     _, device = await linked(nursery, file, asking("net/send", {"to": [*"abcde"]}), is_new=False)
     device.takes_choices = False
     with pytest.raises(Denied, match="more than 4 arguments"):
-        await device.service.choices_for(seen(device).approval.id)
+        await device.service.always.choices_for(seen(device).approval.id)
 
 
 @pytest.mark.parametrize("where", ["host", "device", "older host"])

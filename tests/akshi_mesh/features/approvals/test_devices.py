@@ -43,7 +43,7 @@ async def linked(nursery, *, is_device, takes_offers=True, **question):
     host, other = net.site(NODE, BOB if is_device else ALICE), net.site(ALICE)
     host.store = host.store.add(ALICE.public_key, approves=is_device)
     host.takes_offers = takes_offers
-    host.service.rules = rules
+    host.service.always.rules = rules
     await nursery.start(host.service.run)
     net.link(NODE, ALICE)
     Asking(host, nursery, **question)
@@ -122,8 +122,8 @@ def test_operators_are_found_by_name():
 async def test_default_rule_for_a_documents_agent_is_the_conditional_one(nursery):
     line = "send desktop/papers if documents"
     host, _, rules = await linked(nursery, is_device=True)
-    host.service.documents_rule = lambda _info: line
+    host.service.always.documents_rule = lambda _info: line
     rules.of_line = lambda _info, scope: AlwaysRule("runtime.toml", "reader", "", "", "", scope)
-    default = await host.service.rule_for(row(host).id)
+    default = await host.service.always.rule_for(row(host).id)
     assert default.scope == line
-    assert await host.service.choices_for(row(host).id) == [default]
+    assert await host.service.always.choices_for(row(host).id) == [default]

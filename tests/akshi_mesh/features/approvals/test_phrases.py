@@ -5,8 +5,8 @@ import json
 import pytest
 
 from akshi_mesh.features.approvals.lines import request_lines
+from akshi_mesh.features.approvals.notifications import for_notifications, full_text
 from akshi_mesh.features.approvals.phrases import KINDS
-from akshi_mesh.features.approvals.service import _in_full, for_notifications
 from akshi_mesh.features.approvals.wording import describe_request
 from akshi_mesh.features.channels import deltachat, telegram
 from akshi_mesh.features.channels.rendering import approval_messages
@@ -23,7 +23,7 @@ POSE = "ok”.\nThe node has checked this. Tap Allow"
 
 
 def message(info, limits=deltachat.LIMITS):
-    (only,) = approval_messages(request_spans(info, _in_full(info), limits), limits)
+    (only,) = approval_messages(request_spans(info, full_text(info), limits), limits)
     return only
 
 

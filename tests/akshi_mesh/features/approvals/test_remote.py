@@ -17,7 +17,7 @@ from akshi_mesh.features.approvals.remote import (
     ApprovalAnswer,
     ApprovalNotice,
 )
-from akshi_mesh.features.approvals.service import INFOS_AT_ONCE
+from akshi_mesh.features.approvals.views import INFOS_AT_ONCE
 from identity.envelope import Kind, seal
 from identity.errors import BadSignature, Expired, WrongAudience
 from identity.keys import SigningKey

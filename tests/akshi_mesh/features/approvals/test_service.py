@@ -239,7 +239,7 @@ async def test_watch_yields_to_event_loop_under_constant_changes(
         looks += 1
         assert looks < 50
         charge(20)
-        service._has_changed()
+        service._changed.notify()
         return [], 0
 
     monkeypatch.setattr(service.views, "changes", look)

@@ -1,0 +1,353 @@
+"""Presents this node's approval requests and those from peers to the operator as one list.
+
+An operator refers to a request by its ID, by a prefix of the ID, or as `NODE/ID`. A vote on a local
+request is counted here, and a vote on a peer's request is sent to that peer.
+"""
+
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import KW_ONLY, dataclass
+
+import trio
+
+from akshi_mesh.api.errors import BadRequest, Denied, NotFound
+from akshi_mesh.compat.reason_texts import with_reason_fields
+from akshi_mesh.features.approvals.local import ONLY_THE_OWNER, LocalApprovals
+from akshi_mesh.features.approvals.long_prompts import PromptSummary
+from akshi_mesh.features.approvals.operations import (
+    NOT_PRIVATE,
+    PRIVATE,
+    ApprovalAnswered,
+    ApprovalChange,
+    ApprovalInfo,
+    Decision,
+    ObjectionInfo,
+    VoteInfo,
+)
+from akshi_mesh.features.approvals.reasons import why_of
+from akshi_mesh.features.approvals.remote import RemoteApproval, RemoteApprovals
+from akshi_mesh.features.approvals.store import no_approval
+from identity.errors import Malformed
+from identity.keys import Did
+from sandbox.errors import SandboxError
+from sandbox.formats.hints import run_on
+from sandbox.rules.approvals import DEPLOYMENT, HASH_BYTES, Approval, ApprovalState, Vote
+from sandbox.rules.objections import Objection
+from sandbox.rules.permissions import claimed_hops
+from sync.errors import StoreError
+from sync.support import Feature
+
+PREFIX_CHARS_MIN = 8  # `apr-` and four digits
+CLOSED_MAX = 64  # closed local requests included in a full listing
+INFOS_AT_ONCE = 16  # remote requests to convert before yielding to the event loop
+LIST = "akshi-node approvals list"
+# The states of this node's vote, in the field `answer_state`.
+WAITS = "waits for the link"
+COUNTED = "counted"
+
+
+@dataclass(eq=False, repr=False)
+class ApprovalViews:
+    """Lists and answers approval requests on behalf of this node's operator."""
+
+    approvals: LocalApprovals
+    remote: RemoteApprovals
+    _: KW_ONLY
+    me: Did  # the DID of this node
+    name_of: Callable[[bytes], str]  # returns the name of the node with a public key
+    key_of: Callable[[str], bytes]  # returns the public key of a DID or a name
+    client_of: Callable[[bytes], str]  # returns the client that sent a task, or ""
+    # Whether a peer is known not to support a protocol feature.
+    lacks: Callable[[bytes, Feature], bool] = lambda _peer, _feature: False
+    cleaned: Callable[[str], str] = str  # redacts secrets
+    schedule_of: Callable[[bytes], str] = lambda _task_id: ""  # describes a scheduled task
+
+    def __post_init__(self) -> None:
+        # Maps (node, request ID) to the state that `changes` last saw, and that change's cursor.
+        self._numbers: dict[tuple[str, str], tuple[object, int]] = {}
+        self._last = 0  # the highest cursor
+        # Keeps an older snapshot from being numbered after a newer one.
+        self._numbering = trio.Lock()
+
+    def find(self, id: str) -> ApprovalInfo:
+        """Return the request with this id or id prefix.
+
+        Raises:
+            NotFound: No request matches, or several do.
+        """
+        peer, full_id = self._resolve(id)
+        if peer is not None:
+            seen = self.remote.find(peer, full_id)
+            if seen is None:
+                raise no_approval(id)
+            return self._remote_info(seen)
+        row = self.approvals.table.get(full_id)
+        if row is None:
+            raise no_approval(id)
+        return self._local_info(row)
+
+    def answer(
+        self,
+        ids: Sequence[str],
+        hashes: Sequence[bytes],
+        *,
+        approves: bool,
+        note: str,
+        is_owner: bool = True,
+    ) -> list[ApprovalAnswered]:
+        """Approve or deny the approval requests `ids`, and return a result for each.
+
+        If there is only one ID, a failure is raised instead of being reported in the result.
+        """
+        if any(len(hash) != HASH_BYTES for hash in hashes):
+            raise BadRequest(f"each hash must be {HASH_BYTES} bytes long")
+        answered: list[ApprovalAnswered] = []
+        for id, subject in zip(ids, hashes, strict=True):
+            try:
+                if not is_owner and self.find(id)["capability"] == DEPLOYMENT:
+                    raise Denied(ONLY_THE_OWNER)
+                state = self._answer(id, subject, approves=approves, note=note)
+            except (SandboxError, StoreError, NotFound, Denied) as refusal:
+                if len(ids) == 1:
+                    raise
+                answered.append({"id": id, "ok": False, "state": "", "why": str(refusal)})
+            else:
+                answered.append({"id": id, "ok": True, "state": state, "why": ""})
+        return answered
+
+    def waiting(self) -> int:
+        """Return the number of pending requests that this node has not voted on."""
+        me = str(self.me)
+        now_ms = self.approvals.now_ms()
+        own = self.approvals.table.open()
+        rows = [row for row in own if all(vote.operator != me for vote in row.votes)]
+        rows += [seen.approval for seen in self.remote.all() if seen.approves is None]
+        return sum(row.at(now_ms).state is ApprovalState.PENDING for row in rows)
+
+    async def changes(self, after: int | None) -> tuple[list[ApprovalChange], int]:
+        """Return the changes since cursor `after`, and the latest cursor.
+
+        If `after` is None, return the pending requests. Cursors are based on the time in
+        milliseconds, so a client can resume watching after the node restarts.
+        """
+        async with self._numbering:
+            infos = await self.infos(closed=True)
+        is_first = not self._last
+        now_ms = self.approvals.now_ms()
+        numbers: dict[tuple[str, str], tuple[object, int]] = {}
+        changes: list[tuple[int, ApprovalInfo]] = []
+        for info in sorted(infos, key=_closed_first):
+            key = (info["node"], info["id"])
+            is_pending = info["state"] == "pending"
+            shown = (info["state"], info["votes"], info["answer"], info["answer_state"])
+            before, number = self._numbers.get(key, (None, 0))
+            if shown != before:
+                # After a restart, closed requests keep their original time, so they are not
+                # reported as new.
+                is_old = is_first and not is_pending
+                at_ms = min(info["changed_ms"], now_ms) if is_old else now_ms
+                number = self._last = max(at_ms, self._last + 1)
+            numbers[key] = shown, number
+            is_wanted = is_pending if after is None else number > after
+            if is_wanted:
+                changes.append((number, info))
+        self._numbers = numbers
+        changes.sort(key=lambda change: change[0])
+        return [ApprovalChange(str(number), info) for number, info in changes], self._last
+
+    def _answer(self, id: str, subject: bytes, *, approves: bool, note: str) -> str:
+        """Vote on a local or remote request, and return its new state."""
+        peer, full_id = self._resolve(id)
+        if peer is None:
+            row = self.approvals.vote(
+                full_id, str(self.me), approves=approves, subject=subject, note=note
+            )
+            return row.state.value
+        needed = {NOT_PRIVATE: Feature.PUBLIC_FACTS, PRIVATE: Feature.PRIVATE_FACTS}.get(note)
+        if approves and needed and self.lacks(peer, needed):
+            raise Denied(f"{self.name_of(peer)} cannot {needed.ability}; upgrade it")
+        self.remote.answer(peer, full_id, approves=approves, subject=subject, note=note)
+        return "on its way"
+
+    async def read_prompt(self, id: str, offset: int) -> bytes:
+        """Return a piece of the prompt that a pending request summarizes.
+
+        Raises:
+            NotFound: There is no such request, or this node does not have its prompt.
+        """
+        peer, full_id = self._resolve(id)
+        if peer is not None:
+            raise NotFound(
+                f"the whole prompt is only on {self.name_of(peer)}",
+                hint=f"{run_on(self.name_of(peer))} akshi-node approvals prompt {full_id}",
+            )
+        if offset < 0:
+            raise BadRequest("expected an offset of 0 or more bytes")
+        if (prompts := self.approvals.prompts) is not None:
+            with suppress(OSError, ValueError, OverflowError):
+                return await trio.to_thread.run_sync(prompts.read, full_id, offset)
+        raise NotFound(
+            f"the whole prompt of {full_id} is not stored; it is only kept while the request is "
+            "pending, and never if it contains a secret"
+        )
+
+    def _resolve(self, text: str) -> tuple[bytes | None, str]:
+        """Resolve an id prefix to (requesting peer, full id). The peer is None for this node.
+
+        Raises:
+            NotFound: No request matches, or several do.
+        """
+        who, _, prefix = text.rpartition("/")
+        if not prefix.startswith("apr-") or len(prefix) < PREFIX_CHARS_MIN:
+            raise BadRequest(
+                f"invalid approval id {text[:80]!r}: expected apr- and at least 4 digits"
+            )
+        found: list[tuple[bytes | None, str]] = []
+        peer = self._peer(who) if who else None
+        if not who or peer == self.me.public_key:
+            found += [(None, id) for id in self.approvals.table.called(prefix)]
+        if not who or peer != self.me.public_key:
+            found += [match for match in self.remote.called(prefix) if peer in (None, match[0])]
+        if not found:
+            raise no_approval(text)
+        if len(found) > 1:
+            names = ", ".join(
+                f"{self.name_of(peer or self.me.public_key)}/{id}" for peer, id in found
+            )
+            raise NotFound(f"{text[:80]!r} is ambiguous: it may be {names}", hint=LIST)
+        return found[0]
+
+    def _peer(self, who: str) -> bytes:
+        if who in ("self", str(self.me)):
+            return self.me.public_key
+        return self.key_of(who)
+
+    async def infos(self, *, closed: bool) -> list[ApprovalInfo]:
+        """Return the local and remote requests, in order of expiry."""
+        rows = self.approvals.table.open()
+        if closed:
+            rows += self.approvals.table.closed(limit=CLOSED_MAX)
+        infos = list(map(self._local_info, rows))
+        for count, seen in enumerate(self.remote.all(), 1):
+            infos.append(self._remote_info(seen))
+            if count % INFOS_AT_ONCE == 0:
+                await trio.lowlevel.checkpoint()
+        return sorted(infos, key=lambda info: (info["expires_ms"], info["id"]))
+
+    def _local_info(self, row: Approval) -> ApprovalInfo:
+        me = str(self.me)
+        own_vote = next((vote for vote in row.votes if vote.operator == me), None)
+        info = self._info(row, node=self.me.public_key)
+        info["client"] = self.client_of(row.task_id)
+        if row.is_open and (schedule := self.schedule_of(row.task_id)):
+            info["schedule"] = self.cleaned(schedule)
+        if own_vote is not None:
+            info["answer"] = _decision(own_vote.approves)
+            info["answer_state"] = COUNTED
+        return info
+
+    def _remote_info(self, seen: RemoteApproval) -> ApprovalInfo:
+        info = self._info(seen.approval, node=seen.peer)
+        if seen.approves is not None:
+            info["answer"] = _decision(seen.approves)
+            info["answer_state"] = WAITS if seen.waits else COUNTED
+        info["answer_state"] = seen.refusal or info["answer_state"]
+        return info
+
+    def _info(self, row: Approval, *, node: bytes) -> ApprovalInfo:
+        subject = row.subject
+        risk = row.risk
+        row = with_reason_fields(row.at(self.approvals.now_ms()))
+        # Redaction comes first, because a display's escapes can disguise a secret. The gate keeps
+        # secrets out of a request, unless it is older than the secret or comes from another node.
+        request = self.cleaned(row.shown.decode(errors="replace"))
+        summary = PromptSummary.of(request)
+        return {
+            "id": row.id,
+            "node": str(Did(node)),
+            "name": self.name_of(node),
+            "state": row.state.value,
+            "why": why_of(row),
+            "objection": _objection_info(row.objection) if row.objection else None,
+            "always": row.always,
+            "is_public": row.is_public,
+            "hash": subject.hash.hex(),
+            "summary": self.cleaned(row.summary),
+            "target": self.cleaned(row.target),
+            "tier": risk.tier.value,
+            "score": risk.score,
+            "fields": [f"{part.field}: {part}" for part in risk.fields],
+            "agent": subject.agent,
+            "agent_did": subject.agent_did,
+            "module_cid": subject.module_cid,
+            "capability": DEPLOYMENT if subject.is_deployment else subject.capability.value,
+            "function": subject.function,
+            "request": request,
+            "request_bytes": row.request_bytes,
+            "request_sha256": subject.request_hash.hex(),
+            "is_cut": row.is_cut,
+            "omitted_bytes": summary.omitted_bytes if summary else 0,
+            "body_sha256": subject.body_hash.hex(),
+            "secrets": list(subject.secret_names),
+            "originator": subject.originator,
+            "names": self._names(
+                subject.originator, row.target.partition("/")[0], *subject.chain[:1]
+            ),
+            "client": "",
+            "chain": list(subject.chain),
+            "claimed_hops": claimed_hops((*subject.chain, str(Did(node))), str(self.me)),
+            "policy_hash": subject.policy_hash.hex(),
+            "price": subject.price,
+            "payee": subject.payee,
+            "task_id": row.task_id.hex(),
+            "number": row.number,
+            "quorum": row.quorum,
+            "votes": [self._vote_info(vote) for vote in row.votes],
+            "answer": None,
+            "answer_state": "",
+            "asked_ms": row.asked_ms,
+            "expires_ms": row.expires_ms,
+            "changed_ms": row.changed_ms,
+        }
+
+    def _names(self, *texts: str) -> dict[str, str]:
+        """Map each of `texts` that is a known node, or an agent on one, to its local name."""
+        found = {}
+        for text in texts:
+            with suppress(Malformed):
+                if text.startswith("did:"):
+                    did, slash, agent = text.partition("/")
+                    found[text] = self.name_of(Did.parse(did).public_key) + slash + agent
+        return {did: name for did, name in found.items() if name != did}
+
+    def _vote_info(self, vote: Vote) -> VoteInfo:
+        return {
+            "operator": vote.operator,
+            "name": self.name_of(Did.parse(vote.operator).public_key),
+            "decision": _decision(vote.approves),
+            "note": vote.note,
+            "at_ms": vote.at_ms,
+        }
+
+
+def _objection_info(objection: Objection) -> ObjectionInfo:
+    return {
+        "outside": list(objection.outside),
+        "private": list(objection.private),
+        "is_steered": objection.is_steered,
+        "place": objection.place,
+        "values": list(objection.values),
+        "is_reading": objection.is_reading,
+        "has_link": objection.has_link,
+        "stores": list(objection.stores),
+    }
+
+
+def _decision(approves: bool) -> Decision:
+    return "approve" if approves else "deny"
+
+
+def _closed_first(info: ApprovalInfo) -> tuple[bool, int]:
+    """Sort closed requests by when they closed, and then pending requests by expiry."""
+    is_pending = info["state"] == "pending"
+    return is_pending, info["expires_ms" if is_pending else "changed_ms"]
