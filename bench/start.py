@@ -27,7 +27,8 @@ from identity.files import save_trust
 from identity.keys import SigningKey
 from identity.trust import Trusted, TrustStore
 from sandbox.hostcall import AttemptLimits
-from sandbox.runtimes.wasm.runtime import Compiler, start_worker
+from sandbox.runtimes.wasm.compiler import Compiler
+from sandbox.runtimes.wasm.runtime import start_worker
 from sandbox.runtimes.wasm.zygote import Zygote
 from testnet.processes import NodeProcess, agent, agents_directory
 

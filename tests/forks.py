@@ -219,7 +219,7 @@ def load_node() -> None:
         import akshi_mesh.node
         import akshi_mesh.process.logs  # noqa: F401 - loaded for the forks
     from sandbox.runtimes.python.source import shared_digest
-    from sandbox.runtimes.wasm.runtime import engine_id
+    from sandbox.runtimes.wasm.code_cache import engine_id
 
     # The first calls hash the Python runtime and list the installed packages.
     shared_digest()

@@ -70,7 +70,7 @@ def load_builds_for_linux():
         module = on_linux(load, name, *rest) if name in BUILT_FOR_LINUX else load(name, *rest)
         if name == "wasmtime":
             refuse_mach_ports_in_forks(module)
-        elif name == "sandbox.runtimes.wasm.runtime":
+        elif name == "sandbox.runtimes.wasm.code_cache":
             same = on_linux(module.engine_id)  # so the Python runtime is not compiled twice
             module.engine_id = lambda: same
         return module

@@ -18,7 +18,9 @@ from sandbox.agents.databases import Databases
 from sandbox.errors import ActFailed, SandboxError, WorkerLost, first_of
 from sandbox.hostcall import Answer, AttemptLimits, Call, Faulted, GuestReturned, Run
 from sandbox.rules.sql import Statement
-from sandbox.runtimes.wasm.runtime import KEY_BYTES, Compiler, start_worker
+from sandbox.runtimes.wasm.code_cache import KEY_BYTES
+from sandbox.runtimes.wasm.compiler import Compiler
+from sandbox.runtimes.wasm.runtime import start_worker
 from sandbox.runtimes.wasm.zygote import COMMAND, WorkerProcess, Zygote
 
 TIMEOUT_S: Final = 120.0  # normally under a second, but far longer on a slow, busy machine

@@ -19,7 +19,7 @@ from pathlib import Path
 
 from akshi_mesh.process.home import shared_cache
 from sandbox.runtimes.python.source import runtime_digest
-from sandbox.runtimes.wasm.runtime import engine_id
+from sandbox.runtimes.wasm.code_cache import engine_id
 
 REPOSITORY = Path(__file__).parents[2]
 LAB = Path(__file__).with_name("lab")

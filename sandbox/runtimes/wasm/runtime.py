@@ -1,25 +1,7 @@
-"""The runtime for WebAssembly components: compiles them, and runs them in jailed workers.
+"""The runtime for WebAssembly components and Python agents, which runs them in jailed workers."""
 
-The cache contains machine code, and wasmtime does not detect corruption in it (it missed 143 of 151
-bit flips). Each file therefore starts with a MAC over its contents and name, using a key that only
-the node has. The file is read once, and the worker receives exactly the verified bytes. Precompiled
-code from anyone else is never accepted.
-"""
-
-import contextlib
-import fcntl
-import hashlib
-import hmac
-import itertools
-import lzma
-import os
-import platform
-import signal
-import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection
+from collections.abc import Callable, Collection
 from dataclasses import dataclass, replace
-from functools import cached_property
-from importlib import metadata
 from pathlib import Path
 from typing import Final
 
@@ -27,89 +9,29 @@ import structlog
 import trio
 
 from identity.cid import wasm_cid
-from identity.files import replacing
 from sandbox.agent_spec import AgentSpec
-from sandbox.errors import (
-    InvalidAgent,
-    JailMissing,
-    ProtocolBroken,
-    WorkerLost,
-    ZygoteLost,
-    first_of,
-)
-from sandbox.formats.component import form_problem
-from sandbox.hostcall import (
-    FROM_COMPILER,
-    FROM_WORKER,
-    AttemptLimits,
-    Chunk,
-    Faulted,
-    FaultKind,
-    GuestReturned,
-    Ready,
-    Run,
-)
-from sandbox.kernel import machine_memory
+from sandbox.errors import InvalidAgent, JailMissing, WorkerLost, ZygoteLost
+from sandbox.hostcall import FROM_WORKER, AttemptLimits, Faulted, FaultKind, Ready, Run
 from sandbox.runtimes.base import Exit, Image, StartFailed, Worker
-from sandbox.runtimes.files import WASM_BYTES_MAX, read_file
 from sandbox.runtimes.memfile import Memfile
 from sandbox.runtimes.python import released
-from sandbox.runtimes.python.source import (
-    RUNTIME,
-    agent_source,
-    released_a2a_order,
-    runtime_digest,
-    sdk_source,
-)
+from sandbox.runtimes.python.source import agent_source, released_a2a_order
+from sandbox.runtimes.wasm.compiler import Compiler, WasmImage, read_wasm, shared_parts
 from sandbox.runtimes.wasm.forks import FORKS_MAX, Template
 from sandbox.runtimes.wasm.kept import Code, CodePart, KeptCode
 from sandbox.runtimes.wasm.zygote import WorkerProcess, Zygote
-from sandbox.worker import engine_library, settings
-from sandbox.worker.control import COMPILING_MACHINE_BYTES, Purpose, compiler_threads
+from sandbox.worker import settings
+from sandbox.worker.control import Purpose
 
 log = structlog.get_logger()
 
-CODE_BYTES_MAX: Final = 256 << 20  # the Python runtime compiles to 39 MiB of machine code
-COMPILE_S_MAX: Final = 3_600.0  # total time limit; a compile process also has a limit for CPU time
-# How long to wait for another node that is compiling the Python runtime. A small machine lacks the
-# memory to compile it twice concurrently.
-LOCK_WAIT_S_MAX: Final = COMPILE_S_MAX
-LOCK_POLL_S: Final = 0.2
-COMPILE_MEMORY_BYTES: Final = 2 << 30
-RUNTIME_CPU_S: Final = 28.0  # for compiling the Python runtime (measured)
-PROGRESS_S: Final = 5
-_THREAD_BYTES: Final = 192 << 20  # address space; libc reserves a heap for each thread
-KEY_BYTES: Final = 32
-UNUSED_S_MAX: Final = 30 * 24 * 3600.0  # how long unused compiled code stays cached
 KEPT_IMAGE_S: Final = 30.0  # how long an unused image of older code stays loaded
 _AS_RELEASED: Final = "@0.1.0"  # a code ID suffix that selects the 0.1.0 SDK
-_MAC_BYTES: Final = 32
 # A string may fill the guest's memory. We hold it twice as bytes, and once as 4-byte characters.
 _TEXT_COPIES: Final = 6
 _TEXT_BYTES_MAX: Final = 64 << 20  # no host call accepts a longer string
 _OVERHEAD_BYTES: Final = 64 << 20  # for wasmtime and the interpreter
 _ZYGOTE_PAUSE_S: Final = 0.05  # roughly the zygote's startup time
-
-
-@dataclass(frozen=True)
-class WasmImage:
-    """A compiled component that workers can load."""
-
-    sha256: bytes  # hash of the wasm file, computed by this node
-    code: Memfile
-    code_id: str = ""  # for `WasmRuntime.kept`; empty if the code is not kept
-    features: frozenset[str] = frozenset()  # the optional WebAssembly features that it needs
-
-    @cached_property
-    def cid(self) -> str:
-        return wasm_cid(self.sha256)
-
-    @property
-    def contents(self) -> str:
-        return f"wasm {self.sha256.hex()}"
-
-    def close(self) -> None:
-        self.code.close()
 
 
 @dataclass(frozen=True, slots=True)
@@ -143,7 +65,7 @@ class WasmRuntime:
     def __init__(
         self,
         zygote: Zygote,
-        compiler: "Compiler",
+        compiler: Compiler,
         kept: KeptCode | None = None,
         *,
         on_features: Callable[[str, frozenset[str]], None] = lambda _agent, _features: None,
@@ -338,360 +260,13 @@ def worker_bytes(limits: AttemptLimits) -> int:
     return limits.memories * limits.memory_bytes + _TEXT_COPIES * text_bytes + _OVERHEAD_BYTES
 
 
-class CodeCache:
-    """An authenticated cache of machine code in `directory` (mode 0700, created if missing).
-
-    `key` is the 32-byte MAC key. Changing it merely invalidates the cache.
-    """
-
-    def __init__(self, directory: Path, key: bytes) -> None:
-        assert len(key) == KEY_BYTES
-        self._directory = directory
-        self._key = key
-        self._engine = engine_id()
-
-    def _file(self, digest: bytes) -> Path:
-        name = hashlib.blake2b(digest + self._engine, digest_size=32).hexdigest()
-        return self._directory / f"{name}.aot"
-
-    def _mac(self, digest: bytes, code: bytes) -> bytes:
-        mac = hashlib.blake2b(key=self._key, digest_size=_MAC_BYTES, person=b"akshi-mesh aot")
-        mac.update(digest)
-        mac.update(self._engine)
-        mac.update(code)
-        return mac.digest()
-
-    def has(self, digest: bytes) -> bool:
-        return os.path.exists(self._file(digest))  # noqa: PTH110 - it never raises
-
-    def recall(self, digest: bytes) -> bytes | None:
-        file = self._file(digest)
-        try:
-            data = read_file(file, bytes_max=CODE_BYTES_MAX + _MAC_BYTES, is_ours=True)
-        except FileNotFoundError:
-            return None
-        except (OSError, InvalidAgent) as unusable:
-            log.warning("aot.unreadable", file=file.name, why=str(unusable))
-            return None
-        code = data[_MAC_BYTES:]
-        if hmac.compare_digest(data[:_MAC_BYTES], self._mac(digest, code)):
-            with contextlib.suppress(OSError):
-                os.utime(file)  # mark it as used, so that `_remove_old` keeps it
-            return code
-        log.warning("aot.forged", file=file.name, why="the MAC does not match; compiling again")
-        return None
-
-    def remember(self, digest: bytes, code: bytes) -> None:
-        self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-        try:
-            with replacing(self._file(digest), is_durable=False) as out:
-                out.write(self._mac(digest, code))
-                out.write(code)
-            self._remove_old()
-        except OSError as full:
-            # If the cache cannot be written, the next start only takes longer.
-            log.warning("aot.unwritable", file=self._file(digest).name, why=str(full))
-
-    @contextlib.asynccontextmanager
-    async def lock_if_missing(self, digest: bytes) -> AsyncIterator[None]:
-        """Hold a cross-process lock during the block, so that only one process compiles at a time.
-
-        The block runs without the lock if the code for `digest` is already cached, gets cached
-        during the wait, or the wait exceeds LOCK_WAIT_S_MAX.
-        """
-        with contextlib.ExitStack() as held:
-            try:
-                self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-                directory = os.open(self._directory, os.O_RDONLY | os.O_DIRECTORY)
-                held.callback(os.close, directory)
-                with trio.move_on_after(LOCK_WAIT_S_MAX):
-                    while not self._file(digest).exists():
-                        try:
-                            fcntl.flock(directory, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                            break
-                        except BlockingIOError:
-                            await trio.sleep(LOCK_POLL_S)
-            except OSError as unusable:
-                log.warning("aot.unwritable", file=self._directory.name, why=str(unusable))
-            yield
-
-    def _remove_old(self) -> None:
-        """Delete cache files that have been unused for UNUSED_S_MAX."""
-        before_s = time.time() - UNUSED_S_MAX
-        for file in self._directory.glob("*.aot"):
-            if file.stat().st_mtime < before_s:
-                file.unlink(missing_ok=True)
-
-
-def _log_progress(note: str) -> None:
-    if note:
-        log.info("python.compiling", note=note)
-    else:
-        log.info("python.compiled")
-
-
-class Compiler:
-    """Compiles agents, and caches the results in `directory`, authenticated with `key`.
-
-    `shared` optionally caches the Python runtime and SDK for all of a user's nodes. Its MAC key is
-    public, so it relies on file ownership instead. `on_progress` receives status lines while the
-    Python runtime compiles, and "" when it is done.
-    """
-
-    def __init__(
-        self,
-        zygote: Zygote,
-        *,
-        directory: Path,
-        key: bytes,
-        shared: Path | None = None,
-        on_progress: Callable[[str], None] = _log_progress,
-    ) -> None:
-        self._zygote = zygote
-        self._on_progress = on_progress
-        self._cache = CodeCache(directory, key)
-        self._shared = CodeCache(shared, bytes(KEY_BYTES)) if shared else self._cache
-        # Each compilation needs a whole core and a lot of memory.
-        self._one_at_a_time = trio.Lock()
-        self._python_lock = trio.Lock()
-        self._pythons: dict[bytes, Memfile] = {}  # by the digest of the runtime
-
-    async def digest(self, wasm_path: Path) -> bytes:
-        """Return the SHA-256 of the component in `wasm_path`; takes milliseconds.
-
-        Raises:
-            InvalidAgent: not a component, or too large.
-            OSError: the file cannot be read.
-        """
-        _, digest = await trio.to_thread.run_sync(_read_wasm, wasm_path)
-        return digest
-
-    async def compiled(self, wasm_path: Path) -> WasmImage:
-        """Return the compiled component of `wasm_path`, from the cache if possible.
-
-        Raises:
-            InvalidAgent: not a component, too large, too slow to compile, or with unknown imports.
-            StartFailed, ZygoteLost: no process could be started; try again later.
-            OSError: the file or the cache directory cannot be read.
-        """
-        wasm, digest = await trio.to_thread.run_sync(_read_wasm, wasm_path)
-        return await self.component(CodePart(digest, lambda: wasm), wasm_path)
-
-    async def component(
-        self, wasm: CodePart, path: Path, allowed: frozenset[str] = frozenset()
-    ) -> WasmImage:
-        """Compile the WebAssembly component `wasm`, or load it from the cache.
-
-        The `allowed` WebAssembly features are only enabled if compilation fails without them.
-        `path` is only used in error messages.
-        """
-        features = frozenset[str]()
-        while True:
-            try:
-                return await self._component(wasm, path, features)
-            except InvalidAgent as refusal:
-                # If wasmtime's error does not name the feature, try all allowed ones.
-                more = settings.feature_named_in(refusal.why) & allowed or allowed
-                if more <= features:
-                    raise
-                features |= more
-
-    async def _component(self, wasm: CodePart, path: Path, features: frozenset[str]) -> WasmImage:
-        async def compile_() -> bytes:
-            data = await trio.to_thread.run_sync(wasm.read)
-            return await self._compile(data, path=path, features=features)
-
-        code = await self._cached(wasm.digest + " ".join(sorted(features)).encode(), compile_)
-        return WasmImage(wasm.digest, await Memfile.written(code), features=features)
-
-    async def python(self, code: Code, path: Path) -> tuple[Memfile, Memfile]:
-        """Compile a Python agent, and return the interpreter's machine code and the bytecode.
-
-        The caller must close the second file, but not the first, which all Python agents share.
-
-        Raises:
-            InvalidAgent: The code cannot be compiled.
-            StartFailed, ZygoteLost: No process could be started. Try again later.
-            OSError: A file or the cache directory cannot be read.
-        """
-        runtime = code.parts["runtime"]
-        machine_code = await self._python_runtime(runtime)
-        sdk = await self._bundle(runtime, code.parts["sdk"], self._shared, path)
-        own = await self._bundle(runtime, code.parts["own"], self._cache, path)
-        return machine_code, await Memfile.written(b"\n".join((sdk, own)))
-
-    def should_precompile(self) -> bool:
-        """Return whether to compile the Python runtime ahead of time. Does blocking I/O.
-
-        That is worthwhile if it is not cached yet and the machine has enough memory.
-        """
-        has_room = machine_memory.total_bytes() >= COMPILING_MACHINE_BYTES
-        return has_room and not self._shared.has(runtime_digest())
-
-    async def precompile(self) -> None:
-        """Compile and cache the Python runtime and SDK before any agent needs them."""
-        parts = await trio.to_thread.run_sync(_shared_parts)
-        await self._python_runtime(parts["runtime"], in_background=True)
-        await self._bundle(parts["runtime"], parts["sdk"], self._shared, RUNTIME)
-
-    async def _bundle(
-        self, runtime: CodePart, modules: CodePart, cache: CodeCache, path: Path
-    ) -> bytes:
-        """Compile the Python source `modules` to bytecode, or load the bytecode from `cache`.
-
-        `runtime` is the interpreter to compile with, which must already be loaded. `path` is only
-        used in error messages.
-        """
-
-        async def compile_() -> bytes:
-            order = await trio.to_thread.run_sync(modules.read)
-            loaded = self._pythons[runtime.digest]
-            return await self._compile(order, loaded, path=path, purpose=Purpose.PYTHON_COMPILE)
-
-        digest = hashlib.sha256(runtime.digest + modules.digest).digest()
-        return await self._cached(digest, compile_, cache=cache)
-
-    async def _python_runtime(self, runtime: CodePart, *, in_background: bool = False) -> Memfile:
-        """Return the machine code of a Python runtime, which is compiled once on a machine."""
-
-        async def compile_() -> bytes:
-            wasm = await trio.to_thread.run_sync(lambda: lzma.decompress(runtime.read()))
-            return await self._compile(wasm, path=RUNTIME, purpose=Purpose.PYTHON_RUNTIME)
-
-        async with self._python_lock:
-            if runtime.digest not in self._pythons:
-                async with (
-                    self._with_progress(runtime),
-                    self._shared.lock_if_missing(runtime.digest),
-                ):
-                    code = await self._cached(
-                        runtime.digest, compile_, cache=self._shared, in_background=in_background
-                    )
-                self._pythons[runtime.digest] = await Memfile.written(code)
-            return self._pythons[runtime.digest]
-
-    @contextlib.asynccontextmanager
-    async def _with_progress(self, runtime: CodePart) -> AsyncIterator[None]:
-        """Report progress during the block, unless the runtime is already cached."""
-
-        async def report() -> None:
-            threads = compiler_threads()
-            cores = f"{threads} cores" if threads > 1 else "1 core"
-            usual = f"about {max(5, round(RUNTIME_CPU_S / threads))} s on an idle server"
-            for took_s in itertools.count(0, PROGRESS_S):
-                self._on_progress(f"once on this machine, on {cores}: {took_s} s so far, {usual}")
-                await trio.sleep(PROGRESS_S)
-
-        if self._shared.has(runtime.digest):
-            yield
-            return
-        try:
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(report)
-                yield
-                nursery.cancel_scope.cancel()
-        except ExceptionGroup as failures:
-            raise first_of(failures) from None
-        self._on_progress("")
-
-    async def _cached(
-        self,
-        digest: bytes,
-        make: Callable[[], Awaitable[bytes]],
-        *,
-        cache: CodeCache | None = None,
-        in_background: bool = False,
-    ) -> bytes:
-        cache = cache or self._cache
-        # Components must not wait for a compilation that no agent has asked for.
-        async with contextlib.nullcontext() if in_background else self._one_at_a_time:
-            code = await trio.to_thread.run_sync(cache.recall, digest)
-            if code is None:
-                code = await make()
-                await trio.to_thread.run_sync(cache.remember, digest, code)
-        return code
-
-    async def _compile(
-        self,
-        data: bytes,
-        *before: Memfile,
-        path: Path,
-        purpose: Purpose = Purpose.COMPILE,
-        features: frozenset[str] = frozenset(),
-    ) -> bytes:
-        threads = compiler_threads() if purpose is Purpose.PYTHON_RUNTIME else 0
-        with await Memfile.written(data) as payload:
-            child = await self._zygote.fork(
-                purpose,
-                [file.descriptor for file in (*before, payload)],
-                memory_bytes=COMPILE_MEMORY_BYTES + threads * _THREAD_BYTES,
-                accepted=FROM_COMPILER,
-                features=features,
-            )
-        with trio.move_on_after(COMPILE_S_MAX):
-            async with child:
-                try:
-                    return await _receive_code(child, path)
-                except WorkerLost as lost:
-                    was_ended_by_node = child.is_killed
-                    child.kill()
-                    how = await child.wait()
-                    if how.violation:
-                        log.error("compile.violation", path=str(path))
-                    if how.signal == signal.SIGXCPU:
-                        limit = f"{settings.COMPILE_CPU_S_MAX} s of CPU time"
-                        raise InvalidAgent(
-                            str(path), why=f"compilation did not finish within {limit}"
-                        ) from lost
-                    why = f"the compiler ended: {how if was_ended_by_node else how.explained}"
-                    raise InvalidAgent(str(path), why=why) from lost
-                except ProtocolBroken as malformed:
-                    raise InvalidAgent(str(path), why=str(malformed)) from malformed
-        raise InvalidAgent(
-            str(path), why=f"compilation did not finish within {COMPILE_S_MAX:.0f} s"
-        )
-
-
-def engine_id() -> bytes:
-    """Hash everything that compiled code depends on, such as engine settings and the CPU."""
-    # Wasmtime itself only compares major versions, so it would load a flawed compiler's output.
-    built = engine_library.selected()
-    inputs = (
-        built.sha256 if built else metadata.version("wasmtime"),
-        settings.ENGINE,
-        settings.INTERFACE_VERSION,
-        *(part.read_bytes() for part in sorted(settings.WASI_PARTS.glob("*.wasm"))),
-        platform.system(),
-        platform.machine(),
-        _processor_features(),
-    )
-    return hashlib.sha256(repr(inputs).encode()).digest()
-
-
-def _processor_features() -> str:
-    """Return the CPU's feature flags, so that code compiled for another CPU is never loaded."""
-    try:
-        lines = Path("/proc/cpuinfo").read_text().splitlines()
-    except OSError:
-        return platform.processor()
-    return next((line for line in lines if line.lower().startswith(("flags", "features"))), "")
-
-
 def _read_code(agent: AgentSpec) -> Code:
     """Read an agent's code, including the runtime and SDK for a Python agent."""
     if not agent.source:
-        wasm, digest = _read_wasm(Path(agent.wasm_path))
+        wasm, digest = read_wasm(Path(agent.wasm_path))
         return Code(wasm_cid(digest), {"wasm": CodePart(digest, lambda: wasm)})
     source = agent_source(agent)
-    return Code(source.cid, _shared_parts() | {"own": CodePart.of(source.order)})
-
-
-def _shared_parts() -> dict[str, CodePart]:
-    """Return the code that all Python agents have in common."""
-    return {
-        "runtime": CodePart.in_file(RUNTIME, runtime_digest()),
-        "sdk": CodePart.of(sdk_source().order),
-    }
+    return Code(source.cid, shared_parts() | {"own": CodePart.of(source.order)})
 
 
 def _read_kept(kept: KeptCode, agent: AgentSpec, code_id: str) -> Code:
@@ -702,32 +277,3 @@ def _read_kept(kept: KeptCode, agent: AgentSpec, code_id: str) -> Code:
     if agent.url:
         parts["own"] = CodePart.of(released_a2a_order(agent.url))
     return Code(code.cid, parts)
-
-
-def _read_wasm(path: Path) -> tuple[bytes, bytes]:
-    """Return a wasm file's contents and SHA-256. Raise `InvalidAgent` if it is not wasm."""
-    wasm = read_file(path, bytes_max=WASM_BYTES_MAX)
-    problem = form_problem(wasm)
-    if problem is not None:
-        raise InvalidAgent(str(path), why=problem)
-    return wasm, hashlib.sha256(wasm).digest()
-
-
-async def _receive_code(child: WorkerProcess, path: Path) -> bytes:
-    chunks = list[bytes]()
-    size = 0
-    while True:
-        match await child.receive():
-            case Chunk(data):
-                chunks.append(data)
-                size += len(data)
-                if size > CODE_BYTES_MAX:
-                    raise InvalidAgent(
-                        str(path), why="compilation produced more than 256 MiB of machine code"
-                    )
-            case GuestReturned():
-                return await trio.to_thread.run_sync(b"".join, chunks)
-            case Faulted(_, why):
-                raise InvalidAgent(str(path), why=why)
-            case _:
-                raise AssertionError("unreachable: the frame parser rejects all other frame types")

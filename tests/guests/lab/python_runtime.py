@@ -35,7 +35,7 @@ def compile_into(path):
 
 def keep(path):
     from akshi_mesh.process.home import shared_cache
-    from sandbox.runtimes.wasm.runtime import KEY_BYTES, CodeCache
+    from sandbox.runtimes.wasm.code_cache import KEY_BYTES, CodeCache
 
     cache = CodeCache(shared_cache(os.environ), bytes(KEY_BYTES))
     cache.remember(runtime_digest(), path.read_bytes())

@@ -10,7 +10,8 @@ import trio
 
 from sandbox.agent_spec import AgentSpec
 from sandbox.agents.supervisor import Supervisor
-from sandbox.runtimes.wasm.runtime import Compiler, WasmRuntime
+from sandbox.runtimes.wasm.compiler import Compiler
+from sandbox.runtimes.wasm.runtime import WasmRuntime
 from tests.forks import ForkedZygote
 from tests.sandbox.agents.world import World, echo, hostile
 from tests.sandbox.fakes import FakeNode

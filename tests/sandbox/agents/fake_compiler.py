@@ -3,7 +3,8 @@
 from pathlib import Path
 
 from sandbox.hostcall import AttemptLimits, GuestReturned, Run
-from sandbox.runtimes.wasm.runtime import Compiler, WasmImage, start_worker
+from sandbox.runtimes.wasm.compiler import Compiler, WasmImage
+from sandbox.runtimes.wasm.runtime import start_worker
 from sandbox.runtimes.wasm.zygote import Zygote
 
 KEY = bytes(range(32))

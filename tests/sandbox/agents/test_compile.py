@@ -11,8 +11,11 @@ from wasmtime import wat2wasm
 
 from sandbox.errors import InvalidAgent
 from sandbox.hostcall import AttemptLimits, Run
-from sandbox.runtimes.wasm import runtime as compiling
-from sandbox.runtimes.wasm.runtime import KEY_BYTES, CodeCache, WasmImage, start_worker
+from sandbox.runtimes.wasm import code_cache
+from sandbox.runtimes.wasm import compiler as compiling
+from sandbox.runtimes.wasm.code_cache import KEY_BYTES, CodeCache
+from sandbox.runtimes.wasm.compiler import WasmImage
+from sandbox.runtimes.wasm.runtime import start_worker
 from sandbox.runtimes.wasm.zygote import Zygote
 from tests.forks import ForkedZygote
 from tests.sandbox.agents.fake_compiler import KEY, answer, compiler
@@ -60,11 +63,13 @@ async def test_compiled_code_is_cached_and_reused(
     assert await answer(zygote, await compiler(zygote, tmp_path).compiled(wasm)) == "hello"
 
 
-@pytest.mark.parametrize(("takes_s", "compilations"), [(30, 1), (compiling.LOCK_WAIT_S_MAX + 1, 3)])
+@pytest.mark.parametrize(
+    ("takes_s", "compilations"), [(30, 1), (code_cache.LOCK_WAIT_S_MAX + 1, 3)]
+)
 async def test_nodes_that_start_together_compile_once_unless_the_first_hangs(
     autojump_clock, monkeypatch, tmp_path: Path, takes_s: float, compilations: int
 ) -> None:
-    monkeypatch.setattr(compiling, "LOCK_POLL_S", 7.0)  # an hour of short polls takes seconds
+    monkeypatch.setattr(code_cache, "LOCK_POLL_S", 7.0)  # an hour of short polls takes seconds
     digest, compiled = bytes(32), list[CodeCache]()
 
     async def start(cache: CodeCache) -> None:

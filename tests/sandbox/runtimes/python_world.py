@@ -13,7 +13,8 @@ from akshi_mesh.process.home import shared_cache
 from sandbox.agent_spec import AgentSpec
 from sandbox.agents.worker_session import limits_of
 from sandbox.hostcall import Answer, Call, Faulted, GuestReturned, Run
-from sandbox.runtimes.wasm.runtime import Compiler, WasmRuntime
+from sandbox.runtimes.wasm.compiler import Compiler
+from sandbox.runtimes.wasm.runtime import WasmRuntime
 from sandbox.runtimes.wasm.zygote import Zygote
 from tests.forks import ForkedZygote
 

@@ -7,12 +7,12 @@ import pytest
 import trio
 
 from sandbox.kernel import machine_memory
-from sandbox.runtimes.wasm import runtime
+from sandbox.runtimes.wasm.compiler import Compiler
 from sandbox.runtimes.wasm.kept import CodePart
 from sandbox.worker.control import Purpose, compiler_threads
 
 
-class SlowCompiler(runtime.Compiler):
+class SlowCompiler(Compiler):
     """Records its jobs, and does not finish the runtime until `finish` is set."""
 
     def __init__(self, directory):
@@ -30,7 +30,7 @@ class SlowCompiler(runtime.Compiler):
 
 
 async def test_runtime_compiles_once_without_blocking_other_components(tmp_path, monkeypatch):
-    monkeypatch.setattr(runtime.lzma, "decompress", lambda _: b"")
+    monkeypatch.setattr("lzma.decompress", lambda _: b"")
     monkeypatch.setattr(machine_memory, "total_bytes", lambda: 1 << 30)
     compiler = SlowCompiler(tmp_path)
     assert compiler.should_precompile()

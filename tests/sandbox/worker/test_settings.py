@@ -3,7 +3,7 @@
 import pytest
 from wasmtime import Config, wat2wasm
 
-from sandbox.runtimes.wasm.runtime import engine_id
+from sandbox.runtimes.wasm.code_cache import engine_id
 from sandbox.worker import settings
 from sandbox.worker.contract import ContractBroken
 from sandbox.worker.guest import WasmEngine

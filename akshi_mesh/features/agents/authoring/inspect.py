@@ -27,7 +27,8 @@ from sandbox.formats.component import MAGIC, form_problem, read_declarations
 from sandbox.hostcall import WORKER_FUNCTIONS
 from sandbox.runtimes.files import WASM_BYTES_MAX, read_file
 from sandbox.runtimes.scan import Level, trial_needs_jail
-from sandbox.runtimes.wasm.runtime import KEY_BYTES, Compiler
+from sandbox.runtimes.wasm.code_cache import KEY_BYTES
+from sandbox.runtimes.wasm.compiler import Compiler
 from sandbox.runtimes.wasm.zygote import Zygote
 
 INTERFACE_VERSION: Final = "0.1.0"

@@ -33,7 +33,9 @@ from sandbox.hostcall import Answer, Call, Faulted, GuestReturned, Run
 from sandbox.runtimes.base import Image
 from sandbox.runtimes.python.source import SDK
 from sandbox.runtimes.scan import Level, trial_needs_jail
-from sandbox.runtimes.wasm.runtime import KEY_BYTES, Compiler, WasmRuntime
+from sandbox.runtimes.wasm.code_cache import KEY_BYTES
+from sandbox.runtimes.wasm.compiler import Compiler
+from sandbox.runtimes.wasm.runtime import WasmRuntime
 from sandbox.runtimes.wasm.zygote import Zygote
 
 

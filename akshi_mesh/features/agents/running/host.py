@@ -50,8 +50,9 @@ from sandbox.ports import ApprovalPort, PermissionsPort, Ports
 from sandbox.runtimes.native.microvm import MicrovmHost
 from sandbox.runtimes.native.runtime import NativeRuntime
 from sandbox.runtimes.tiered import TieredRuntime
+from sandbox.runtimes.wasm.compiler import Compiler
 from sandbox.runtimes.wasm.kept import KeptCode
-from sandbox.runtimes.wasm.runtime import Compiler, WasmRuntime
+from sandbox.runtimes.wasm.runtime import WasmRuntime
 from sandbox.runtimes.wasm.zygote import Zygote
 from sync.errors import StorageUnavailable
 from sync.tasks.events import AgentReady, AgentRemoved

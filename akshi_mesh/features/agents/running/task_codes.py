@@ -19,7 +19,8 @@ from sandbox.errors import AuditUnavailable, InvalidAgent
 from sandbox.pacing.backoff import Backoff
 from sandbox.pacing.signal import Signal
 from sandbox.runtimes.base import Image
-from sandbox.runtimes.wasm.runtime import PythonImage, WasmImage, WasmRuntime
+from sandbox.runtimes.wasm.compiler import WasmImage
+from sandbox.runtimes.wasm.runtime import PythonImage, WasmRuntime
 from sync.errors import DatabaseDamaged, StorageUnavailable, StoreError
 from sync.storage.database import Database
 

@@ -16,7 +16,7 @@ from akshi_mesh.process import advisories
 from akshi_mesh.program.main import main
 from sandbox.advisories import engine
 from sandbox.advisories.engine import EngineVersion
-from sandbox.runtimes.wasm.runtime import CodeCache
+from sandbox.runtimes.wasm.code_cache import CodeCache
 from sandbox.worker import engine_library
 from sandbox.worker.engine_library import MANIFEST, BuiltEngine
 from tests.sandbox.advisories.records import record

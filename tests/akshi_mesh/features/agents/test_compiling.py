@@ -8,7 +8,8 @@ from akshi_mesh.features.agents.authoring import compiling
 from akshi_mesh.features.task import why
 from akshi_mesh.features.task.operations import send
 from bench.task_counts import linked_nodes
-from sandbox.runtimes.wasm.runtime import KEY_BYTES, CodeCache, WasmRuntime
+from sandbox.runtimes.wasm.code_cache import KEY_BYTES, CodeCache
+from sandbox.runtimes.wasm.runtime import WasmRuntime
 
 pytestmark = pytest.mark.slow("processes")
 
