@@ -19,6 +19,7 @@ from akshi_mesh.features.agents.running.attempts import Attempts
 from akshi_mesh.features.agents.running.call_log import CallLog, ParkingAdapter
 from akshi_mesh.features.approvals import local, store
 from akshi_mesh.features.spend import service as spend
+from akshi_mesh.features.spend.kill_switch import KillSwitch
 from akshi_mesh.storage import audit_log
 from identity.envelope import Kind
 from identity.trust import Capability
@@ -419,7 +420,7 @@ MODEL = Model(
     ],
     code_faults=[
         CodeFault("a yes outlives its task", Attempts._store_outcome, "self._withdraw(", "str("),
-        CodeFault("the switch spares payments", spend.KillSwitch.kill, "scope.cancel()", "pass"),
+        CodeFault("the switch spares payments", KillSwitch.kill, "scope.cancel()", "pass"),
         CodeFault(
             "the approval is not used up", gate._perform_once, "yield from Consume(", "Consume("
         ),
